@@ -87,6 +87,10 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     disk_condition: DiskCondition = DiskCondition.GOOD
     monotonic: int = 0
     """The sender's monotonic clock, on which forwarded writes expire; 0 if its release does not send it."""
+    echo: int = 0
+    """The receiver's monotonic clock as the sender knows it (`members/round_trip.py`); 0 if it does not."""
+    leader_zone: str = ""
+    """The sender's `raft.leader_zone`."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

@@ -21,6 +21,7 @@ from kvstore.node.members.clock_guard import ClockGuard
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.members.member_tracker import MemberTracker
 from kvstore.node.members.node_reports import NodeReporter
+from kvstore.node.members.zones import Zones
 from kvstore.node.metadata.leader import MetadataLeader
 from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.replicas.registry import Replicas
@@ -49,6 +50,7 @@ class HealthChecks:
         clock_guard: ClockGuard,
         disk_space: DiskSpace,
         disk_health: DiskHealth,
+        zones: Zones,
     ) -> None:
         self._liveness = liveness
         self._replicas = replicas
@@ -59,6 +61,7 @@ class HealthChecks:
         self._clock_guard = clock_guard
         self._disk_space = disk_space
         self._disk_health = disk_health
+        self._zones = zones
 
     def run(self, out: StepOutput) -> None:
         _, silent_peers = self._liveness.check_timeouts(out.now)
@@ -68,6 +71,7 @@ class HealthChecks:
         self._liveness.has_recovered = self._liveness.has_recovered or self._lifecycle.have_all_recovered()
         self._disk_space.measure()
         self._disk_health.on_heartbeat(out)
+        self._zones.on_heartbeat(out)
         self._member_tracker.send_heartbeats(out)
         self._replicas.commit_record.on_heartbeat(is_any_peer_away=self._liveness.is_any_peer_away(out.now.monotonic))
         self._open_requests.expire(out)

@@ -51,6 +51,7 @@ from kvstore.node.members.node_reports import NodeReporter
 from kvstore.node.members.outages import OutageTimer
 from kvstore.node.members.position_reports import PositionReports
 from kvstore.node.members.report_sender import ReportSender
+from kvstore.node.members.zones import Zones
 from kvstore.node.metadata.leader import MetadataLeader
 from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.peer_frames import PeerFrames
@@ -543,6 +544,7 @@ class Node:
             clock_guard=self.clock_guard,
             disk_space=self.disk_space,
             disk_health=self.disk_health,
+            zones=Zones(self.config.node.zone, self.liveness, self.replicas),
         )
         self._cluster_duties = ClusterDuties(
             replicas=self.replicas,

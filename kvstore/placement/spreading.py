@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from kvstore.core.ids import GroupId, KeyspaceId, Millis
+from kvstore.core.ids import GroupId, KeyspaceId, Millis, NodeId
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import divide, groups_on
@@ -104,6 +104,8 @@ class SpreadPolicy:
         self._reports: dict[str, deque[tuple[Millis, NodeUsage]]] = {}
         self.has_news = False
         """Whether a report has arrived since the last `next_step`. Without one, no trial begins."""
+        self.leader_zone = ""
+        """If not empty, only the nodes of this zone get partitions: no other one would lead its group."""
         self._trial: SpreadTrial | None = None
         self._trial_since = self._moved_at = Millis(0)
         self._rests: dict[KeyspaceId, tuple[int, int]] = {}
@@ -176,7 +178,9 @@ class SpreadPolicy:
         throughput = self._throughput(now, keyspace)
         if throughput is None or any(each.carrier != first.carrier for each in keyspace.partitions):
             return None
-        helpers = [each.id for each in groups_on(ring.groups, first.replicas) if self._can_help(now, each.replicas[0])]
+        helpers = [
+            each.id for each in groups_on(ring.groups, first.replicas) if self._can_help(now, ring, each.replicas[0])
+        ]
         groups = (first.carrier, *helpers)[: len(keyspace.partitions)]
         return SpreadTrial(keyspace.id, groups, throughput) if len(groups) > 1 else None
 
@@ -189,7 +193,9 @@ class SpreadPolicy:
         busiest = [keyspace for keyspace, count in operations.most_common(1) if 2 * count > operations.total()]
         return ring.keyspace_by_id(busiest[0]) if busiest else None
 
-    def _can_help(self, now: Millis, node: str) -> bool:
+    def _can_help(self, now: Millis, ring: Ring, node: NodeId) -> bool:
+        if self.leader_zone and ring.nodes[node].zone != self.leader_zone:
+            return False
         window = self._window(now, node)
         return all(usage.used_cores <= HELPER_CORES_MAX and usage.idle_cores >= IDLE_CORES_MIN for usage in window)
 

@@ -352,7 +352,7 @@ class RecoveryReply(_message.Message):
     def __init__(self, term: _Optional[int] = ..., nonce: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class NodeHeartbeat(_message.Message):
-    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level", "members_epoch", "member_list", "has_recovered", "timeline", "disk_condition", "monotonic")
+    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level", "members_epoch", "member_list", "has_recovered", "timeline", "disk_condition", "monotonic", "echo", "leader_zone")
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_FIELD_NUMBER: _ClassVar[int]
     WALL_FIELD_NUMBER: _ClassVar[int]
@@ -370,6 +370,8 @@ class NodeHeartbeat(_message.Message):
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     DISK_CONDITION_FIELD_NUMBER: _ClassVar[int]
     MONOTONIC_FIELD_NUMBER: _ClassVar[int]
+    ECHO_FIELD_NUMBER: _ClassVar[int]
+    LEADER_ZONE_FIELD_NUMBER: _ClassVar[int]
     incarnation: int
     boot: int
     wall: int
@@ -387,7 +389,9 @@ class NodeHeartbeat(_message.Message):
     timeline: int
     disk_condition: int
     monotonic: int
-    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., members_epoch: _Optional[int] = ..., member_list: _Optional[bytes] = ..., has_recovered: _Optional[bool] = ..., timeline: _Optional[int] = ..., disk_condition: _Optional[int] = ..., monotonic: _Optional[int] = ...) -> None: ...
+    echo: int
+    leader_zone: str
+    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., members_epoch: _Optional[int] = ..., member_list: _Optional[bytes] = ..., has_recovered: _Optional[bool] = ..., timeline: _Optional[int] = ..., disk_condition: _Optional[int] = ..., monotonic: _Optional[int] = ..., echo: _Optional[int] = ..., leader_zone: _Optional[str] = ...) -> None: ...
 
 class DiskSeen(_message.Message):
     __slots__ = ("incarnation", "boot", "position")

@@ -263,6 +263,8 @@ def _put_node_heartbeat(addressed: pb.Addressed, message: NodeHeartbeat) -> None
     to.members_epoch, to.has_recovered, to.timeline = message.members_epoch, message.has_recovered, message.timeline
     to.disk_condition = message.disk_condition
     to.monotonic = message.monotonic
+    to.echo = message.echo
+    to.leader_zone = message.leader_zone
     if message.member_list is not None:
         to.member_list = msgspec.msgpack.encode(message.member_list)
     if message.seen is not None:
@@ -290,6 +292,8 @@ def _node_heartbeat_of(it: pb.NodeHeartbeat) -> NodeHeartbeat:
         TimelineId(it.timeline),
         DiskCondition(it.disk_condition) if it.disk_condition <= DiskCondition.STALLED else DiskCondition.DOUBTFUL,
         monotonic=it.monotonic,
+        echo=it.echo,
+        leader_zone=it.leader_zone,
     )
 
 

@@ -70,6 +70,12 @@ def test_a_keyspace_that_gains_stays_spread(partitions, shares):
     assert (model.state.trial, model.state.spreads_kept, model.state.spreads_undone) == (None, len(shares) > 1, 0)
 
 
+def test_no_partition_is_spread_to_a_node_outside_the_leader_zone():
+    model = Model(saturated(20_000))
+    model.policy.leader_zone = "elsewhere"
+    assert not model.run(120).trials
+
+
 def test_a_keyspace_that_loses_goes_back_and_is_tried_ever_less_often():
     model = Model(saturated(6_000)).run(24 * HOUR_S)
     assert model.leaders == {"n1": 8} and model.state.spreads_undone == len(model.trials) == 5

@@ -237,6 +237,10 @@ class RaftConfig(Section):
     """Spread a keyspace over several leaders if its leader is busy and other cores are idle. If it is off at one node,
     that holds for all keyspaces with a replica there.
     """
+    leader_zone: OptionalName = ""
+    """The zone whose replicas lead the keyspaces in leader mode while they can; empty: leaders are spread over all
+    zones. It takes effect when all running nodes have the same value.
+    """
 
     def check_section(self) -> None:
         low = self.election_timeout_ms_min

@@ -3,6 +3,8 @@
 identity.py           the ids of this node, and whether an empty disk founds a cluster
 member_tracker.py     keeps the peers equal to the members; `address_book.py` has their addresses
 liveness.py           what heartbeats say about the peers; `failure_detector.py` rates their delays
+round_trip.py         measures the distance of a peer by its heartbeats
+zones.py              gives the distances to quorum reads, and the leader zone to Raft groups
 position_reports.py   extra heartbeats after disk writes
 peer_clocks.py        replaces a clock that is far ahead; otherwise `clock_guard.py` refuses writes
 report_sender.py      delivers reports to the leader of the metadata group

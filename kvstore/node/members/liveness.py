@@ -21,6 +21,7 @@ from kvstore.node.effects import REPLACED, ClusterFormation, DiskCondition, Disk
 from kvstore.node.members.failure_detector import PhiAccrualDetector
 from kvstore.node.members.identity import Identity, next_manifest
 from kvstore.node.members.peer_clocks import PeerClocks
+from kvstore.node.members.round_trip import RoundTrip
 from kvstore.placement.member_list import MemberList
 from kvstore.replication.raft.replica import next_tick
 from kvstore.storage.disk_history import DiskHistory, refutes, writer_of
@@ -51,6 +52,7 @@ class Peer:
     clock_ahead_ms: int = 0
     """Milliseconds by which its wall clock is ahead of this node's, at its last heartbeat (network delay included)."""
     monotonic_clock: RemoteClock = field(default_factory=RemoteClock)
+    round_trip: RoundTrip = field(default_factory=RoundTrip)
     disks: dict[int, DiskSeen] = field(default_factory=dict)
     """The last known state of its disk, by incarnation."""
     first_seen_at: dict[int, int] = field(default_factory=dict)
@@ -66,6 +68,8 @@ class Peer:
     holds_level: bool = False
     members_epoch: int = 0
     disk_condition: DiskCondition = DiskCondition.GOOD
+    leader_zone: str | None = None
+    """Its `raft.leader_zone`; None before its first heartbeat."""
 
     def mark_down(self) -> None:
         """Record that it is down. Its next process may be of another version."""
@@ -93,8 +97,10 @@ class Liveness:
         history: DiskHistory | None = None,
         must_join: bool = False,
         clock_ahead_ms_max: int = AHEAD_MS_MAX,
+        leader_zone: str = "",
     ) -> None:
         self.identity = identity
+        self.leader_zone = leader_zone
         self.clocks = PeerClocks(clock_ahead_ms_max)
         self.history = history
         """History of this node's disk; None if none is kept."""
@@ -158,6 +164,8 @@ class Liveness:
             timeline=self.timeline,
             disk_condition=self.disk_condition,
             monotonic=now.monotonic,
+            echo=known.monotonic_clock.at(now.monotonic),
+            leader_zone=self.leader_zone,
         )
 
     def is_stale(self, sender: NodeId, incarnation: Incarnation) -> bool:
@@ -204,6 +212,7 @@ class Liveness:
             peer.failure_detector.reset_interval()
         if not heartbeat.extra:
             peer.failure_detector.on_heartbeat(now.monotonic)
+            peer.round_trip.on_echo(heartbeat.echo, now.monotonic)
         peer.boot = heartbeat.boot
         peer.incarnation = heartbeat.incarnation
         peer.last_frame_at = now.monotonic
@@ -214,6 +223,7 @@ class Liveness:
         peer.newest_level = heartbeat.newest_level
         peer.holds_level = heartbeat.holds_level
         peer.members_epoch = heartbeat.members_epoch
+        peer.leader_zone = heartbeat.leader_zone
         peer.disk_condition = heartbeat.disk_condition
         peer.monotonic_clock.observe(heartbeat.monotonic, now.monotonic)
         self._heartbeats[sender] = heartbeat
@@ -271,6 +281,13 @@ class Liveness:
         """Return how likely a peer has failed if that is enough to prefer others, else 0."""
         level = self.suspicion(peer, now)
         return level if level >= SLOW_PHI else 0.0
+
+    def peers_with_other_leader_zone(self) -> list[NodeId]:
+        return [name for name in self._peers_up() if self.peers[name].leader_zone not in (None, self.leader_zone)]
+
+    def agreed_leader_zone(self) -> str:
+        """Return the zone that all running nodes prefer for leaders; empty if there is none."""
+        return "" if self.peers_with_other_leader_zone() else self.leader_zone
 
     def is_any_peer_away(self, now: Millis) -> bool:
         """Return whether a peer is down, or likely to have failed."""

@@ -57,6 +57,7 @@ def create_liveness(config: NodeConfig, identity: Identity, engine: Engine, hist
         raft.election_timeout_ms_max,
         history=history,
         must_join=must_join,
+        leader_zone=config.raft.leader_zone,
         clock_ahead_ms_max=config.limits.clock_ahead_ms_max,
     )
     if listed is not None:

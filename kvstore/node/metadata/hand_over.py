@@ -134,6 +134,7 @@ class HandOverCoordinator:
     def _next_spreading(self, out: StepOutput, metadata: Metadata) -> Change | None:
         if metadata.trial is None and not self._spreading.has_news:
             return None
+        self._spreading.leader_zone = self._liveness.agreed_leader_zone()
         step = self._spreading.next_step(out.now.monotonic, metadata.ring(), metadata.trial)
         if not isinstance(step, PartitionMove):
             return None if step == metadata.trial else SetTrial(step)

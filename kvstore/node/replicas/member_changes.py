@@ -41,12 +41,18 @@ def version_of(change: ReplicaChange) -> int:
     return configuration_version(change.number, is_last_step=change.is_last_step)
 
 
-def preference_of(group: int, replica_set: ReplicaSet, unfit: frozenset[NodeId]) -> PreferenceChanged:
-    """Return which nodes are to lead a group. Any voter may lead group 0. `unfit` nodes count as drained."""
+def preference_of(
+    group: int, replica_set: ReplicaSet, unfit: frozenset[NodeId], favoured: frozenset[NodeId]
+) -> PreferenceChanged:
+    """Return which nodes are to lead a group. Any voter may lead group 0. `unfit` nodes count as drained.
+
+    The preferred leader is the first replica that is `favoured` and not drained, or else the first of all.
+    """
     change = replica_set.change
     is_switching = change is not None and change.is_last_step and not change.is_cancelled
-    first = change.after[0] if change is not None and is_switching else replica_set.replicas[0]
+    replicas = change.after if change is not None and is_switching else replica_set.replicas
     drained = replica_set.drained | unfit
+    first = next((node for node in replicas if node in favoured and node not in drained), replicas[0])
     has_preference = group != METADATA_GROUP and first not in drained
     return PreferenceChanged(first if has_preference else None, drained)
 

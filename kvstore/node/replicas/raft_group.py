@@ -89,6 +89,8 @@ class RaftGroup:
         self.voters: tuple[NodeId, ...] = ()
         self.unfit_to_lead: frozenset[NodeId] = frozenset()
         """The nodes with bad disks (`storage/disk_health.py`)."""
+        self.favoured_to_lead: frozenset[NodeId] = frozenset()
+        """The running nodes of the leader zone (`members/zones.py`)."""
         self.wake_at: Millis | None = Millis(0)
         self._replica_wake_at: Millis | None = Millis(0)
         self._alarm: Millis | None = None
@@ -235,14 +237,19 @@ class RaftGroup:
         self.unfit_to_lead = unfit
         self._follow_preference(out)
 
+    def favour_as_leaders(self, out: StepOutput, favoured: frozenset[NodeId]) -> None:
+        """Let one of these nodes lead if it can."""
+        self.favoured_to_lead = favoured
+        self._follow_preference(out)
+
     def _follow_preference(self, out: StepOutput) -> None:
-        preference = preference_of(self.group, self.replica_set, self.unfit_to_lead)
+        preference = preference_of(self.group, self.replica_set, self.unfit_to_lead, self.favoured_to_lead)
         if (preference.leader, preference.drained) != (self.raft.preferred_leader, self.raft.drained):
             self.step_replica(out, preference)
 
     def start_with_replicas(self, replica_set: ReplicaSet) -> None:
         """Take over the replica set before the first step."""
-        preference = preference_of(self.group, replica_set, self.unfit_to_lead)
+        preference = preference_of(self.group, replica_set, self.unfit_to_lead, self.favoured_to_lead)
         self.raft.preferred_leader = preference.leader
         self.raft.drained = preference.drained
         self.raft.down |= replica_set.dead - {self.raft.me}

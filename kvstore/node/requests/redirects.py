@@ -62,17 +62,18 @@ class Redirects:
         return None
 
     def preferred_replica(self, out: StepOutput, replicas: tuple[NodeId, ...]) -> NodeId | None:
-        """Return a replica that is up, preferably one without recent errors, then a fast one, then one in this zone.
+        """Return a replica that is up, preferably one without recent errors, then a fast one, then a near one.
 
         It leads, or knows the leader.
         """
         nodes = self._replicas.ring.nodes if self._replicas.ring is not None else {}
         zone = self._config.node.zone
 
-        def distance(peer: NodeId) -> tuple[int, float, bool]:
+        def distance(peer: NodeId) -> tuple[int, float, int, bool]:
             now = out.now.monotonic
             is_far = peer not in nodes or nodes[peer].zone != zone
-            return self._forwards.avoided_ms(peer, now), self._liveness.slowness(peer, now), is_far
+            round_trip_ms = self._liveness.peers[peer].round_trip.ms
+            return self._forwards.avoided_ms(peer, now), self._liveness.slowness(peer, now), round_trip_ms, is_far
 
         return min((peer for peer in replicas if self._liveness.is_up(peer)), key=distance, default=None)
 

@@ -1,10 +1,11 @@
 """What a node tells operators and orchestrators about itself. These modules only read.
 
-document.py   the fields of the status report
-report.py     builds that report from the parts below
-replicas.py   one entry for each replica
-totals.py     sums over all replicas: hints, conflicts, transactions, offline leaders
-members.py    the members of the cluster, and the replicas that move
-health.py     the problems that keep a node from being healthy
-readiness.py  whether a node should get requests
+document.py     the fields of the status report
+report.py       builds that report from the parts below
+replicas.py     one entry for each replica
+totals.py       sums over all replicas: hints, conflicts, transactions, offline leaders
+members.py      the members of the cluster, and the replicas that move
+health.py       the problems that keep a node from being healthy
+leader_zone.py  why the setting for the zone of the leaders has no effect
+readiness.py    whether a node should get requests
 """

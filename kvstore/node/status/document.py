@@ -26,6 +26,8 @@ class PeerStatus(msgspec.Struct, frozen=True):
     """How likely it has failed: φ of `node/members/failure_detector.py`. From 3 on, other nodes are preferred."""
     patience_ms: int
     """How long leaderless reads wait for it before they query one more replica."""
+    round_trip_ms: int = 0
+    """0 if it is near (`node/members/round_trip.py`), or not measured."""
 
 
 class PeerProgress(msgspec.Struct, frozen=True):
@@ -230,3 +232,5 @@ class NodeStatus(msgspec.Struct, frozen=True):
     replacements: list[Outlook] = []
     """What happens to the members that are down. Only the leader of the metadata group knows that."""
     advice: tuple[Advice, ...] = ()
+    leader_zone: str = ""
+    """The zone that all running nodes prefer for leaders; empty: none."""

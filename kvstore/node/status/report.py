@@ -20,6 +20,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.status.document import BackupStatus, MergeFunctionStatus, NodeStatus, PeerStatus
 from kvstore.node.status.health import Health
+from kvstore.node.status.leader_zone import leader_zone_warnings
 from kvstore.node.status.members import members_status, moves_status, partitions_lacking_replicas
 from kvstore.node.status.readiness import Readiness
 from kvstore.node.status.replicas import list_replicas
@@ -128,7 +129,7 @@ class StatusReporter:
             outside=offline_leaders_status(self._replicas),
             format_level=self._level_raise.status,
             unlisted=listing.unlisted,
-            warnings=self.warnings,
+            warnings=[*self.warnings, *leader_zone_warnings(self._liveness, ring)],
             keyspaces=len(self._replicas.metadata.keyspaces),
             members=members_status(self._replicas),
             moves=moves_status(self._replicas, self._metadata_leader),
@@ -140,6 +141,7 @@ class StatusReporter:
             takes_backups=self.backup_status is not None,
             backups=self.backups,
             lost_writes=self._lost_writes.losses,
+            leader_zone=self._liveness.agreed_leader_zone(),
             storage_free_bytes=max(0, self._disk_space.free_bytes),
             storage_file_bytes=self._engine.folder_bytes(),
             replacements=self._metadata_leader.plans.outlooks,
@@ -154,6 +156,7 @@ class StatusReporter:
                 peer.clock_ahead_ms,
                 round(peer.failure_detector.phi(now.monotonic), 1),
                 self._replicas.hedging.delay_ms(name, now.monotonic),
+                peer.round_trip.ms,
             )
             for name, peer in self._liveness.peers.items()
         }

@@ -5,10 +5,14 @@ outstanding for more than the 95th-percentile expected latency" costs about 5 % 
 tail latency. The usual latency is learned for each replica from its responses, shared by all partitions of a node. Slow
 replicas are queried last, so hedges are left for delays that could not be predicted.
 
+The node supplies the round trips of distant peers, which it knows without reading from them. Latencies are learned on
+top of these, so the nearest replica is queried first, and is not hedged because of its distance.
+
 When all replicas are slow, more requests would add to the load. So hedges have a budget: a share of all reads, and a
 reserve for the moment when a node stops responding to many reads at once.
 """
 
+from collections.abc import Container, Mapping
 from typing import Final
 
 import msgspec
@@ -46,7 +50,7 @@ class ReplicaLatency(msgspec.Struct):
     """The latency of one replica."""
 
     ms: float
-    """The quantile of its response times, in milliseconds."""
+    """The quantile of its response times without the round trip, in milliseconds."""
     updated_at: Millis
 
 
@@ -66,17 +70,29 @@ class Hedging:
     """
 
     def __init__(self, percent: int = 10, delay_ms_max: int = 200) -> None:
-        """At most `percent` of the reads are hedged; 0: none. `delay_ms_max` is the longest delay before a hedge."""
+        """At most `percent` of the reads are hedged; 0: none. `delay_ms_max` limits the learned latencies."""
         self._share, self._delay_ms_max = percent / 100, float(delay_ms_max)
         self._budget = RESERVE if percent else 0.0
         self.is_enabled = percent > 0
         self._latencies: dict[NodeId, ReplicaLatency] = {}
+        self._round_trips_ms: Mapping[NodeId, int] = {}
+        self._neighbours: Container[NodeId] = ()
         self.counts = HedgingCounts()
 
     # ── latencies ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def set_distances(self, round_trips_ms: Mapping[NodeId, int], neighbours: Container[NodeId]) -> None:
+        """Set the round trips of the peers that are distant, and the nodes in the zone of this one."""
+        self._round_trips_ms = round_trips_ms
+        self._neighbours = neighbours
+
+    def round_trip_ms(self, peer: NodeId) -> int:
+        return self._round_trips_ms.get(peer, 0)
+
     def on_response(self, peer: NodeId, now: Millis, waited: Millis) -> None:
         """Record that a replica responded after `waited` milliseconds."""
+        if peer in self._round_trips_ms:
+            waited = Millis(waited - self._round_trips_ms[peer])
         usual = self._latencies.get(peer)
         if usual is None or now - usual.updated_at > LATENCY_EXPIRY_MS:
             self._latencies[peer] = ReplicaLatency(min(self._delay_ms_max, max(DELAY_MS_MIN, float(waited))), now)
@@ -97,7 +113,12 @@ class Hedging:
     def delay_ms(self, peer: NodeId, now: Millis) -> Millis:
         """Return the hedging delay of a replica: how long to wait for it before another one is queried."""
         usual = self._latencies.get(peer)
-        return Millis(int(DELAY_MS_MIN if usual is None or now - usual.updated_at > LATENCY_EXPIRY_MS else usual.ms))
+        latency_ms = DELAY_MS_MIN if usual is None or now - usual.updated_at > LATENCY_EXPIRY_MS else usual.ms
+        return Millis(int(latency_ms) + self._round_trips_ms.get(peer, 0))
+
+    def sort_key(self, peer: NodeId, now: Millis) -> tuple[float, bool]:
+        """Return the order in which to query replicas: by the expected time of a response, then this zone first."""
+        return self._round_trips_ms.get(peer, 0) + self.slow_latency_ms(peer, now), peer not in self._neighbours
 
     def slow_latency_ms(self, peer: NodeId, now: Millis) -> float:
         """Return the usual latency of a slow replica in milliseconds; 0 if it is fast or unknown."""

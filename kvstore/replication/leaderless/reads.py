@@ -458,12 +458,14 @@ class QuorumReads:
                 self._send_requests(replica, now, read, out)
 
     def tick(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
-        """Drop reads after their deadline; repeat requests that were not answered within `retry_ms`."""
+        """Drop reads after their deadline; repeat requests that were not answered `retry_ms` after their round trip."""
         for read in list(self._open.values()):
             if now.monotonic >= read.deadline:
                 self.drop(read)
             elif not read.answered_by and now.monotonic - read.sent_at >= replica.settings.retry_ms:
-                self._retry(replica, now, read, out)
+                round_trip_ms = max(map(replica.hedging.round_trip_ms, read.unresponsive), default=0)
+                if now.monotonic - read.sent_at >= replica.settings.retry_ms + round_trip_ms:
+                    self._retry(replica, now, read, out)
 
     def _retry(self, replica: "LeaderlessReplica", now: Instant, read: Read, out: Effects) -> None:
         """Repeat requests that may be lost, to other replicas if there are any."""

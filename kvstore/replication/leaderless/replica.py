@@ -169,14 +169,14 @@ class LeaderlessReplica:
         return [peer for peer in self.peers if peer not in self.down]
 
     def available_peers(self, now: Instant, requested: Container[NodeId]) -> list[NodeId]:
-        """Return the replicas that are up and were not asked, in order of preference: slow ones last.
+        """Return the replicas that are up and were not asked, in order of preference: slow and distant ones last.
 
         A slow replica is not down: it is still asked if the others are not enough.
         """
         fresh = [peer for peer in self.peers if peer not in requested and peer not in self.down]
         if len(fresh) > 1:
             at = now.monotonic
-            fresh.sort(key=lambda peer: (self._slowness(peer, at), self.hedging.slow_latency_ms(peer, at)))
+            fresh.sort(key=lambda peer: (self._slowness(peer, at), self.hedging.sort_key(peer, at)))
         return fresh
 
     def handles(self) -> list[int]:

@@ -122,7 +122,7 @@ def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: Lead
     has_reached = progress.state is ProgressState.STREAM and progress.match >= leadership.preferred_upto
     if has_reached:
         leadership.preferred_upto, leadership.preferred_upto_at = replica.log.last.index, now
-    allowed_ms = min(progress.round_trip_ms, settings.election_timeout_ms_min // 2) + settings.heartbeat_ms // 2
+    allowed_ms = min(progress.round_trip_ms, settings.election_timeout_ms_min) + settings.heartbeat_ms // 2
     is_late = now - leadership.preferred_upto_at >= allowed_ms
     sends_snapshot = any(each.transfer is not None and each.peer not in replica.down for each in leadership.followers)
     if is_late or not can_lead(replica, progress):

@@ -473,6 +473,12 @@ class NodeCollector(Collector):
         for name in node.liveness.peers:
             suspicion.add_metric([name], node.liveness.suspicion(name, now))
         yield suspicion
+        round_trips = GaugeMetricFamily(
+            "kvstore_peer_round_trip_seconds", "Round trip of the network; 0 up to 10 ms.", labels=["peer"]
+        )
+        for name, peer in node.liveness.peers.items():
+            round_trips.add_metric([name], peer.round_trip.ms / 1_000)
+        yield round_trips
         delays = GaugeMetricFamily(
             "kvstore_peer_patience_seconds", "Delay before a read is also sent to another replica.", labels=["peer"]
         )
