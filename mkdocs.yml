@@ -62,6 +62,7 @@ nav:
       - operate/monitor.md
       - operate/console.md
       - operate/capacity.md
+      - operate/regions.md
       - operate/resize.md
       - operate/backup.md
       - operate/recover.md

@@ -17,6 +17,7 @@ COMMANDS = {
     "anti-entropy": ("bench.scenarios.anti_entropy", "Measure how leaderless replicas compare and repair data."),
     "staleness": ("bench.simulated.staleness", "Measure the staleness of leaderless reads (simulated)."),
     "hedging": ("bench.simulated.hedging", "Measure tail latency with a slow replica (simulated)."),
+    "regions": ("bench.simulated.regions", "Measure the latency of each mode across three regions (simulated)."),
     "watch": ("bench.scenarios.watch", "Measure the delay of watches, and the cost of idle ones."),
     "fairness": ("bench.scenarios.fairness", "Measure the latency of a quiet client beside one that floods the node."),
     "embedded": ("bench.scenarios.embedded", "Measure get and put of an embedded database beside the fsync."),

@@ -22,6 +22,7 @@
     file_formats/          the files that import reads and export writes
     node_process.py        runs a node in this process
     programs.py            runs programs of the user, which end with kvstore
+    zone_options.py        the distances and the leader zone of `local up`
 
 Start-up time matters: `kvstore get` imports neither rich, prompt_toolkit nor the other verbs, imports the client only
 when it connects, and runs without the garbage collector.

@@ -156,6 +156,8 @@ class ClusterView:
     """(reporting node, problem). The nodes with the same problem follow each other."""
     node_warnings: tuple[str, ...] = ()
     """What nodes report about their certificates and listeners, each with its node."""
+    leader_zone: str = field(default="", kw_only=True)
+    """The zone that the nodes prefer for leaders; empty: none."""
     keyspaces: int = 0
     moves: tuple[Mapping[str, Any], ...] = ()
     """The changes of replicas in progress, as in a node's report."""
@@ -247,6 +249,7 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         timeline=int(newest.get("timeline", 0)),
         offline_leaders=tuple(_offline_leaders(answered)),
         problems=tuple(_problems(reports)),
+        leader_zone=newest.get("leader_zone", ""),
         node_warnings=tuple(f"{each['node']}: {text}" for each in answered for text in each.get("warnings", ())),
         keyspaces=newest.get("keyspaces")
         or len({each.keyspace for each in partitions if each.group != METADATA_GROUP}),

@@ -147,6 +147,8 @@ def _headline(view: ClusterView) -> StyledLine:
     healthy = "healthy" if view.healthy else "NOT HEALTHY"
     parts = [f"{view.up} of {view.members} nodes up", f"{format_count(view.keyspaces, 'keyspace')}, "
             f"{format_count(view.partition_count, 'partition')}"]  # fmt: skip
+    if view.leader_zone:
+        parts.append(f"leader zone {view.leader_zone}")
     if view.under_replicated:
         parts.append(f"{view.under_replicated} short of replicas")
     if view.without_leader:
@@ -200,6 +202,7 @@ def _partition_row(partition: PartitionView) -> tuple[Any, ...]:
 def _document(view: ClusterView, detail: bool) -> dict[str, Any]:
     document = {
         "healthy": view.healthy,
+        "leader_zone": view.leader_zone or None,
         "cluster": view.cluster,
         "timeline": f"{view.timeline:08x}",
         "epoch": view.epoch,

@@ -26,6 +26,7 @@ from kvstore.cli.results import (
     StyledLine,
     TableResult,
 )
+from kvstore.cli.verbs.inspect import view_cluster
 from kvstore.cli.verbs.keyspace_levels import given_levels
 from kvstore.core.mode_names import MODE_ALIASES
 
@@ -228,6 +229,8 @@ def spread(context: Context, parsed: Parsed) -> CliResult:
     if len(nodes) > len(partitions[0].replicas):
         raise CommandRefused(f"{name} is spread already: it has fewer replicas than the cluster has nodes")
     count = parsed.number("leaders")
+    if count != 1 and (zone := view_cluster(context).leader_zone):
+        context.warn(f"raft.leader_zone is set: nodes outside {zone} pass their leaderships to that zone")
     if count is not None and not 1 <= count <= len(nodes):
         raise CommandRefused(f"--leaders {count}: expected 1 to {len(nodes)}, the replicas of {name}")
     leaders = nodes[: min(count or len(nodes), len(partitions))]

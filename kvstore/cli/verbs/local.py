@@ -71,6 +71,7 @@ def _name_at(address: str) -> str:
 
 
 def up(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.cli.zone_options import distances_of, leader_zone_settings
     from kvstore.local import clusters
 
     count, file = parsed.number("nodes"), parsed.text("file")
@@ -79,6 +80,9 @@ def up(context: Context, parsed: Parsed) -> CliResult:
         kept = clusters.kept_nodes(parsed.text("name"), parsed.text("dir")) if not file else []
         if kept and "nodes" in parsed.given and count != len(kept):
             context.warn("--nodes has no effect on an existing cluster; kvstore local add adds a node")
+        zones = clusters.zones_for(3 if count is None else count, parsed.text("name"), file, parsed.text("dir"))
+        distances = distances_of(parsed.text("distance"), zones)
+        settings = leader_zone_settings(parsed.text("leader_zone"), zones, has_files=bool(file or kept))
         what = f"the nodes of {file}" if file else format_count(len(kept) or count or 0, "node")
         context.note(f"starting {what}{' of the existing cluster' if kept else ''} ...")
         cluster = clusters.up(
@@ -89,7 +93,10 @@ def up(context: Context, parsed: Parsed) -> CliResult:
             keep=parsed.flag("keep"),
             port=parsed.number("port"),
             tls=parsed.flag("tls"),
+            settings=settings,
         )
+        for distance in distances:
+            cluster.add_distance(distance)
     except KvError:  # NotReady is an OSError, too
         raise
     except OSError as error:
@@ -104,6 +111,7 @@ def up(context: Context, parsed: Parsed) -> CliResult:
             *([StyledLine(f"  redis    {record.redis_url}")] if record.redis_url else []),
             StyledLine(f"  page     http{'s' * bool(record.nodes[0].ca)}://{record.nodes[0].http}/"),
             StyledLine(f"  data     {data}"),
+            *(StyledLine(f"  network  {distance}") for distance in distances),
             StyledLine(_next_step(context, record.name, record.url), "faint"),
         ],
         document=_described(cluster),
@@ -207,6 +215,8 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         summary += f", {' '.join(cut_off)} cut off"
     headline = StyledLine(summary, "good" if found.is_healthy else "bad")
     blocks: list[StyledLine | TableResult] = [headline, StyledLine(), TableResult(columns=columns, rows=rows)]
+    if found.distances:
+        blocks += [StyledLine(), *map(StyledLine, found.distances)]
     if found.faults:
         blocks += [StyledLine(), StyledLine("faults in force (`kvstore local heal` ends them):")]
         blocks += [StyledLine(f"  {fault}", "warn") for fault in found.faults]
@@ -423,10 +433,14 @@ COMMANDS = (
             Option("keep", kind=ArgumentType.FLAG,
                    help="keep the data when the cluster is stopped; the next up uses it again"),
             Option("tls", kind=ArgumentType.FLAG, help="make a CA and certificates, and accept only TLS"),
+            Option("distance", metavar="TIMES",
+                   help="round trip between zones: 80ms for all, or a list such as 80ms,z1:z3=200ms"),
+            Option("leader_zone", metavar="ZONE", help="the zone that is preferred for leaders"),
         ),
         examples=(
             Example("local up", "a cluster called demo with three nodes, on ports 7401 to 7403"),
             Example("local up -n 5 --name five --keep"),
+            Example("local up --distance 80ms --leader-zone z2", "three regions"),
         ),
         about="The cluster runs in the background. Clients on this machine find it automatically.",
     ),
