@@ -28,6 +28,7 @@ FORMER_NAMES: Final = {
     "OfflineLeaderConnected": "OutsideUp",
     "OfflineLeaderDisconnected": "OutsideDown",
     "OfflineLeaderMessages": "OutsideHeard",
+    "by_id": "host",
     "encode_ring": "ring_to",
     "raft_group": "raft_host",
     "replicas": "groups",

@@ -108,7 +108,7 @@ def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
     here = [group.id for group in newest.groups if machine.name in group.replicas]
     here += [change.group for change in newest.changes if machine.name in change.before + change.after]
     if newest.hand_over is not None and newest.hand_over.seal is not None and machine.name in newest.hand_over.replicas:
-        adopter = groups.host(newest.hand_over.target)
+        adopter = groups.by_id(newest.hand_over.target)
         if not isinstance(adopter, SharedGroup) or not adopter.has_row(newest.hand_over.partition):
             return False
     for group in (METADATA_GROUP, *ring.groups_on(machine.name), *here):

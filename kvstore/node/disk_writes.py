@@ -59,9 +59,9 @@ class DiskWrites:
             ticket, out.effects, self._replicas.snapshots.on_written
         )
         for group in snapshot_groups:
-            host = self._replicas.touch(group)
-            if isinstance(host, RaftGroup):
-                host.on_snapshot_stored(out)
+            replica = self._replicas.touch(group)
+            if isinstance(replica, RaftGroup):
+                replica.on_snapshot_stored(out)
         for group, end in log_ends.items():
             receiver = self._replicas.touch(group) or self._replicas.touch_hint_store(group)
             if receiver is not None:
@@ -70,6 +70,6 @@ class DiskWrites:
     def on_rows_written(self, out: StepOutput, ticket: int) -> None:
         for group in self._pending_writes.on_rows_written(ticket, self._replicas.snapshots.on_written):
             self._flush_scheduler.on_slice_written(group)  # also for a group that was dropped in the meantime
-            host = self._replicas.touch(group)
-            if host is not None:
-                host.on_slice_done(out)
+            replica = self._replicas.touch(group)
+            if replica is not None:
+                replica.on_slice_done(out)

@@ -283,10 +283,10 @@ class Node:
 
     def leader_of(self, group: GroupId) -> NodeId | None:
         """Return the leader of a partition or of group 0, as far as this node knows."""
-        host = self.replicas.raft_group(group)
-        if isinstance(host, SharedGroup) and host.group != group and not host.has_row(group):
+        replica = self.replicas.raft_group(group)
+        if isinstance(replica, SharedGroup) and replica.group != group and not replica.has_row(group):
             return None
-        return None if host is None else host.raft.leader
+        return None if replica is None else replica.raft.leader
 
     @property
     def batches_open(self) -> int:
@@ -295,11 +295,11 @@ class Node:
 
     @property
     def leads_nothing(self) -> bool:
-        return not any(host.raft.is_leader for host in self.replicas.raft_groups())
+        return not any(group.raft.is_leader for group in self.replicas.raft_groups())
 
     @property
     def has_leaderships_to_transfer(self) -> bool:
-        return any(host.raft.is_leader and not host.raft.is_only_voter for host in self.replicas.raft_groups())
+        return any(group.raft.is_leader and not group.raft.is_only_voter for group in self.replicas.raft_groups())
 
     # ── the components, each built after those that it uses ───────────────────────────────────────────────────────────
 
@@ -376,7 +376,7 @@ class Node:
             refused_peers=self.refused_peers,
         )
         self._hand_over_member = HandOverMember(
-            self.me, self.replicas.host, self.flush_scheduler, self._report_sender.send
+            self.me, self.replicas.by_id, self.flush_scheduler, self._report_sender.send
         )
         self.ledger_hand_over = LedgerHandOver(
             self.ledger, self.engine, self.liveness, self.forwards.notify, lambda: self.ring

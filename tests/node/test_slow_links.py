@@ -31,7 +31,7 @@ def test_hints_are_delivered_over_a_slow_link():
         cluster.inject(Weather(NetworkFaults(bytes_per_s=400_000), (("n2", "n1"), ("n3", "n1"))))
         cluster.start(1, wait=False)
         cluster.sleep(30)
-        hosts = [machines[name].node.replicas.host(each.group) for name in ("n2", "n3") for each in db.partitions()]
+        hosts = [machines[name].node.replicas.by_id(each.group) for name in ("n2", "n3") for each in db.partitions()]
         assert sum(host.replica.hints.count("n1") for host in hosts) == 0
 
 
@@ -70,7 +70,7 @@ def test_a_lost_disk_is_copied_over_a_slow_link():
         cluster.start(1, wait=False)
         cluster.sleep(15)
         groups = cluster._cluster.machines["n1"].node.replicas
-        assert not any(groups.host(each.group).replica.is_recovering for each in db.partitions())
+        assert not any(groups.by_id(each.group).replica.is_recovering for each in db.partitions())
 
 
 def test_lost_requests_do_not_slow_down_the_rest_of_a_copy():
@@ -85,7 +85,7 @@ def test_lost_requests_do_not_slow_down_the_rest_of_a_copy():
         cluster.wipe(1)
         cluster.start(1, wait=False)
         cluster.sleep(40)
-        assert not cluster._cluster.machines["n1"].node.replicas.host(place.group).replica.is_recovering
+        assert not cluster._cluster.machines["n1"].node.replicas.by_id(place.group).replica.is_recovering
 
 
 def test_missed_commits_are_not_repeated_while_they_cross_a_slow_link():
@@ -98,7 +98,7 @@ def test_missed_commits_are_not_repeated_while_they_cross_a_slow_link():
         cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, bytes_per_s=2_500_000)))
         cluster.start(1, wait=False)
         cluster.sleep(10)
-        replicas = [machines["n1"].node.replicas.host(each.group).replica for each in db.partitions()]
+        replicas = [machines["n1"].node.replicas.by_id(each.group).replica for each in db.partitions()]
         assert all(replica.vector for replica in replicas)
         assert sum(each.repeated_commits for each in replicas) <= sum(each.applied_commits for each in replicas)
 

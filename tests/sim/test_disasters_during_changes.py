@@ -125,7 +125,7 @@ def test_the_new_replica_continues_if_the_former_one_is_lost(mode):
         db, partition = filled(cluster, mode=mode, replicas=1)
         new, other = [name for name in cluster.nodes if name != partition.replicas[0]]
         move_until(cluster, db, partition.group, [new], "copying")
-        cluster.run(until(lambda: not groups_of(cluster, new).host(partition.group).group_metadata.is_recovering))
+        cluster.run(until(lambda: not groups_of(cluster, new).by_id(partition.group).group_metadata.is_recovering))
         cluster.kill(partition.replicas[0], other)
         cluster.sleep(2)
         cluster.client().cluster.recover(partition.replicas[0], other)

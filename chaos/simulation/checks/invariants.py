@@ -324,7 +324,7 @@ class Invariants:
         """Check that no leader of a later term lacks what was just committed in this one."""
         oracle = self.oracle.log(raft.group)
         for machine in self.machines.values():
-            host = machine.node.replicas.host(raft.group) if machine.node is not None else None
+            host = machine.node.replicas.by_id(raft.group) if machine.node is not None else None
             if not isinstance(host, RaftGroup) or not host.raft.is_leader or host.raft.term <= raft.term:
                 continue
             if not has_entry(host.raft, oracle, oracle.length):
@@ -636,5 +636,5 @@ def _is_stored(machine: Machine, group: GroupId, index: int, term: int) -> bool:
         return entry_log.decode_row(log_key(group, Index(index)), row).term == term
     stored = group_metadata.load_metadata(engine, group)
     if stored is None and machine.node is not None and machine.node.replicas.get(group) is not None:
-        return machine.node.replicas.host(group) is None  # its partition was handed over, which needed every disk
+        return machine.node.replicas.by_id(group) is None  # its partition was handed over, which needed every disk
     return stored is not None and (stored.log_start.index >= index or stored.voter_status == VoterStatus.EMPTIED)

@@ -57,8 +57,10 @@ class CausalPartition(EventDrivenReplica):
     state: CausalState
     replica: LeaderlessReplica | MultileaderReplica
 
-    def __init__(self, group: GroupId, group_metadata: GroupMetadata, ring: Ring, services: PartitionServices) -> None:
-        self.group = group
+    def __init__(
+        self, partition_id: GroupId, group_metadata: GroupMetadata, ring: Ring, services: PartitionServices
+    ) -> None:
+        self.group = partition_id
         """Names the group of replicas in messages and on disk. It has one partition, which has the same id."""
         self.group_metadata = group_metadata
         """The stored row about this replica: where its log begins, whether it is recovering, and its stop mark."""
@@ -111,10 +113,10 @@ class CausalPartition(EventDrivenReplica):
         """The keyspace's merge function if this node lacks it. The replica then serves its peers, but no clients."""
         return self.keyspace.settings.function if self.merger is None else ""
 
-    def follow_settings(self, where: Place) -> None:
+    def follow_settings(self, place: Place) -> None:
         """Use the changed settings of the keyspace."""
-        self._place = where
-        settings = where.keyspace.settings
+        self._place = place
+        settings = place.keyspace.settings
         self.view = ReaderView(settings, self._functions)
         replica = self.replica
         replica.settings = replica.settings._replace(value_bytes_max=settings.value_bytes_max, merger=self.merger)

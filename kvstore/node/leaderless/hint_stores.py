@@ -18,7 +18,7 @@ from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import LOG_START
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.effects import PeerMessage
-from kvstore.node.leaderless.hint_store_host import HintStoreHost
+from kvstore.node.leaderless.hint_store_driver import HintStoreDriver
 from kvstore.node.leaderless.replica_changes import configuration_of
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
@@ -54,21 +54,21 @@ class HintStores:
         self._throttle = throttle
         self._settings_of = settings_of
         self._is_up = is_up
-        self._hosts: dict[GroupId, HintStoreHost] = {}
+        self._drivers: dict[GroupId, HintStoreDriver] = {}
         self.unopened: dict[GroupId, GroupMetadata] = {}
         """Stores on disk whose partitions the node does not know yet: after a start its metadata may be older."""
         self._has_closed_replica = has_closed_replica
         """Whether rows of a replica that is not open are on disk. A store of its partition would use the same log."""
 
-    def __iter__(self) -> Iterator[HintStoreHost]:
-        return iter(self._hosts.values())
+    def __iter__(self) -> Iterator[HintStoreDriver]:
+        return iter(self._drivers.values())
 
-    def get(self, partition: GroupId) -> HintStoreHost | None:
-        return self._hosts.get(partition)
+    def get(self, partition: GroupId) -> HintStoreDriver | None:
+        return self._drivers.get(partition)
 
     def __contains__(self, partition: GroupId) -> bool:
         """Return whether a store of the partition is on disk, open or not."""
-        return partition in self._hosts or partition in self.unopened
+        return partition in self._drivers or partition in self.unopened
 
     def hints(self) -> dict[NodeId, int]:
         """Return the number of hints by target."""
@@ -83,57 +83,57 @@ class HintStores:
         known = [partition for partition in self.unopened if partition < next_id]
         for partition in known:
             group_metadata = self.unopened.pop(partition)
-            where = ring.place_of(partition)
+            place = ring.place_of(partition)
             try:
-                if where is None:
+                if place is None:
                     raise Corruption("the keyspace of these hints was dropped")
-                self._open(partition, group_metadata, where, ring)
+                self._open(partition, group_metadata, place, ring)
             except Corruption:  # acknowledged hints are lost, as with a lost disk: anti-entropy repairs their keys
                 entry_log.reset(batch, partition)
                 delete_metadata(batch, partition)
         return known
 
     def _open(
-        self, partition: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, *, is_new: bool = False
-    ) -> HintStoreHost:
-        replicas = where.partition.replicas
+        self, partition: GroupId, group_metadata: GroupMetadata, place: Place, ring: Ring, *, is_new: bool = False
+    ) -> HintStoreDriver:
+        replicas = place.partition.replicas
         store = HintStore(
             me=self._me,
             replicas=replicas,
             up={node for node in replicas if self._is_up(node)},
-            settings=self._settings_of(where),
+            settings=self._settings_of(place),
             budget=self.budget,
             throttle=self._throttle,
             log_start=Index(group_metadata.log_start.index),
             rng=Random(self._rng.getrandbits(64)),
         )
-        host = HintStoreHost(partition, group_metadata, store, None if is_new else self._engine)
-        self._hosts[partition] = host
-        self.follow_ring(host, ring)
-        return host
+        driver = HintStoreDriver(partition, group_metadata, store, None if is_new else self._engine)
+        self._drivers[partition] = driver
+        self.follow_ring(driver, ring)
+        return driver
 
-    def follow_ring(self, host: HintStoreHost, ring: Ring) -> None:
+    def follow_ring(self, driver: HintStoreDriver, ring: Ring) -> None:
         """Pass the present replicas to a store. It accepts no more hints if this node is to become one of them."""
-        replicas = ring.replica_set(host.group)
+        replicas = ring.replica_set(driver.group)
         assert replicas is not None, "the stores of dropped keyspaces are removed"
         written = configuration_of(replicas).written
         heirs = tuple(node for node in written if node != self._me and node not in replicas.dead)
         up = {node for node in heirs if self._is_up(node)}
-        host.hint_store.set_replicas(() if self._me in replicas.nodes else written, heirs, up)
-        host.wake_at = Millis(0)
+        driver.hint_store.set_replicas(() if self._me in replicas.nodes else written, heirs, up)
+        driver.wake_at = Millis(0)
 
     def remove_dropped(self, batch: DiskBatch, ring: Ring) -> list[GroupId]:
         """Delete the stores of dropped keyspaces. Return their partitions."""
-        dropped = [partition for partition in self._hosts if ring.place_of(partition) is None]
+        dropped = [partition for partition in self._drivers if ring.place_of(partition) is None]
         for partition in dropped:
-            self._hosts.pop(partition).remove(batch)
+            self._drivers.pop(partition).remove(batch)
         return dropped
 
     def remove_done(self, batch: DiskBatch) -> list[GroupId]:
         """Delete the stores that have returned all hints. Return their partitions."""
-        done = [partition for partition, host in self._hosts.items() if host.hint_store.is_done]
+        done = [partition for partition, driver in self._drivers.items() if driver.hint_store.is_done]
         for partition in done:
-            self._hosts.pop(partition).remove(batch)
+            self._drivers.pop(partition).remove(batch)
         return done
 
     # ── messages ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -152,8 +152,8 @@ class HintStores:
             return
         if not isinstance(message, Store) or not message.owner:
             return
-        where = ring.place_of(partition) if ring is not None and not self._has_closed_replica(partition) else None
-        if ring is None or where is None or where.keyspace.settings.mode != "leaderless":
+        place = ring.place_of(partition) if ring is not None and not self._has_closed_replica(partition) else None
+        if ring is None or place is None or place.keyspace.settings.mode != "leaderless":
             self.budget.refused += len(message.records)
             why = (
                 f"{self._me} has no leaderless partition with group {partition}: it keeps no hints for {message.owner}"
@@ -166,7 +166,7 @@ class HintStores:
             return
         group_metadata = GroupMetadata(data_id=0, log_start=LOG_START, voter_status=VoterStatus.HINTS_ONLY)
         put_metadata(out.batch, partition, group_metadata)
-        self._open(partition, group_metadata, where, ring, is_new=True)
+        self._open(partition, group_metadata, place, ring, is_new=True)
 
     def update_disk_full(self) -> None:
         """Update whether the disk has space for more hints."""

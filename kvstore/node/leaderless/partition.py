@@ -97,7 +97,7 @@ class LeaderlessPartition(CausalPartition):
 
     def __init__(
         self,
-        group: GroupId,
+        partition_id: GroupId,
         group_metadata: GroupMetadata,
         ring: Ring,
         services: PartitionServices,
@@ -110,12 +110,12 @@ class LeaderlessPartition(CausalPartition):
         """Load the state and replay the log. Raises Corruption if the log is damaged: the rows are of no use then,
         either.
         """
-        super().__init__(group, group_metadata, ring, services)
+        super().__init__(partition_id, group_metadata, ring, services)
         recovering = group_metadata.voter_status == VoterStatus.RECOVERING
         members = self._members_in(ring, is_current=not recovering)
         self.state: LeaderlessState = LeaderlessState(self._engine, group_metadata.data_id, lww=settings.lww)
         tree = StateTree(self.state, bits_for(len(self.keyspace.partitions)))
-        for entry in entry_log.load(self._engine, group, self.state.applied.index):
+        for entry in entry_log.load(self._engine, partition_id, self.state.applied.index):
             self.state.replay(entry)
         self.tail = LogTail(self.state.applied.index)
         self._clock.observe(Stamp(self.state.stamp))

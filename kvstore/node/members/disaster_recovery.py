@@ -25,7 +25,7 @@ from kvstore.core.ids import METADATA_GROUP, NodeId, Term, timeline_after
 from kvstore.node.metadata.commands.recovery import Recover, recovered
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.pending_writes import PendingWrites
-from kvstore.node.replicas.kinds import CausalHost, Host
+from kvstore.node.replicas.kinds import AnyReplica, CausalReplica
 from kvstore.node.replicas.member_changes import configuration_version
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
@@ -38,18 +38,18 @@ from kvstore.replication.raft.effects import VoterForced
 
 
 def inventory_of(replicas: Replicas) -> Inventory:
-    return Inventory(replicas.metadata.epoch, {host.group: _state_of(host) for host in replicas.all()})
+    return Inventory(replicas.metadata.epoch, {replica.group: _state_of(replica) for replica in replicas.all()})
 
 
-def _state_of(host: Host) -> ReplicaState:
-    joined = host.group_metadata.joined
-    is_complete = not host.group_metadata.is_recovering
-    if isinstance(host, CausalHost) or host.has_discarded_rows:  # its log is of no use without them
+def _state_of(replica: AnyReplica) -> ReplicaState:
+    joined = replica.group_metadata.joined
+    is_complete = not replica.group_metadata.is_recovering
+    if isinstance(replica, CausalReplica) or replica.has_discarded_rows:  # its log is of no use without them
         return ReplicaState(joined, is_complete)
-    raft = host.raft
-    voters = host.raft.configuration
+    raft = replica.raft
+    voters = replica.raft.configuration
     majorities = tuple(each for each in (voters.voters, voters.outgoing) if each)
-    return ReplicaState(joined, is_complete, host.state is not None, raft.term, raft.last, raft.commit, majorities)
+    return ReplicaState(joined, is_complete, replica.state is not None, raft.term, raft.last, raft.commit, majorities)
 
 
 def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, request: RecoverRequest) -> None:
@@ -116,24 +116,24 @@ class ReplicaRecovery:
         if self._is_superseded(request):
             out.reply(handle, AdminResult())
             return
-        host = self._replicas.touch(request.target)
-        if host is None:
+        replica = self._replicas.touch(request.target)
+        if replica is None:
             raise NotReady(f"{self._me} has not opened group {request.target} yet")
         version = configuration_version(request.change, is_last_step=True)
-        if isinstance(host, MetadataGroup):
-            if host.raft.last != request.last and not host.raft.is_only_voter:
+        if isinstance(replica, MetadataGroup):
+            if replica.raft.last != request.last and not replica.raft.is_only_voter:
                 raise Unavailable("the log of the metadata group has grown since the inventory: try again")
-            version = host.raft.configurations.latest.version
-        elif host.replica_set.lineage.last_change < request.change:
+            version = replica.raft.configurations.latest.version
+        elif replica.replica_set.lineage.last_change < request.change:
             raise NotReady(f"{self._me} does not have the metadata of the recovery yet")
-        elif host.replica_set.lineage.last_change > request.change:
+        elif replica.replica_set.lineage.last_change > request.change:
             raise Unavailable(f"group {request.target} has changed since the recovery: try again")
-        if isinstance(host, CausalHost):
-            self._lifecycle.open_as_complete(out, host)
-        elif host.state is None:
+        if isinstance(replica, CausalReplica):
+            self._lifecycle.open_as_complete(out, replica)
+        elif replica.state is None:
             raise NotReady(f"the replica of group {request.target} on {self._me} is damaged, or receives a snapshot")
         else:
-            host.step_replica(out, VoterForced(Term(request.term), version))
+            replica.step_replica(out, VoterForced(Term(request.term), version))
         # a repetition writes nothing, but waits for the first one
         self._pending_writes.reply_when_persisted(out, handle, AdminResult())
 

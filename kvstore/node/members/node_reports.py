@@ -93,7 +93,7 @@ class NodeReporter:
             self._me,
             self._sizes.partition_bytes,
             self._load,
-            leads=sum(host.raft.is_leader for host in self._replicas.raft_groups()),
+            leads=sum(group.raft.is_leader for group in self._replicas.raft_groups()),
             is_leaving=me.standing is MembershipState.LEAVING,
             hint_stores=sum(1 for _ in self._replicas.hint_stores),
             ledger_entries=0 if self._ledger_hand_over.is_complete else self._ledger.entries,

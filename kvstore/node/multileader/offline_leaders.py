@@ -16,12 +16,12 @@ from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, 
 from kvstore.replication.multileader.log_shipping import OfflineRelation
 
 
-def relations_of(where: Place) -> dict[NodeId, OfflineRelation]:
+def relations_of(place: Place) -> dict[NodeId, OfflineRelation]:
     """Return the leaders that are no replicas: offline leaders, or the home cluster's nodes in an embedded database."""
-    home = where.keyspace.home
+    home = place.keyspace.home
     if home is None:
-        return {leader.name: OfflineRelation(leader.prefix) for leader in where.keyspace.offline_leaders}
-    return {home.peer(node): OfflineRelation(home.prefix, is_home=True) for node in home.replicas[where.number]}
+        return {leader.name: OfflineRelation(leader.prefix) for leader in place.keyspace.offline_leaders}
+    return {home.peer(node): OfflineRelation(home.prefix, is_home=True) for node in home.replicas[place.number]}
 
 
 def check_prefix(keyspace: Keyspace, keys: Iterable[bytes]) -> None:

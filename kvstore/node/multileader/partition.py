@@ -98,7 +98,7 @@ class MultileaderPartition(CausalPartition):
 
     def __init__(
         self,
-        group: GroupId,
+        partition_id: GroupId,
         group_metadata: GroupMetadata,
         ring: Ring,
         services: PartitionServices,
@@ -110,13 +110,13 @@ class MultileaderPartition(CausalPartition):
         """Load the state and the log. Raises Corruption if the end of the log is damaged: it is unknown then what was
         acknowledged.
         """
-        super().__init__(group, group_metadata, ring, services)
+        super().__init__(partition_id, group_metadata, ring, services)
         self._disk = self._liveness.identity.place
         """Where the disk is now. If the log was written elsewhere, this is a copy, and the original may have written
         more. Then this leader takes another actor, so that no number is used twice.
         """
         self.state: MultileaderState = MultileaderState(self._engine, group_metadata.data_id, settings.policy)
-        log = open_log(self._engine, group, Index(group_metadata.log_start.index), self.state)
+        log = open_log(self._engine, partition_id, Index(group_metadata.log_start.index), self.state)
         self._clock.observe(Stamp(max(self.state.stamp, group_metadata.collected_stamp)))
         observe_clocks(self._clock, self.replica_set.change)
         self.replica: MultileaderReplica = MultileaderReplica(
@@ -136,7 +136,7 @@ class MultileaderPartition(CausalPartition):
         self.replica.down.update(filter(self._liveness.is_down, self.replica.links))
         self._opened_at = now
         self._on_opened(now)
-        self._kept_log = KeptLogReader(self._engine, group, self.replica)
+        self._kept_log = KeptLogReader(self._engine, partition_id, self.replica)
         self.session_waits = SessionWaits()
         self._persisted_vector = self.replica.vector
         """The vector of the log on disk. It is the one in receipts, since a crash could undo the rest."""
@@ -163,16 +163,16 @@ class MultileaderPartition(CausalPartition):
             return True
         return any(map(self._liveness.has_checked_disk, peers))
 
-    def follow_settings(self, where: Place) -> None:
-        super().follow_settings(where)
-        settings = where.keyspace.settings
+    def follow_settings(self, place: Place) -> None:
+        super().follow_settings(place)
+        settings = place.keyspace.settings
         self.replica.settings = self.replica.settings._replace(topology=settings.topology, hub=settings.hub)
 
-    def update_offline_leaders(self, where: Place) -> None:
+    def update_offline_leaders(self, place: Place) -> None:
         """Link to the offline leaders that the keyspace has now."""
-        if where.keyspace is not self.keyspace:
-            self._place = where
-            self.replica.set_offline_leaders(offline_leaders.relations_of(where))
+        if place.keyspace is not self.keyspace:
+            self._place = place
+            self.replica.set_offline_leaders(offline_leaders.relations_of(place))
 
     def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
         """Handle that the metadata has other replicas for the group, or another step of their change."""

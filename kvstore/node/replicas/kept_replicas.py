@@ -34,17 +34,19 @@ class KeptReplicas:
             group = GroupId(kept_id ^ KEPT_BIT)
             if not self._has_recovered(group):
                 continue
-            host = self._replicas.touch(group)
-            if isinstance(host, MultileaderPartition) and host.restore_kept_log(out, kept_id, row.log_start.index):
+            replica = self._replicas.touch(group)
+            if isinstance(replica, MultileaderPartition) and replica.restore_kept_log(
+                out, kept_id, row.log_start.index
+            ):
                 continue
             del self._kept[kept_id]
             self._replicas.closed.delete_rows(out.batch, kept_id, row)
 
     def _has_recovered(self, group: GroupId) -> bool:
         """Return whether the replica of this group has recovered, or does not exist any more."""
-        host = self._replicas.host(group)
-        if host is not None:
-            return not host.group_metadata.is_recovering
+        replica = self._replicas.by_id(group)
+        if replica is not None:
+            return not replica.group_metadata.is_recovering
         return (
             not self._replicas.metadata_group.group_metadata.is_recovering
             and self._replicas.ring is not None

@@ -1,7 +1,7 @@
 """The registry of a node's open replicas: finds them by their ids, and passes them messages and news of peers.
 
-Most components look replicas up here; only `ReplicaLifecycle` adds and removes them. A *host* is the object that runs
-one replica: a Raft group, or a partition of the leaderless or multileader mode. In leader mode a partition is a
+Most components look replicas up here; only `ReplicaLifecycle` adds and removes them. A *replica* is this node's member
+of a Raft group, or of a partition of the leaderless or multileader mode. In leader mode a partition is a
 separate object, and the Raft group that replicates it is its *carrier*. Partitions and Raft groups share one range of
 ids (`GroupId`); group 0 holds the cluster's metadata, from which the *ring* says where each partition is.
 
@@ -23,7 +23,7 @@ from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.read_results import AnyRead
-from kvstore.node.leaderless.hint_store_host import HintStoreHost
+from kvstore.node.leaderless.hint_store_driver import HintStoreDriver
 from kvstore.node.leaderless.hint_stores import HintStores
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.liveness import Liveness
@@ -31,7 +31,7 @@ from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.closed_replicas import ClosedReplicas
-from kvstore.node.replicas.kinds import AnyHost, AnyPartition, CausalHost, Host, RaftHost
+from kvstore.node.replicas.kinds import AnyPartition, AnyRaftGroup, AnyReplica, CausalReplica, Steppable
 from kvstore.node.replicas.replica_factory import ReplicaFactory
 from kvstore.node.replicas.write_gathering import WriteGathering
 from kvstore.node.snapshots.store import SnapshotStore
@@ -90,13 +90,13 @@ class Replicas:
         )
         self.hedging = self.factory.hedging
         """Latencies of other nodes, measured by reads of leaderless partitions."""
-        self._hosts: dict[GroupId, Host] = {}
-        self._raft_groups: dict[GroupId, RaftHost] = {}
+        self._by_id: dict[GroupId, AnyReplica] = {}
+        self._raft_groups: dict[GroupId, AnyRaftGroup] = {}
         self._leader_partitions: dict[GroupId, LeaderPartition] = {}
         """The partitions in leader mode, by the numbers that clients use. Those of shared groups come at first use."""
-        self.touched: dict[GroupId, AnyHost] = {}
+        self.touched: dict[GroupId, Steppable] = {}
         """Replicas with events in this step."""
-        self.stepped: Collection[AnyHost] = ()
+        self.stepped: Collection[Steppable] = ()
         """Those of the latest step. Observers need to check only these."""
         self.gathering = WriteGathering()
         self.ring: Ring | None = None
@@ -109,34 +109,36 @@ class Replicas:
 
     # ── changes by the lifecycle ─────────────────────────────────────────────────────────────────────────────────
 
-    def add(self, host: Host, replica_set: ReplicaSet, where: Place | None = None) -> None:
-        """Add a replica. `where` is its partition, if it has a single one."""
-        host.replica_set = replica_set
-        host.voters = replica_set.nodes
-        self._hosts[host.group] = self.touched[host.group] = host
-        if not isinstance(host, CausalHost):
-            self._raft_groups[host.group] = host
-            host.start_with_replicas(replica_set)
-            self.commit_record.restore(host)
-        if where is not None and isinstance(host, PartitionGroup):
-            self._leader_partitions[host.group] = self.factory.create_leader_partition(host.group, host, where)
+    def add(self, replica: AnyReplica, replica_set: ReplicaSet, place: Place | None = None) -> None:
+        """Add a replica. `place` is its partition, if it has a single one."""
+        replica.replica_set = replica_set
+        replica.voters = replica_set.nodes
+        self._by_id[replica.group] = self.touched[replica.group] = replica
+        if not isinstance(replica, CausalReplica):
+            self._raft_groups[replica.group] = replica
+            replica.start_with_replicas(replica_set)
+            self.commit_record.restore(replica)
+        if place is not None and isinstance(replica, PartitionGroup):
+            self._leader_partitions[replica.group] = self.factory.create_leader_partition(replica.group, replica, place)
 
-    def remove(self, out: StepOutput, host: Host, error: KvError) -> None:
+    def remove(self, out: StepOutput, replica: AnyReplica, error: KvError) -> None:
         """Remove a replica, and answer the open requests of its partitions with this error."""
-        assert not isinstance(host, MetadataGroup), "group 0 is on every node"
-        if isinstance(host, CausalHost):
-            host.fail_open_requests(out, error)
-        for number in [number for number, each in self._leader_partitions.items() if each.carrier is host]:
-            self.remove_carried(out, number, error)
-        self.gathering.remove(host)
-        self.touched.pop(host.group, None)
-        self._raft_groups.pop(host.group, None)
-        del self._hosts[host.group]
+        assert not isinstance(replica, MetadataGroup), "group 0 is on every node"
+        if isinstance(replica, CausalReplica):
+            replica.fail_open_requests(out, error)
+        for partition_id in [
+            partition_id for partition_id, each in self._leader_partitions.items() if each.carrier is replica
+        ]:
+            self.remove_carried(out, partition_id, error)
+        self.gathering.remove(replica)
+        self.touched.pop(replica.group, None)
+        self._raft_groups.pop(replica.group, None)
+        del self._by_id[replica.group]
         self.removed_count += 1
 
-    def remove_carried(self, out: StepOutput, number: GroupId, error: KvError) -> None:
+    def remove_carried(self, out: StepOutput, partition_id: GroupId, error: KvError) -> None:
         """Handle that a partition has left its shared group, and answer its open requests with this error."""
-        partition = self._leader_partitions.pop(number, None)
+        partition = self._leader_partitions.pop(partition_id, None)
         if partition is not None:
             partition.fail_open_requests(out, error)
 
@@ -148,76 +150,78 @@ class Replicas:
                 partition.follow_settings(self.place_of(each.group))
             self.touch_partition(each.group)
 
-    def untouch(self, groups: Iterable[GroupId]) -> None:
-        """Handle that the hint stores of these groups were removed."""
-        for group in groups:
-            self.touched.pop(group, None)
+    def untouch(self, partition_ids: Iterable[GroupId]) -> None:
+        """Handle that the hint stores of these partitions were removed."""
+        for partition_id in partition_ids:
+            self.touched.pop(partition_id, None)
 
     # ── access ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
     def metadata_group(self) -> MetadataGroup:
-        host = self._hosts[METADATA_GROUP]
-        assert isinstance(host, MetadataGroup), "group 0 holds the metadata"
-        return host
+        replica = self._by_id[METADATA_GROUP]
+        assert isinstance(replica, MetadataGroup), "group 0 holds the metadata"
+        return replica
 
     @property
     def metadata(self) -> Metadata:
-        host = self._hosts.get(METADATA_GROUP)
-        return host.metadata if isinstance(host, MetadataGroup) else Metadata()
+        replica = self._by_id.get(METADATA_GROUP)
+        return replica.metadata if isinstance(replica, MetadataGroup) else Metadata()
 
     @property
     def stored_epoch(self) -> int:
         """The epoch of the metadata with which the node would restart."""
-        host = self._hosts.get(METADATA_GROUP)
-        return host.state.on_disk.epoch if isinstance(host, MetadataGroup) and host.state is not None else 0
+        replica = self._by_id.get(METADATA_GROUP)
+        return replica.state.on_disk.epoch if isinstance(replica, MetadataGroup) and replica.state is not None else 0
 
-    def get(self, group: GroupId) -> LeaderPartition | Host | None:
+    def get(self, group: GroupId) -> LeaderPartition | AnyReplica | None:
         """Return what clients address by this number: a partition, or group 0."""
-        return self._leader_partitions.get(group) or self._hosts.get(group) or self._first_use(group)
+        return self._leader_partitions.get(group) or self._by_id.get(group) or self._first_use(group)
 
-    def host(self, group: GroupId) -> Host | None:
+    def by_id(self, group: GroupId) -> AnyReplica | None:
         """Return the Raft group with this number, or the partition of another mode."""
-        return self._hosts.get(group)
+        return self._by_id.get(group)
 
     def _carrier_of(self, partition: GroupId) -> SharedGroup | None:
         """Return the replica of the shared group to which the ring assigns a partition."""
         carrier = None if self.ring is None else self.ring.keyspaces.carrier_of(partition)
-        host = None if carrier is None else self._hosts.get(carrier)
-        return host if isinstance(host, SharedGroup) else None
+        replica = None if carrier is None else self._by_id.get(carrier)
+        return replica if isinstance(replica, SharedGroup) else None
 
-    def _first_use(self, number: GroupId) -> LeaderPartition | None:
+    def _first_use(self, partition_id: GroupId) -> LeaderPartition | None:
         """Create the object for a partition, if a shared group on this node carries it."""
-        carrier = self._carrier_of(number)
+        carrier = self._carrier_of(partition_id)
         if carrier is None:
             return None
-        self._leader_partitions[number] = self.factory.create_leader_partition(number, carrier, self.place_of(number))
-        return self._leader_partitions[number]
+        self._leader_partitions[partition_id] = self.factory.create_leader_partition(
+            partition_id, carrier, self.place_of(partition_id)
+        )
+        return self._leader_partitions[partition_id]
 
-    def all(self) -> Iterator[Host]:
-        return iter(self._hosts.values())
+    def all(self) -> Iterator[AnyReplica]:
+        return iter(self._by_id.values())
 
-    def raft_groups(self) -> Iterator[RaftHost]:
+    def raft_groups(self) -> Iterator[AnyRaftGroup]:
         """Return group 0 and the groups of partitions in leader mode."""
         return iter(self._raft_groups.values())
 
-    def settled_raft_groups(self) -> Iterator[RaftHost]:
+    def settled_raft_groups(self) -> Iterator[AnyRaftGroup]:
         """Return the same, without the replicas that are just being added to this node or removed from it."""
         return filter(self.is_settled, self._raft_groups.values())
 
-    def is_settled(self, host: RaftHost) -> bool:
+    def is_settled(self, replica: AnyRaftGroup) -> bool:
         """Return whether no running move adds this replica to the node or removes it."""
-        change = change_of(self.metadata.changes, host.group)
-        me = host.raft.me
-        return change is None or host.group == METADATA_GROUP or (me in change.before and me in change.after)
+        change = change_of(self.metadata.changes, replica.group)
+        me = replica.raft.me
+        return change is None or replica.group == METADATA_GROUP or (me in change.before and me in change.after)
 
     def leaderless_partitions(self) -> Iterator[LeaderlessPartition]:
         """Return the partitions in leaderless mode."""
-        return (host for host in self._hosts.values() if isinstance(host, LeaderlessPartition))
+        return (replica for replica in self._by_id.values() if isinstance(replica, LeaderlessPartition))
 
     def multileader_partitions(self) -> Iterator[MultileaderPartition]:
         """Return the partitions in multileader mode."""
-        return (host for host in self._hosts.values() if isinstance(host, MultileaderPartition))
+        return (replica for replica in self._by_id.values() if isinstance(replica, MultileaderPartition))
 
     def leader_partitions(self, *, only_used: bool = False) -> Iterator[LeaderPartition]:
         """Return the partitions in leader mode. Without `only_used`, this creates an object for each."""
@@ -232,43 +236,43 @@ class Replicas:
         transactions.
         """
         found: list[LeaderPartition] = []
-        for host in self._raft_groups.values():
-            if not isinstance(host, PartitionGroup) or not host.raft.is_leader:
+        for group in self._raft_groups.values():
+            if not isinstance(group, PartitionGroup) or not group.raft.is_leader:
                 continue
-            if host.on_heartbeat(out, is_open):
-                self.touched[host.group] = host
-            for number in host.with_open_transactions():
-                partition = self.partition(number)
-                if isinstance(partition, LeaderPartition) and partition.carrier is host:
+            if group.on_heartbeat(out, is_open):
+                self.touched[group.group] = group
+            for partition_id in group.with_open_transactions():
+                partition = self.partition(partition_id)
+                if isinstance(partition, LeaderPartition) and partition.carrier is group:
                     found.append(partition)
         return found
 
-    def raft_group(self, group: GroupId) -> RaftHost | None:
+    def raft_group(self, group: GroupId) -> AnyRaftGroup | None:
         """Return the replica of a Raft group, by its number or that of a partition; None in other modes."""
-        host = self.log_host(group)
-        return None if isinstance(host, CausalHost) else host
+        replica = self.replica_of(group)
+        return None if isinstance(replica, CausalReplica) else replica
 
-    def log_host(self, group: GroupId) -> Host | None:
+    def replica_of(self, group: GroupId) -> AnyReplica | None:
         """Return what replicates a partition, or the group with this number."""
         partition = self._leader_partitions.get(group)
         if partition is not None:
             return partition.carrier
-        return self._hosts.get(group) or self._carrier_of(group)
+        return self._by_id.get(group) or self._carrier_of(group)
 
     def leaderless_partition(self, partition_id: GroupId) -> LeaderlessPartition | None:
         """Return the replica of a leaderless partition; None in other modes."""
-        host = self._hosts.get(partition_id)
-        return host if isinstance(host, LeaderlessPartition) else None
+        replica = self._by_id.get(partition_id)
+        return replica if isinstance(replica, LeaderlessPartition) else None
 
     def multileader_partition(self, partition_id: GroupId) -> MultileaderPartition | None:
         """Return the replica of a multileader partition; None in other modes."""
-        host = self._hosts.get(partition_id)
-        return host if isinstance(host, MultileaderPartition) else None
+        replica = self._by_id.get(partition_id)
+        return replica if isinstance(replica, MultileaderPartition) else None
 
-    def causal_partition(self, partition_id: GroupId) -> CausalHost | None:
+    def causal_partition(self, partition_id: GroupId) -> CausalReplica | None:
         """Return the replica of a partition in which any replica accepts writes; None in leader mode."""
-        host = self._hosts.get(partition_id)
-        return host if isinstance(host, CausalHost) else None
+        replica = self._by_id.get(partition_id)
+        return replica if isinstance(replica, CausalReplica) else None
 
     def set_repair_paused(self, is_paused: bool) -> None:
         """Fault injection: pause or resume hinted handoff and anti-entropy of all leaderless partitions."""
@@ -286,19 +290,19 @@ class Replicas:
         """Return those of the partitions that have the keyspace and the group of `first`."""
         partitions = {}
         keyspace = first.settings.keyspace
-        for number in dict.fromkeys(numbers):
-            each = self.partition(number)
+        for partition_id in dict.fromkeys(numbers):
+            each = self.partition(partition_id)
             if (
                 isinstance(each, LeaderPartition)
                 and each.carrier is first.carrier
                 and each.settings.keyspace == keyspace
             ):
-                partitions[number] = each
+                partitions[partition_id] = each
         return partitions
 
     def data_id_of(self, partition: GroupId) -> int | None:
         """Return the data id of a partition's rows; None if it is not here, or while its state is being replaced."""
-        replica = self.log_host(partition)
+        replica = self.replica_of(partition)
         if isinstance(replica, PartitionGroup):
             return replica.data_of(partition)
         if replica is None:
@@ -321,29 +325,29 @@ class Replicas:
             )
         return place
 
-    def touch(self, group: GroupId) -> Host | None:
+    def touch(self, group: GroupId) -> AnyReplica | None:
         """Return the replica of a group for changes: the node will complete the step for it."""
-        host = self._hosts.get(group)
-        if host is not None:
-            self.touched[group] = host
-        return host
+        replica = self._by_id.get(group)
+        if replica is not None:
+            self.touched[group] = replica
+        return replica
 
-    def touch_partition(self, partition: GroupId) -> Host | None:
+    def touch_partition(self, partition: GroupId) -> AnyReplica | None:
         """Return what replicates a partition, or group 0, in the same way.
 
         After a hand-over, the partition's number still appears in late messages of its former group.
         """
-        host = self.log_host(partition)
-        return None if host is None else self.touch(host.group)
+        replica = self.replica_of(partition)
+        return None if replica is None else self.touch(replica.group)
 
-    def touch_hint_store(self, partition_id: GroupId) -> HintStoreHost | None:
-        """Return the hint store for a group's replicas, in the same way."""
+    def touch_hint_store(self, partition_id: GroupId) -> HintStoreDriver | None:
+        """Return the hint store of a partition, in the same way."""
         hint_store = self.hint_stores.get(partition_id)
         if hint_store is not None:
             self.touched[partition_id] = hint_store
         return hint_store
 
-    def end_step(self) -> Collection[AnyHost]:
+    def end_step(self) -> Collection[Steppable]:
         """Return the replicas that were touched in this step. The next step begins with none."""
         self.stepped = self.touched.values()
         self.touched = {}
@@ -351,10 +355,10 @@ class Replicas:
 
     def receive(self, out: StepOutput, group: GroupId, sender: NodeId, message: PeerMessage) -> None:
         """Pass a message to the replica of its group, or to a hint store for one of the group's replicas."""
-        host = self._hosts.get(group)
-        if host is not None:
-            self.touched[group] = host
-            host.receive(out, sender, message)  # type: ignore[arg-type]  # the message is of its mode
+        replica = self._by_id.get(group)
+        if replica is not None:
+            self.touched[group] = replica
+            replica.receive(out, sender, message)  # type: ignore[arg-type]  # the message is of its mode
             return
         if self.hint_stores.get(group) is None:
             self.hint_stores.on_first_message(out, group, sender, message, self.ring)
@@ -364,7 +368,7 @@ class Replicas:
 
     def on_no_room_for_snapshot(self, out: StepOutput, group: GroupId, chunk: SnapshotChunk) -> None:
         """Handle that a chunk of a snapshot is dropped, because the disk is full."""
-        if isinstance(host := self.touch(group), SharedGroup) and host.make_room_for_snapshot(out, chunk):
+        if isinstance(replica := self.touch(group), SharedGroup) and replica.make_room_for_snapshot(out, chunk):
             self.discards += 1
 
     def on_offline_leader_messages(
@@ -373,49 +377,50 @@ class Replicas:
         """Pass messages of an offline leader to the partitions."""
         self.offline_leader_message_at[peer] = out.now.wall
         for group, message in messages:
-            host = self.touch(group)
-            if isinstance(host, MultileaderPartition) and host.serves_offline_leaders:
-                host.receive(out, peer, message)
+            partition = self.touch(group)
+            if isinstance(partition, MultileaderPartition) and partition.serves_offline_leaders:
+                partition.receive(out, peer, message)
 
     def on_home_refused(self, out: StepOutput, keyspace: str) -> None:
         """Notify the partitions of an offline leader that their cluster no longer synchronizes them."""
-        for host in list(self.multileader_partitions()):
-            if host.replica.is_offline_leader and self.place_of(host.group).keyspace.name == keyspace:
-                self.touch(host.group)
-                host.step_replica(out, HomeRefused())
+        for partition in list(self.multileader_partitions()):
+            if partition.replica.is_offline_leader and self.place_of(partition.group).keyspace.name == keyspace:
+                self.touch(partition.group)
+                partition.step_replica(out, HomeRefused())
 
     # ── all replicas ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_peer_up(self, out: StepOutput, peer: NodeId, *, restarted: bool = False) -> None:
         """Notify every group with a replica on this peer that it is up."""
-        for host in self._touch_groups_of(peer):
-            host.on_peer_up(out, peer, restarted=restarted)
+        for replica in self._touch_groups_of(peer):
+            replica.on_peer_up(out, peer, restarted=restarted)
 
     def on_peer_down(self, out: StepOutput, peer: NodeId) -> None:
         """Notify every group with a replica on this peer that it is down."""
-        for host in self._touch_groups_of(peer):
-            host.on_peer_down(out, peer)
+        for replica in self._touch_groups_of(peer):
+            replica.on_peer_down(out, peer)
 
-    def _touch_groups_of(self, peer: NodeId) -> list[AnyHost]:
-        found: dict[GroupId, AnyHost] = {
-            group: host
-            for group, host in self._hosts.items()
-            if not isinstance(host, CausalHost) or peer in host.related_nodes  # any node may become a Raft member
+    def _touch_groups_of(self, peer: NodeId) -> list[Steppable]:
+        found: dict[GroupId, Steppable] = {
+            group: replica
+            for group, replica in self._by_id.items()
+            if not isinstance(replica, CausalReplica)
+            or peer in replica.related_nodes  # any node may become a Raft member
         }
-        found.update((host.group, host) for host in self.hint_stores if peer in host.hint_store.heirs)
+        found.update((driver.group, driver) for driver in self.hint_stores if peer in driver.hint_store.heirs)
         self.touched.update(found)
         return list(found.values())
 
     def on_stopping(self, out: StepOutput) -> None:
         """Prepare all replicas for the end of the process."""
-        for host in (*self.leaderless_partitions(), *self.multileader_partitions()):
-            self.touch(host.group)
-            host.on_stopping(out)
+        for partition in (*self.leaderless_partitions(), *self.multileader_partitions()):
+            self.touch(partition.group)
+            partition.on_stopping(out)
         self.transfer_leaderships(out)
 
     def transfer_leaderships(self, out: StepOutput) -> None:
         """Transfer every leadership to another node."""
-        for host in list(self.raft_groups()):
-            if host.raft.is_leader and not host.raft.is_only_voter:
-                self.touched[host.group] = host
-                host.step_replica(out, TransferLeadership())
+        for group in list(self.raft_groups()):
+            if group.raft.is_leader and not group.raft.is_only_voter:
+                self.touched[group.group] = group
+                group.step_replica(out, TransferLeadership())

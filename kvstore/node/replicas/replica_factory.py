@@ -32,7 +32,7 @@ from kvstore.node.leaderless.partition import LeaderlessPartition, TrafficLimits
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.replicas.kinds import DataHost
+from kvstore.node.replicas.kinds import DataReplica
 from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.snapshots.throttle import MoveThrottle
@@ -144,21 +144,31 @@ class ReplicaFactory:
         )
 
     def create_partition(
-        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place, now: Instant, ring: Ring
-    ) -> DataHost:
+        self,
+        batch: DiskBatch,
+        partition_id: GroupId,
+        group_metadata: GroupMetadata,
+        place: Place,
+        now: Instant,
+        ring: Ring,
+    ) -> DataReplica:
         """Create the replica of a partition, by the mode of its keyspace. In leader mode that is its Raft group.
 
         Raises Corruption if its log is damaged, unless Raft can replace that. A replica of the other modes would have
         to begin empty, and its rows may be the last copy.
         """
-        replicas = where.partition.replicas
-        if where.keyspace.settings.mode == "leaderless":
-            return self._open_leaderless_partition(group, group_metadata, where, ring, now)
-        if where.keyspace.settings.mode == "multileader":
-            return self._open_multileader_partition(group, group_metadata, where, ring, now)
-        raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
-        settings = partition_settings(where.keyspace)
-        return SinglePartitionGroup(group, raft, group_metadata, self._context, engine=self._engine, settings=settings)
+        replicas = place.partition.replicas
+        if place.keyspace.settings.mode == "leaderless":
+            return self._open_leaderless_partition(partition_id, group_metadata, place, ring, now)
+        if place.keyspace.settings.mode == "multileader":
+            return self._open_multileader_partition(partition_id, group_metadata, place, ring, now)
+        raft, group_metadata = self._create_raft_replica(
+            batch, partition_id, group_metadata, replicas, replicas[0], now
+        )
+        settings = partition_settings(place.keyspace)
+        return SinglePartitionGroup(
+            partition_id, raft, group_metadata, self._context, engine=self._engine, settings=settings
+        )
 
     def create_shared_group(
         self,
@@ -178,14 +188,16 @@ class ReplicaFactory:
             group, raft, group_metadata, self._context, engine=self._engine, rows=rows, sealed_rows=sealed_rows
         )
 
-    def create_leader_partition(self, group: GroupId, carrier: PartitionGroup, where: Place) -> LeaderPartition:
+    def create_leader_partition(self, partition_id: GroupId, carrier: PartitionGroup, place: Place) -> LeaderPartition:
         """Create what serves the requests for a partition of a Raft group."""
-        return LeaderPartition(group, carrier, me=self._me, where=where, clock=self._clock, forward=self._forward)
+        return LeaderPartition(
+            partition_id, carrier, me=self._me, place=place, clock=self._clock, forward=self._forward
+        )
 
-    def leaderless_settings(self, where: Place) -> LeaderlessSettings:
+    def leaderless_settings(self, place: Place) -> LeaderlessSettings:
         """Return the settings for replicas and hint stores of a partition."""
         config = self._config.leaderless
-        settings = where.keyspace.settings
+        settings = place.keyspace.settings
         return LeaderlessSettings(
             settings.write_quorum,
             lww=settings.conflicts == "lww",
@@ -198,7 +210,7 @@ class ReplicaFactory:
         )
 
     def _open_leaderless_partition(
-        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, now: Instant
+        self, group: GroupId, group_metadata: GroupMetadata, place: Place, ring: Ring, now: Instant
     ) -> LeaderlessPartition:
         return LeaderlessPartition(
             group,
@@ -206,13 +218,13 @@ class ReplicaFactory:
             ring,
             self._causal_services,
             rng=Random(self._rng.getrandbits(64)),
-            settings=self.leaderless_settings(where),
+            settings=self.leaderless_settings(place),
             limits=TrafficLimits(self._exchanges, self.throttle, self.hedging),
             now=now.monotonic,
         )
 
     def _open_multileader_partition(
-        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, now: Instant
+        self, group: GroupId, group_metadata: GroupMetadata, place: Place, ring: Ring, now: Instant
     ) -> MultileaderPartition:
         config = self._config.multileader
         return MultileaderPartition(
@@ -223,16 +235,16 @@ class ReplicaFactory:
             now=now.monotonic,
             rng=Random(self._rng.getrandbits(64)),
             settings=MultileaderSettings(
-                policy=policy_of(where.keyspace.settings.conflicts),
-                merger=self.functions.get(where.keyspace.settings.function),
-                value_bytes_max=where.keyspace.settings.value_bytes_max,
-                topology=where.keyspace.settings.topology,
-                hub=where.keyspace.settings.hub,
+                policy=policy_of(place.keyspace.settings.conflicts),
+                merger=self.functions.get(place.keyspace.settings.function),
+                value_bytes_max=place.keyspace.settings.value_bytes_max,
+                topology=place.keyspace.settings.topology,
+                hub=place.keyspace.settings.hub,
                 retry_ms=Millis(config.retry_ms),
                 stuck_ms=Millis(config.stuck_ms),
                 log_bytes_max=config.log_bytes_max,
                 throttle=self._copy_throttle.charge,
-            ).for_one_of(len(where.keyspace.partitions), is_offline_leader=where.keyspace.home is not None),
+            ).for_one_of(len(place.keyspace.partitions), is_offline_leader=place.keyspace.home is not None),
         )
 
     def create_metadata(

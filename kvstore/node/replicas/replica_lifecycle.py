@@ -29,7 +29,7 @@ from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.kept_replicas import KeptReplicas
-from kvstore.node.replicas.kinds import CausalHost, Host
+from kvstore.node.replicas.kinds import AnyReplica, CausalReplica
 from kvstore.node.replicas.recovery_floor import load_floor, put_floor
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.step_output import StepOutput
@@ -90,14 +90,17 @@ class ReplicaLifecycle:
         if METADATA_GROUP not in found:
             voter_status = VoterStatus.RECOVERING if wiped else VoterStatus.VOTER
             found[METADATA_GROUP] = self._factory.create_metadata(batch, METADATA_GROUP, voter_status)
-        host = self._factory.create_metadata_group(batch, found[METADATA_GROUP], now, self._follow_ring)
-        self._replicas.add(host, host.metadata.ring().replica_set(METADATA_GROUP) or ReplicaSet(host.raft.voters))
-        if host.damage:
+        metadata_group = self._factory.create_metadata_group(batch, found[METADATA_GROUP], now, self._follow_ring)
+        self._replicas.add(
+            metadata_group,
+            metadata_group.metadata.ring().replica_set(METADATA_GROUP) or ReplicaSet(metadata_group.raft.voters),
+        )
+        if metadata_group.damage:
             self._unopened = found
-        elif host.metadata.epoch:
-            if host.metadata.member_list is None and not self._factory.has_member_list:
-                check_founders(self._config, [node.id for node in host.metadata.nodes], must_be_all=True)
-            self._open_found(batch, found, host.metadata, now)
+        elif metadata_group.metadata.epoch:
+            if metadata_group.metadata.member_list is None and not self._factory.has_member_list:
+                check_founders(self._config, [node.id for node in metadata_group.metadata.nodes], must_be_all=True)
+            self._open_found(batch, found, metadata_group.metadata, now)
         else:
             self._closed.ahead = {group: row for group, row in found.items() if group != METADATA_GROUP}
 
@@ -167,34 +170,34 @@ class ReplicaLifecycle:
         ring: Ring,
     ) -> None:
         """Open a replica from its row, and add it to the registry."""
-        where = ring.place_of(group)
-        if where is None:
+        place = ring.place_of(group)
+        if place is None:
             shared = self._factory.create_shared_group(
                 batch, group, group_metadata, replica_set.replicas, now, self._sealed_rows
             )
             self._replicas.add(shared, replica_set)
         else:
-            host = self._factory.create_partition(batch, group, group_metadata, where, now, ring)
-            self._replicas.add(host, replica_set, where)
-            if isinstance(host, MultileaderPartition):
-                host.replica.has_kept_log = self._kept.has_copy_of(group)
-            if isinstance(host, LeaderlessPartition) and not host.replica.configuration.is_current:
+            partition = self._factory.create_partition(batch, group, group_metadata, place, now, ring)
+            self._replicas.add(partition, replica_set, place)
+            if isinstance(partition, MultileaderPartition):
+                partition.replica.has_kept_log = self._kept.has_copy_of(group)
+            if isinstance(partition, LeaderlessPartition) and not partition.replica.configuration.is_current:
                 self._inactive.add(group)
-            elif isinstance(host, MultileaderPartition) and not self.is_metadata_current():
-                host.deactivate()
+            elif isinstance(partition, MultileaderPartition) and not self.is_metadata_current():
+                partition.deactivate()
                 self._inactive.add(group)
 
-    def open_as_complete(self, out: StepOutput, host: CausalHost) -> None:
+    def open_as_complete(self, out: StepOutput, partition: CausalReplica) -> None:
         """Open a new, empty replica again as a complete one: its partition has no other replica to fill it."""
-        if host.group_metadata.is_recovering and self._replicas.ring is not None:
-            self._close(out, host, NotReady("the replica is opened again"))
-            row = host.group_metadata.with_voter_status(VoterStatus.VOTER)
-            put_metadata(out.batch, host.group, row)
-            self._create(out.batch, host.group, row, host.replica_set, out.now, self._replicas.ring)
+        if partition.group_metadata.is_recovering and self._replicas.ring is not None:
+            self._close(out, partition, NotReady("the replica is opened again"))
+            row = partition.group_metadata.with_voter_status(VoterStatus.VOTER)
+            put_metadata(out.batch, partition.group, row)
+            self._create(out.batch, partition.group, row, partition.replica_set, out.now, self._replicas.ring)
 
     def _partition_group(self, group: GroupId) -> PartitionGroup | None:
-        host = self._replicas.host(group)
-        return host if isinstance(host, PartitionGroup) else None
+        replica = self._replicas.by_id(group)
+        return replica if isinstance(replica, PartitionGroup) else None
 
     def _notify_groups(self, metadata: Metadata) -> None:
         """Pass the metadata to the Raft groups. Those that may have to change their logs get a step."""
@@ -205,11 +208,11 @@ class ReplicaLifecycle:
         for group in metadata.groups:
             if isinstance(shared := replicas.touch(group.id), SharedGroup):
                 shared.size = group.size
-        for host in replicas.raft_groups() if metadata.level >= GROUPS_LEVEL else ():
-            if isinstance(host, PartitionGroup):
-                host.changes.follow(view)
-                if host.seals() or (hand_over is not None and hand_over.source == host.group):
-                    replicas.touch(host.group)
+        for replica in replicas.raft_groups() if metadata.level >= GROUPS_LEVEL else ():
+            if isinstance(replica, PartitionGroup):
+                replica.changes.follow(view)
+                if replica.seals() or (hand_over is not None and hand_over.source == replica.group):
+                    replicas.touch(replica.group)
 
     # ── changes of the ring ───────────────────────────────────────────────────────────────────────────────────────────
 
@@ -251,7 +254,7 @@ class ReplicaLifecycle:
         for group, replica_set in self._groups_here(ring, keyspaces).items():
             if group in closed:
                 continue
-            if (known := self._replicas.host(group)) is None and self._has_hint_log(group):
+            if (known := self._replicas.by_id(group)) is None and self._has_hint_log(group):
                 self._closed.deleted.add(group)
             elif known is None:
                 group_metadata = load_metadata(self._engine, group)
@@ -262,9 +265,9 @@ class ReplicaLifecycle:
                 self._replicas.touch(group)
                 known.follow_ring(out, ring)
             elif isinstance(known, MultileaderPartition):
-                where = ring.place_of(group)
-                assert where is not None, "the ring names the partition"
-                known.update_offline_leaders(where)
+                place = ring.place_of(group)
+                assert place is not None, "the ring names the partition"
+                known.update_offline_leaders(place)
 
     def _follow_keyspace(self, out: StepOutput, before: Keyspace, after: Keyspace | None) -> None:
         """Handle that a keyspace was dropped, has new settings, or has partitions in other Raft groups."""
@@ -281,16 +284,16 @@ class ReplicaLifecycle:
 
     def _follow_replica_sets(self, out: StepOutput, ring: Ring) -> None:
         """Pass changes of their sets to the replicas, and close those that have moved to other nodes."""
-        for host in list(self._replicas.all()):
-            replica_set = ring.replica_set(host.group)
-            if replica_set is None or replica_set == host.replica_set:
+        for replica in list(self._replicas.all()):
+            replica_set = ring.replica_set(replica.group)
+            if replica_set is None or replica_set == replica.replica_set:
                 continue
-            if host.group == METADATA_GROUP or self._is_current(host.group_metadata, replica_set):
-                self._replicas.touch(host.group)
-                host.follow_replicas(out, replica_set)
+            if replica.group == METADATA_GROUP or self._is_current(replica.group_metadata, replica_set):
+                self._replicas.touch(replica.group)
+                replica.follow_replicas(out, replica_set)
             else:
-                self._close(out, host, NoLeader(REMOVED))
-                self._drop_rows(host.group, host.group_metadata)
+                self._close(out, replica, NoLeader(REMOVED))
+                self._drop_rows(replica.group, replica.group_metadata)
         metadata = self._replicas.metadata
         for group, row in list(self._closed.ahead.items()):
             if self._is_ahead(metadata, group, row):
@@ -308,9 +311,9 @@ class ReplicaLifecycle:
     def _close_removed_groups(self, out: StepOutput, older: Ring, ring: Ring) -> None:
         """Close the replicas of shared groups that were emptied and removed."""
         for group in sorted({each.id for each in older.groups} - {each.id for each in ring.groups}):
-            if (host := self._replicas.host(group)) is not None:
-                self._close(out, host, NoLeader(MOVED))
-                self._drop_rows(group, host.group_metadata)
+            if (replica := self._replicas.by_id(group)) is not None:
+                self._close(out, replica, NoLeader(MOVED))
+                self._drop_rows(group, replica.group_metadata)
 
     def _drop_rows(self, group: GroupId, row: GroupMetadata) -> None:
         """Delete the rows of a closed replica when the present metadata is on disk."""
@@ -320,14 +323,14 @@ class ReplicaLifecycle:
 
     def _remove_partition(self, out: StepOutput, partition: Partition, error: KvError) -> None:
         """Handle that a partition was dropped, or has left its group."""
-        host = self._replicas.host(partition.group)
-        if host is None:
+        replica = self._replicas.by_id(partition.group)
+        if replica is None:
             self._replicas.remove_carried(out, partition.group, error)
-        elif isinstance(host, PartitionGroup) and self._was_emptied(self._replicas.metadata, host.group):
-            self._close_emptied(out, host)
+        elif isinstance(replica, PartitionGroup) and self._was_emptied(self._replicas.metadata, replica.group):
+            self._close_emptied(out, replica)
         else:
-            self._close(out, host, error)
-            self._drop_rows(host.group, host.group_metadata)
+            self._close(out, replica, error)
+            self._drop_rows(replica.group, replica.group_metadata)
 
     def _initial_voter_status(self, notified_up_to: Index | None) -> VoterStatus:
         """Return how a replica starts that the node learns of from a change after this index (None: unknown).
@@ -342,12 +345,12 @@ class ReplicaLifecycle:
         """Return whether this disk has every replica that the current metadata assigns to it, and none recovers."""
         if self._replicas.ring is None or not self.is_metadata_current():
             return False
-        return not any(host.group_metadata.is_recovering for host in self._replicas.all())
+        return not any(replica.group_metadata.is_recovering for replica in self._replicas.all())
 
-    def _close(self, out: StepOutput, host: Host, error: KvError) -> None:
+    def _close(self, out: StepOutput, replica: AnyReplica, error: KvError) -> None:
         """Close a replica, and answer its open requests with this error."""
-        self._replicas.remove(out, host, error)
-        self._snapshots.close_all(host.group)
+        self._replicas.remove(out, replica, error)
+        self._snapshots.close_all(replica.group)
 
     @staticmethod
     def _was_emptied(metadata: Metadata, group: GroupId) -> bool:
@@ -356,10 +359,10 @@ class ReplicaLifecycle:
             return True
         return metadata.keyspaces.carrier_of(group) is not None
 
-    def _close_emptied(self, out: StepOutput, host: PartitionGroup) -> None:
-        is_complete = host.flushed_seal(host.group) is not None
-        self._close(out, host, NoLeader(MOVED))
-        self._sealed_rows.add_emptied(out.batch, host.group, host.group_metadata, is_complete=is_complete)
+    def _close_emptied(self, out: StepOutput, replica: PartitionGroup) -> None:
+        is_complete = replica.flushed_seal(replica.group) is not None
+        self._close(out, replica, NoLeader(MOVED))
+        self._sealed_rows.add_emptied(out.batch, replica.group, replica.group_metadata, is_complete=is_complete)
 
     def _remove_emptied(self, out: StepOutput) -> None:
         """Delete emptied groups, once the metadata on disk shows that their hand-overs have ended."""
@@ -400,10 +403,10 @@ class ReplicaLifecycle:
 
     def is_metadata_current(self) -> bool:
         """Return whether the metadata is as new as any that was on a lost disk."""
-        host = self._replicas.metadata_group
-        if host.group_metadata.is_recovering or host.state is None:
+        metadata_group = self._replicas.metadata_group
+        if metadata_group.group_metadata.is_recovering or metadata_group.state is None:
             return False
-        return host.state.applied.index >= (self._floor or 0)
+        return metadata_group.state.applied.index >= (self._floor or 0)
 
     def _activate(self, out: StepOutput) -> None:
         """Let the inactive replicas take part once the metadata is current."""
@@ -422,13 +425,13 @@ class ReplicaLifecycle:
 
     def finish(self, out: StepOutput) -> None:
         """Handle that group 0 has recovered, or was flushed."""
-        host = self._replicas.metadata_group
-        if host.has_recovered:
-            host.has_recovered = False
-            self._floor = host.raft.last.index
+        metadata_group = self._replicas.metadata_group
+        if metadata_group.has_recovered:
+            metadata_group.has_recovered = False
+            self._floor = metadata_group.raft.last.index
             put_floor(out.batch, self._floor)
-        if host.state is not None:
-            self._closed.delete_dropped(out.batch, host.state.flushed.index)
+        if metadata_group.state is not None:
+            self._closed.delete_dropped(out.batch, metadata_group.state.flushed.index)
         if self._inactive:
             self._activate(out)
 

@@ -1,6 +1,6 @@
 """Group commit across replicas: decides at the end of each step whether they may propose the writes they collected.
 
-A *host* is the object that runs one replica, and it is *touched* if it had an event in this step.
+A replica is *touched* if it had an event in this step.
 
 The writes that the replicas have collected become log entries together. They are held back while earlier entries are
 undecided, or on too few disks, for `GATHER_MS` or `GATHER_COMMANDS` at most. So all partitions that a node leads or
@@ -16,7 +16,7 @@ from collections.abc import Sequence
 
 from kvstore.core.ids import NEVER, GroupId, Millis
 from kvstore.node.pending_writes import PendingBatch
-from kvstore.node.replicas.kinds import AnyHost, Host
+from kvstore.node.replicas.kinds import AnyReplica, Steppable
 from kvstore.node.step_output import StepOutput
 
 GATHER_COMMANDS = 128
@@ -28,8 +28,8 @@ class WriteGathering:
     """The replicas with collected writes, and those whose entries are undecided."""
 
     def __init__(self) -> None:
-        self._gathering: dict[GroupId, AnyHost] = {}
-        self._proposed: deque[AnyHost] = deque()
+        self._gathering: dict[GroupId, Steppable] = {}
+        self._proposed: deque[Steppable] = deque()
         self._proposed_at = Millis(0)
         self._waits_for_batch = 0
         """The number of the last batch that was pending when the first write was collected."""
@@ -38,7 +38,7 @@ class WriteGathering:
         self.wake_at = NEVER
         """When collected writes are proposed; NEVER if there are none, or if only the disk delays them."""
 
-    def finish(self, out: StepOutput, touched: dict[GroupId, AnyHost], pending: Sequence[PendingBatch]) -> None:
+    def finish(self, out: StepOutput, touched: dict[GroupId, Steppable], pending: Sequence[PendingBatch]) -> None:
         """Let the replicas with events in this step propose and answer. If collected writes are proposed now, their
         replicas are added to `touched`.
         """
@@ -57,16 +57,16 @@ class WriteGathering:
             if gathering:
                 touched.update(gathering)
                 gathering.clear()
-        for host in [*touched.values()]:
-            if host.finish(out, may_propose=may_propose):
-                proposed.append(host)
+        for replica in [*touched.values()]:
+            if replica.finish(out, may_propose=may_propose):
+                proposed.append(replica)
                 self._proposed_at = now
-            if host.has_collected_writes:
-                gathering[host.group] = host
+            if replica.has_collected_writes:
+                gathering[replica.group] = replica
         is_delayed = gathering and self._proposed_at + GATHER_MS > now
         self.wake_at = Millis(self._proposed_at + GATHER_MS) if is_delayed else NEVER
 
-    def remove(self, host: Host) -> None:
+    def remove(self, replica: AnyReplica) -> None:
         """Remove a replica that was closed."""
-        self._gathering.pop(host.group, None)
-        self._proposed = deque(each for each in self._proposed if each is not host)
+        self._gathering.pop(replica.group, None)
+        self._proposed = deque(each for each in self._proposed if each is not replica)

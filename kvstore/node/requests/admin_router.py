@@ -21,7 +21,7 @@ from kvstore.node.members.identity import Identity
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.leader import LeaderRequest, MetadataLeader
 from kvstore.node.metadata.level_raise import LevelRaise
-from kvstore.node.replicas.kinds import CausalHost
+from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import (
     AcknowledgeLossRequest,
@@ -170,36 +170,36 @@ class AdminRouter:
     ) -> None:
         if isinstance(request, CreateKeyspaceRequest) and request.settings.function:
             self._functions.check(request.settings.function, self._me)
-        host = self._replicas.touch_partition(request.group)
-        if host is None and request.group != METADATA_GROUP:
+        replica = self._replicas.touch_partition(request.group)
+        if replica is None and request.group != METADATA_GROUP:
             replicas = self._replicas.place_of(request.group).partition.replicas
             self._redirects.to_leader(out, handle, request, self._redirects.preferred_replica(out, replicas), forwarded)
             return
-        if host is None:
+        if replica is None:
             raise NotReady("the node has not been founded yet")
-        if isinstance(host, CausalHost):
+        if isinstance(replica, CausalReplica):
             raise WrongMode("every replica of this partition accepts writes: there is no leadership to transfer")
-        if not host.raft.is_leader:
-            self._redirects.to_leader(out, handle, request, host.raft.leader, forwarded)
+        if not replica.raft.is_leader:
+            self._redirects.to_leader(out, handle, request, replica.raft.leader, forwarded)
         elif isinstance(request, TransferRequest):
-            host.step_replica(out, raft.TransferLeadership(NodeId(request.to) if request.to else None))
+            replica.step_replica(out, raft.TransferLeadership(NodeId(request.to) if request.to else None))
             out.reply(handle, AdminResult())
         else:
-            assert isinstance(host, MetadataGroup), "changes of the cluster go to group 0"
-            self._metadata_leader.on_request(out, handle, host, request)
+            assert isinstance(replica, MetadataGroup), "changes of the cluster go to group 0"
+            self._metadata_leader.on_request(out, handle, replica, request)
 
     def _leaderless_partition(self, partition_id: GroupId) -> LeaderlessPartition:
         """Return this node's leaderless replica of a partition. Raises WrongMode or InvalidRequest if there is none."""
         place = self._replicas.place_of(partition_id)
-        host = self._replicas.touch(partition_id)
+        replica = self._replicas.touch(partition_id)
         if place.keyspace.settings.mode != "leaderless":
             raise WrongMode(
                 f"{place.keyspace.name} is in {place.keyspace.settings.mode} mode: its replicas follow logs, and "
                 "need no comparison"
             )
-        if not isinstance(host, LeaderlessPartition):
+        if not isinstance(replica, LeaderlessPartition):
             raise InvalidRequest(f"{self._me} holds no replica of partition {place.number} of {place.keyspace.name}")
-        return host
+        return replica
 
     def _check_founded(self) -> None:
         if not self._identity.founded:

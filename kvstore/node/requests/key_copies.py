@@ -31,12 +31,12 @@ class KeyCopy(msgspec.Struct, frozen=True, kw_only=True):
     is_leader: bool = False
 
 
-def read_key_copy(replicas: Replicas, group: GroupId, key: bytes, wall: Millis) -> KeyCopy:
+def read_key_copy(replicas: Replicas, partition_id: GroupId, key: bytes, wall: Millis) -> KeyCopy:
     """Return this node's copy of a key. Raises Corruption, NotReady or RequestTooLarge."""
-    partition = replicas.partition(group)
+    partition = replicas.partition(partition_id)
     if partition is None:
-        host = replicas.hint_stores.get(group)
-        return KeyCopy(is_replica=False, hints_for=() if host is None else host.hint_store.owners_of(key))
+        driver = replicas.hint_stores.get(partition_id)
+        return KeyCopy(is_replica=False, hints_for=() if driver is None else driver.hint_store.owners_of(key))
     if isinstance(partition, LeaderPartition):
         return _applied_copy(partition, key, wall)
     versions = visible_at(partition.state.record(key), wall)

@@ -119,13 +119,13 @@ class ReadRouter:
         ):
             self._feeds.on_request(out, handle, request, partition, place)
 
-    def read_key(self, group: GroupId, key: bytes, now: Millis) -> bytes | None:
+    def read_key(self, partition_id: GroupId, key: bytes, now: Millis) -> bytes | None:
         """Return the value that a linearizable read of the key returns; None if it does not exist.
 
         Raises NotReady if only a request can find out: in other modes, without a lease, if a prepared transaction may
         have written the key, and for a value that may have expired. Raises Corruption for a damaged row.
         """
-        partition = self._replicas.partition(group)
+        partition = self._replicas.partition(partition_id)
         if not isinstance(partition, LeaderPartition) or self._open_requests.stopping:
             raise NotReady("this replica does not serve direct reads")
         state = partition.state

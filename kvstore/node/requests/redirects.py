@@ -1,7 +1,7 @@
 """Chooses the node that gets a request which this node cannot serve, and forwards it there.
 
 The routers call it if this node has no replica of a partition, does not lead it, or has a replica that is not fit to
-answer. A `Place` is a partition with its keyspace, and a `CausalHost` this node's replica of a leaderless or
+answer. A `Place` is a partition with its keyspace, and a `CausalReplica` this node's replica of a leaderless or
 multileader partition. The `forward_...` methods return whether they have forwarded the request.
 """
 
@@ -10,7 +10,7 @@ from kvstore.core.ids import NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.liveness import Liveness
-from kvstore.node.replicas.kinds import CausalHost
+from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import FeedRequest, OutcomeRequest, Request
@@ -77,28 +77,28 @@ class Redirects:
 
         return min((peer for peer in replicas if self._liveness.is_up(peer)), key=distance, default=None)
 
-    def forward_if_recovering(self, out: StepOutput, handle: int, request: Request, host: CausalHost) -> bool:
+    def forward_if_recovering(self, out: StepOutput, handle: int, request: Request, partition: CausalReplica) -> bool:
         """Forward a request if this node's multileader replica recovers, arrives or leaves, and another leader is up.
 
         The same holds for a leaderless replica that coordinates no requests.
         """
-        if isinstance(host, LeaderlessPartition):
-            if host.replica.is_coordinator or isinstance(request, OutcomeRequest):
+        if isinstance(partition, LeaderlessPartition):
+            if partition.replica.is_coordinator or isinstance(request, OutcomeRequest):
                 return False
-        elif host.replica.is_serving and not host.replica.is_recovering:
+        elif partition.replica.is_serving and not partition.replica.is_recovering:
             return False
-        other = self.preferred_replica(out, tuple(host.replica.up))
+        other = self.preferred_replica(out, tuple(partition.replica.up))
         if other is not None:
             self._forwards.forward(out, handle, request, other)
         return other is not None
 
-    def forward_feed(self, out: StepOutput, handle: int, request: FeedRequest, host: CausalHost) -> bool:
+    def forward_feed(self, out: StepOutput, handle: int, request: FeedRequest, partition: CausalReplica) -> bool:
         """Forward a poll that this node's multileader replica cannot serve, or whose cursor is older than its log."""
-        if isinstance(host, LeaderlessPartition) or host.continues_feed_in_merge(request.after):
+        if isinstance(partition, LeaderlessPartition) or partition.continues_feed_in_merge(request.after):
             return False
-        if self.forward_if_recovering(out, handle, request, host):
+        if self.forward_if_recovering(out, handle, request, partition):
             return True
-        other = self.preferred_replica(out, host.leaders_with_older_log(request.after))
+        other = self.preferred_replica(out, partition.leaders_with_older_log(request.after))
         if other is not None:
             self._forwards.forward(out, handle, request, other)
         return other is not None

@@ -150,8 +150,8 @@ def _check_shares(batch: CommitBatch, place: Place) -> None:
     """Check that the keys of each share belong to its partition. Raises WrongPartition."""
     shares = [each for shares in batch.transactions for each in shares.items()]
     partitions = place.keyspace.partitions
-    named = [(group, check.key) for group, share in shares for check in share.checks]
-    named += [(group, command.key) for group, share in shares for command in share.commands]
+    named = [(partition, check.key) for partition, share in shares for check in share.checks]
+    named += [(partition, command.key) for partition, share in shares for command in share.commands]
     for (group, key), number in zip(named, partitions_of([key for _, key in named], len(partitions)), strict=True):
         if partitions[number].group != group:
             raise WrongPartition(f"key {quoted(key)} does not belong to the partition of its share", key=key)

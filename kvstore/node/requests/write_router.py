@@ -25,7 +25,7 @@ from kvstore.node.leader.state.edit_commands import check_edits
 from kvstore.node.leader.txn.joint_commit import JointCommit
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
 from kvstore.node.members.clock_guard import ClockGuard
-from kvstore.node.replicas.kinds import CausalHost
+from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.default_ttl import share_with_ttl, with_default_ttl
 from kvstore.node.requests.messages import Acks, WriteRequest, Written
@@ -118,7 +118,7 @@ class WriteRouter:
         self,
         out: StepOutput,
         handle: int,
-        partition: LeaderPartition | CausalHost,
+        partition: LeaderPartition | CausalReplica,
         batch: CommitRequest | Release,
         acks: int,
     ) -> None:

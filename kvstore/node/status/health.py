@@ -83,9 +83,9 @@ class Health:
         yield from self._refused_peers.values()
         if self._identity.founded and self._replicas.metadata_group.damage:
             yield self._replicas.metadata_group.damage
-        for host in self._replicas.raft_groups():
-            if host.has_discarded_rows:
-                yield f"group {host.group} waits for a snapshot: its outdated rows were deleted to make room"
+        for replica in self._replicas.raft_groups():
+            if replica.has_discarded_rows:
+                yield f"group {replica.group} waits for a snapshot: its outdated rows were deleted to make room"
         yield from _far_behind(self._replicas)
 
     def _missing_members(self) -> Iterator[str]:
@@ -99,22 +99,24 @@ class Health:
         for name, peer in self._liveness.peers.items():
             if not peer.up:
                 yield f"{name} is down"
-        without_leader = sum(host.raft.leader is None for host in self._replicas.settled_raft_groups())
+        without_leader = sum(replica.raft.leader is None for replica in self._replicas.settled_raft_groups())
         if without_leader:
             yield f"{without_leader} groups have no leader" if without_leader > 1 else "1 group has no leader"
 
     def _recovering_replicas(self) -> Iterator[str]:
-        hosts = [host for host in counted_replicas(self._replicas, self._me) if host.group_metadata.is_recovering]
-        if merging := sum(isinstance(host, MultileaderPartition) for host in hosts):
+        incomplete = [
+            replica for replica in counted_replicas(self._replicas, self._me) if replica.group_metadata.is_recovering
+        ]
+        if merging := sum(isinstance(replica, MultileaderPartition) for replica in incomplete):
             yield (
                 f"{merging} multileader replicas are recovering from a long outage, or from the loss of this node's "
                 f"disk; {RECOVERY_ADVICE}"
             )
-        if recovering := len(hosts) - merging:
+        if recovering := len(incomplete) - merging:
             yield f"{recovering} replicas are recovering from the loss of this node's disk; {RECOVERY_ADVICE}"
         if any(
-            host.group_metadata.is_recovering and host.raft.is_only_voter
-            for host in self._replicas.settled_raft_groups()
+            replica.group_metadata.is_recovering and replica.raft.is_only_voter
+            for replica in self._replicas.settled_raft_groups()
         ):
             yield "the lost disk had the only replica of some partitions: kvstore cluster recover lists them"
         yield from incomplete_keyspaces_problems(self._replicas.metadata)
@@ -165,16 +167,18 @@ def disk_space_problem(disk_space: DiskSpace, engine: Engine) -> str | None:
 
 def recovers_from_older_disk(replicas: Replicas) -> bool:
     """Return whether replicas still catch up because the disk is an older copy (`storage/rollback.py`)."""
-    return any(host.group_metadata.disk == BEHIND and host.group_metadata.is_recovering for host in replicas.all())
+    return any(
+        replica.group_metadata.disk == BEHIND and replica.group_metadata.is_recovering for replica in replicas.all()
+    )
 
 
 def _far_behind(replicas: Replicas) -> Iterator[str]:
     """Describe the replicas that have kept their disk, but need a copy of the state. No other node may stop yet."""
-    for host in replicas.raft_groups():
-        for each in host.raft.followers():
-            is_voter = each.peer not in host.raft.configuration.learners
+    for replica in replicas.raft_groups():
+        for each in replica.raft.followers():
+            is_voter = each.peer not in replica.raft.configuration.learners
             if each.pace == ProgressState.SNAPSHOT.value and is_voter and not (each.down or each.recovering):
-                yield f"{each.peer} is far behind in group {host.group}, and gets a snapshot"
-    leaders = (host.replica for host in replicas.multileader_partitions())
+                yield f"{each.peer} is far behind in group {replica.group}, and gets a snapshot"
+    leaders = (partition.replica for partition in replicas.multileader_partitions())
     if copying := sum(each.state_transfer is not None and not each.is_recovering for each in leaders):
         yield f"{copying} multileader replicas are far behind, and copy the state of another leader"

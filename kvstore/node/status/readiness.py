@@ -13,7 +13,7 @@ from kvstore.core.ids import NodeId
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.state import is_being_founded
-from kvstore.node.replicas.kinds import Host
+from kvstore.node.replicas.kinds import AnyReplica
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
@@ -60,8 +60,9 @@ class Readiness:
         if ring is None or not self.has_present_ring or self._open_requests.stopping:
             return False
         return self._me in ring.nodes and all(
-            host.raft.leader is not None and not (isinstance(host, SharedGroup) and host.waits_for_first_partition)
-            for host in self._replicas.settled_raft_groups()
+            replica.raft.leader is not None
+            and not (isinstance(replica, SharedGroup) and replica.waits_for_first_partition)
+            for replica in self._replicas.settled_raft_groups()
         )
 
     @property
@@ -95,9 +96,10 @@ class Readiness:
         )
 
     def _is_served(self, keyspace: Keyspace, partition: Partition) -> bool:
-        settings, host = keyspace.settings, self._replicas.raft_group(partition.carrier or partition.group)
-        if host is not None and self._replicas.is_settled(host):
-            return host.raft.leader is not None
+        settings = keyspace.settings
+        raft_group = self._replicas.raft_group(partition.carrier or partition.group)
+        if raft_group is not None and self._replicas.is_settled(raft_group):
+            return raft_group.raft.leader is not None
         up = sum(replica == self._me or self._liveness.is_up(replica) for replica in partition.replicas)
         if settings.mode == "leader":
             return reaches_majority(partition.replicas, self._liveness)
@@ -107,23 +109,23 @@ class Readiness:
         return up >= max(settings.r, settings.w)
 
 
-def counted_replicas(replicas: Replicas, me: str) -> Iterator[Host]:
+def counted_replicas(replicas: Replicas, me: str) -> Iterator[AnyReplica]:
     """Yield the replicas that the cluster relies on: all but those that a move has yet to copy to this node."""
     copying = (each for each in replicas.metadata.changes if each.present_step.can_cancel or each.is_cancelled)
     arriving = {change.group for change in copying if me in change.arriving}
-    return (host for host in replicas.all() if host.group not in arriving)
+    return (replica for replica in replicas.all() if replica.group not in arriving)
 
 
 def lacks_data(replicas: Replicas, me: str, keyspace: Keyspace | None = None) -> bool:
     """Return whether a replica of this keyspace, or of any, recovers or waits for a copy of its damaged state."""
-    lacking = {host.group for host in counted_replicas(replicas, me) if _is_incomplete(host)}
+    lacking = {replica.group for replica in counted_replicas(replicas, me) if _is_incomplete(replica)}
     if keyspace is None:
         return bool(lacking)
     return any((partition.carrier or partition.group) in lacking for partition in keyspace.partitions)
 
 
-def _is_incomplete(host: Host) -> bool:
-    return bool(host.group_metadata.is_recovering) or (isinstance(host, RaftGroup) and host.raft.damaged)
+def _is_incomplete(replica: AnyReplica) -> bool:
+    return bool(replica.group_metadata.is_recovering) or (isinstance(replica, RaftGroup) and replica.raft.damaged)
 
 
 def reaches_majority(replicas: Collection[NodeId], liveness: Liveness) -> bool:

@@ -41,20 +41,22 @@ def list_replicas(replicas: Replicas, now: Instant) -> ReplicaListing:
     listed = listed_partitions(replicas.metadata)
     unlisted = {}
     unlisted_leads = 0
-    for host in replicas.raft_groups():
-        status = _group_status(host, _place_of(replicas, host.group))
-        if not isinstance(host, SharedGroup):
+    for replica in replicas.raft_groups():
+        status = _group_status(replica, _place_of(replicas, replica.group))
+        if not isinstance(replica, SharedGroup):
             entries.append(status)
             continue
-        entries += _partition_statuses(host, listed[host.group], status)
-        if rest := host.size - len(listed[host.group]):
-            unlisted[int(host.group)] = rest
-            unlisted_leads += rest * host.raft.is_leader
+        entries += _partition_statuses(replica, listed[replica.group], status)
+        if rest := replica.size - len(listed[replica.group]):
+            unlisted[int(replica.group)] = rest
+            unlisted_leads += rest * replica.raft.is_leader
     entries += [
-        _leaderless_status(host, _place_of(replicas, host.group), now) for host in replicas.leaderless_partitions()
+        _leaderless_status(replica, _place_of(replicas, replica.group), now)
+        for replica in replicas.leaderless_partitions()
     ]
     entries += [
-        _multileader_status(host, _place_of(replicas, host.group)) for host in replicas.multileader_partitions()
+        _multileader_status(replica, _place_of(replicas, replica.group))
+        for replica in replicas.multileader_partitions()
     ]
     partitions = [entry for entry in entries if entry.group != METADATA_GROUP]
     return ReplicaListing(
@@ -85,31 +87,31 @@ def _place_of(replicas: Replicas, group: GroupId) -> Place | None:
     return None if replicas.ring is None else replicas.ring.place_of(group)
 
 
-def _group_status(host: RaftGroup, place: Place | None) -> GroupStatus:
-    state = host.state
+def _group_status(group: RaftGroup, place: Place | None) -> GroupStatus:
+    state = group.state
     return GroupStatus(
-        group=host.group,
+        group=group.group,
         keyspace=place.keyspace.name if place is not None else "",
         partition=place.number if place is not None else 0,
-        role=host.raft.role.value,
-        leader=host.raft.leader,
-        term=host.raft.term,
-        commit=host.raft.commit,
+        role=group.raft.role.value,
+        leader=group.raft.leader,
+        term=group.raft.term,
+        commit=group.raft.commit,
         applied=state.applied.index if state is not None else 0,
-        last=host.raft.last.index,
-        log_start=host.raft.log_start.index,
-        standing="recovering" if host.group_metadata.is_recovering else "voter",
-        quiesced=host.raft.quiesced,
+        last=group.raft.last.index,
+        log_start=group.raft.log_start.index,
+        standing="recovering" if group.group_metadata.is_recovering else "voter",
+        quiesced=group.raft.quiesced,
         unflushed_rows=state.dirty_rows if isinstance(state, PartitionState) else 0,
-        raft_group=host.group,
-        followers=[PeerProgress(*progress) for progress in host.raft.followers()],
+        raft_group=group.group,
+        followers=[PeerProgress(*progress) for progress in group.raft.followers()],
         expired_rows=state.expired_rows if isinstance(state, PartitionState) else 0,
     )
 
 
-def _partition_statuses(host: SharedGroup, places: list[Place], status: GroupStatus) -> Iterator[GroupStatus]:
+def _partition_statuses(group: SharedGroup, places: list[Place], status: GroupStatus) -> Iterator[GroupStatus]:
     """Describe the partitions of a group that carries many: in the same form, with the log of the group."""
-    shared = host.state
+    shared = group.state
     for keyspace, number, partition in places:
         state = shared.partitions.states.get(partition.group) if shared is not None else None
         yield msgspec.structs.replace(
@@ -122,25 +124,25 @@ def _partition_statuses(host: SharedGroup, places: list[Place], status: GroupSta
         )
 
 
-def _leaderless_status(host: LeaderlessPartition, place: Place | None, now: Instant) -> GroupStatus:
+def _leaderless_status(partition: LeaderlessPartition, place: Place | None, now: Instant) -> GroupStatus:
     """Describe a leaderless replica in the same form: it has no leader, and everything that it has is committed."""
-    replica = host.replica
-    last = host.replica.last.index
+    replica = partition.replica
+    last = partition.replica.last.index
     counts = replica.anti_entropy.counts if replica.anti_entropy is not None else Counts()
     return GroupStatus(
-        group=host.group,
+        group=partition.group,
         keyspace=place.keyspace.name if place is not None else "",
         partition=place.number if place is not None else 0,
         role="replica",
         leader=None,
         term=0,
         commit=last,
-        applied=host.state.applied.index,
+        applied=partition.state.applied.index,
         last=last,
-        log_start=host.state.flushed.index,
+        log_start=partition.state.flushed.index,
         standing="recovering" if replica.is_recovering else "voter",
         quiesced=False,
-        unflushed_rows=host.state.dirty_rows,
+        unflushed_rows=partition.state.dirty_rows,
         followers=[],
         mode="leaderless",
         replicas=sorted([replica.me, *replica.peers]),
@@ -152,34 +154,34 @@ def _leaderless_status(host: LeaderlessPartition, place: Place | None, now: Inst
         siblings_max=replica.sibling_counter.most_siblings,
         damaged_rows=replica.row_repair.found,
         collected=replica.tombstone_collector.collected,
-        lacks=host.missing_merge_function,
+        lacks=partition.missing_merge_function,
         staleness=replica.reads.staleness.last_hour(now.monotonic),
     )
 
 
-def _multileader_status(host: MultileaderPartition, place: Place | None) -> GroupStatus:
+def _multileader_status(partition: MultileaderPartition, place: Place | None) -> GroupStatus:
     """Describe a multileader replica in the same form."""
-    replica = host.replica
-    last = host.replica.log.last
+    replica = partition.replica
+    last = partition.replica.log.last
     return GroupStatus(
-        group=host.group,
+        group=partition.group,
         keyspace=place.keyspace.name if place is not None else "",
         partition=place.number if place is not None else 0,
         role="replica",
         leader=None,
         term=0,
         commit=last,
-        applied=host.state.applied.index,
+        applied=partition.state.applied.index,
         last=last,
         log_start=replica.log.start_index,
         standing="recovering" if replica.is_recovering else "voter",
         quiesced=False,
-        unflushed_rows=host.state.dirty_rows,
+        unflushed_rows=partition.state.dirty_rows,
         followers=[],
         mode="multileader",
         replicas=sorted(replica.membership.serving),
         damaged_rows=replica.row_repair.found,
-        lacks=host.missing_merge_function,
+        lacks=partition.missing_merge_function,
         lag={link.peer: lag for link in replica.peers if (lag := link.lag(replica))},
         topology=replica.settings.topology,
         hub=replica.log_shipper.hub,

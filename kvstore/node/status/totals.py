@@ -19,25 +19,29 @@ from kvstore.replication.multileader.replica import MultileaderReplica
 
 def transactions_status(replicas: Replicas, transaction_coordinators: TransactionCoordinators) -> TransactionsStatus:
     """Sum up the transactions of all partitions that this node leads."""
-    hosts = [host for host in replicas.leader_partitions(only_used=True) if host.admission.is_transactional]
+    partitions = [
+        partition for partition in replicas.leader_partitions(only_used=True) if partition.admission.is_transactional
+    ]
     leading = [group for group in replicas.raft_groups() if isinstance(group, PartitionGroup) and group.raft.is_leader]
     states = [group.state_of(number) for group in leading for number in group.with_open_transactions()]
     return TransactionsStatus(
-        committed=sum(host.admission.committed for host in hosts),
-        refused=sum(host.admission.refused for host in hosts),
+        committed=sum(partition.admission.committed for partition in partitions),
+        refused=sum(partition.admission.refused for partition in partitions),
         recovered=transaction_coordinators.recovered,
         prepared=sum(len(state.open.locks.prepared) for state in states if state is not None),
-        locked_keys=sum(len(host.admission.locks) for group in leading for host in group.queues.active.values()),
+        locked_keys=sum(
+            len(partition.admission.locks) for group in leading for partition in group.queues.active.values()
+        ),
     )
 
 
 def offline_leaders_status(replicas: Replicas) -> list[OfflineLeaderStatus]:
     """Describe the offline leaders of all partitions on this node."""
     links: dict[tuple[str, NodeId], list[tuple[MultileaderReplica, Link]]] = {}
-    for host in replicas.multileader_partitions():
-        for link in host.replica.links.values():
+    for partition in replicas.multileader_partitions():
+        for link in partition.replica.links.values():
             if link.offline_relation is not None:
-                links.setdefault((host.keyspace.name, link.peer), []).append((host.replica, link))
+                links.setdefault((partition.keyspace.name, link.peer), []).append((partition.replica, link))
     found = []
     for (keyspace, peer), here in sorted(links.items()):
         _, first_link = here[0]
@@ -59,9 +63,9 @@ def offline_leaders_status(replicas: Replicas) -> list[OfflineLeaderStatus]:
 def hints_status(replicas: Replicas) -> HintsStatus:
     """Sum up the hints of all partitions."""
     waiting: Counter[str] = Counter()
-    all_hints = [host.replica.hints for host in replicas.leaderless_partitions()]
-    for host in replicas.leaderless_partitions():
-        waiting.update({peer: host.replica.hints.count(peer) for peer in host.replica.peers})
+    all_hints = [partition.replica.hints for partition in replicas.leaderless_partitions()]
+    for partition in replicas.leaderless_partitions():
+        waiting.update({peer: partition.replica.hints.count(peer) for peer in partition.replica.peers})
     budget = replicas.hint_stores.budget
     return HintsStatus(
         waiting={peer: count for peer, count in sorted(waiting.items()) if count},

@@ -22,7 +22,7 @@ from kvstore.core.log_entries import Entry, batches_of
 from kvstore.core.transaction_messages import decode_logged
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.replicas.kinds import Host
+from kvstore.node.replicas.kinds import AnyReplica
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.storage.flush_scheduler import FlushScheduler
@@ -93,11 +93,11 @@ class DiskSpace:
 
     def drops_for_flush(self, group: GroupId, message: PeerMessage) -> bool:
         """Return whether a message is dropped while the node `exceeds_unflushed_limit`, and count it."""
-        return needs_disk_space(message) and self._waits_for_flush(self._replicas.host(group))
+        return needs_disk_space(message) and self._waits_for_flush(self._replicas.by_id(group))
 
     def drops_page(self, group: GroupId, page: PageFetched) -> bool:
         """Return whether a page is dropped that a leaderless replica would store. Pages of scans never are."""
-        replica = self._replicas.host(group)
+        replica = self._replicas.by_id(group)
         if not (page.records and isinstance(replica, LeaderlessPartition) and replica.replica.would_store(page)):
             return False
         # All partitions may copy at the same time, and their pages are in the log before they become rows.
@@ -105,7 +105,7 @@ class DiskSpace:
         lacks_room = self.lacks_room(size_bytes + sum(self._flushes.unflushed_bytes(self._replicas)))
         return lacks_room or (self.exceeds_unflushed_limit and self._waits_for_flush(replica))
 
-    def _waits_for_flush(self, replica: Host | None) -> bool:
+    def _waits_for_flush(self, replica: AnyReplica | None) -> bool:
         """A replica that cannot flush takes further messages: it may need entries to redo an interrupted flush."""
         can_flush = (
             replica is not None

@@ -18,7 +18,7 @@ from typing import Final
 from kvstore.core.ids import NEVER, GroupId, Millis
 from kvstore.node.config import StorageConfig
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.replicas.kinds import DataHost, Host
+from kvstore.node.replicas.kinds import AnyReplica, DataReplica
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.pacer import SlicePacer
@@ -108,7 +108,7 @@ class FlushScheduler:
         self._is_short_of_space = self._is_closing or excess_bytes > 0 or 4 * waiting_bytes > free_bytes
         self._is_active |= self._is_short_of_space
 
-    def flush_now(self, replica: Host, *, is_urgent: bool = False) -> None:
+    def flush_now(self, replica: AnyReplica, *, is_urgent: bool = False) -> None:
         """Let the flush of a group be due. `is_urgent`: requests wait for it, so this step does not pause, and
         builds a large piece.
         """
@@ -197,12 +197,12 @@ class FlushScheduler:
         while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= now):
             group = next(iter(self._waiting))
             del self._waiting[group]
-            if self._may_wait_longer(replicas.host(group), now):
+            if self._may_wait_longer(replicas.by_id(group), now):
                 self._waiting[group] = Millis(now + self._config.flush_interval_ms)
             else:
                 self._due[group] = None
 
-    def _may_wait_longer(self, replica: Host | None, now: Millis) -> bool:
+    def _may_wait_longer(self, replica: AnyReplica | None, now: Millis) -> bool:
         """Return whether a group has only a few writes in each of many partitions, so that it should collect more."""
         if self._is_short_of_space or replica is None or replica.dirty_since is None:
             return False
@@ -215,14 +215,14 @@ class FlushScheduler:
             return True
         return any(
             replica is not None and _dirty_rows(replica) >= self._config.flush_rows_max
-            for replica in map(replicas.host, self._due)
+            for replica in map(replicas.by_id, self._due)
         )
 
     def _backlog(self, replicas: Replicas) -> int:
         """Return by how many writes the flushes are behind."""
         backlog = -BACKLOG_ROWS_MIN
         waiting = 0
-        for replica in map(replicas.host, self._due):
+        for replica in map(replicas.by_id, self._due):
             if replica is not None and replica.state is not None:
                 rows = _dirty_rows(replica)
                 backlog += rows if replica.state.is_flushing else max(0, rows - self._config.flush_rows_max)
@@ -234,7 +234,7 @@ class FlushScheduler:
         before those of the new state, and before the rows of the old one are deleted.
         """
         for group in self._slice_groups:
-            replica = replicas.host(group)
+            replica = replicas.by_id(group)
             if replica is None or replica.state is None or not replica.state.is_flushing:
                 return True
         return False
@@ -246,7 +246,7 @@ class FlushScheduler:
         self._free(replicas, FREED_PER_EXTRA_ROW * extra_rows)
         rows_left = min(self.piece_rows, self._rows_left) + extra_rows
         for group in list(self._due):
-            replica = replicas.host(group)
+            replica = replicas.by_id(group)
             if replica is None or replica.state is None or not (replica.state.has_slices or replica.state.needs_flush):
                 del self._due[group]  # dropped, or its state is being replaced
                 continue
@@ -282,8 +282,8 @@ class FlushScheduler:
         """Free this many entries of rows that have been flushed, or a share of a group that has many more."""
         while self._groups_to_free and entries > 0:
             group = next(iter(self._groups_to_free))
-            replica = replicas.host(group)
-            state = replica.state if isinstance(replica, DataHost) else None
+            replica = replicas.by_id(group)
+            state = replica.state if isinstance(replica, DataReplica) else None
             if state is None or not state.deferred_free:
                 del self._groups_to_free[group]
                 continue
@@ -291,7 +291,7 @@ class FlushScheduler:
             state.deferred_free.free(max(entries, waiting // FREED_SHARE))
             entries -= waiting
 
-    def _schedule(self, replica: Host, *, is_large: bool) -> None:
+    def _schedule(self, replica: AnyReplica, *, is_large: bool) -> None:
         """Schedule the flush of a group that has applied something."""
         if replica.dirty_since is None or replica.state is None or not replica.state.needs_flush:
             return
@@ -309,8 +309,8 @@ class FlushScheduler:
         waiting_bytes = 0
         flushing_bytes = 0
         for group in self._unflushed.union(replicas.touched):
-            replica = replicas.host(group)
-            if not isinstance(replica, DataHost) or replica.state is None:
+            replica = replicas.by_id(group)
+            if not isinstance(replica, DataReplica) or replica.state is None:
                 self._unflushed.discard(group)
                 continue
             waiting_bytes += replica.state.dirty_bytes
@@ -320,7 +320,7 @@ class FlushScheduler:
         return waiting_bytes, flushing_bytes
 
 
-def _dirty_rows(replica: Host) -> int:
+def _dirty_rows(replica: AnyReplica) -> int:
     if (state := replica.state) is None:
         return 0
     return state.dirty_rows

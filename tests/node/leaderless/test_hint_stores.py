@@ -6,7 +6,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, encode
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived
-from kvstore.node.leaderless.hint_store_host import HintStoreHost
+from kvstore.node.leaderless.hint_store_driver import HintStoreDriver
 from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
@@ -37,7 +37,7 @@ class CartsOnFiveNodes(Carts):
         self.a, self.b, self.c = place.partition.replicas
         self.others = [name for name in self.names if name not in place.partition.replicas]
 
-    def hint_store(self, name: NodeId, key: bytes = b"k") -> HintStoreHost | None:
+    def hint_store(self, name: NodeId, key: bytes = b"k") -> HintStoreDriver | None:
         return self.nodes[name].replicas.hint_stores.get(self.group(key))
 
     def kept(self, owner: NodeId, key: bytes = b"k") -> int:

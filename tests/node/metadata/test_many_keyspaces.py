@@ -90,18 +90,18 @@ def test_a_leader_that_returns_drops_what_was_created_and_dropped_while_another_
     stepped.run(3_000)
     assert stepped.answer(second, CreateKeyspaceRequest(Settings("brief"))) == AdminResult()
     stepped.run(1_000)
-    carrier = stepped.nodes[second].replicas.host(group.carrier)
+    carrier = stepped.nodes[second].replicas.by_id(group.carrier)
     assert stepped.nodes[second].ring.keyspace("brief").partitions[0].carrier == group.carrier
     for node in stepped.nodes.values():  # the drop does not reach the log under the other leader
-        node.replicas.host(group.carrier)._has_left = lambda partition, row: False
+        node.replicas.by_id(group.carrier)._has_left = lambda partition, row: False
     assert isinstance(stepped.answer(second, DropKeyspaceRequest("brief")), AdminResult)
     for number in range(40):  # so that the returning leader needs a snapshot
         stepped.answer(second, stepped.put(b"key", b"%d" % number))
     stepped.run(6_000)
-    assert carrier.raft.log_start.index > stepped.nodes[first].replicas.host(group.carrier).raft.last.index
+    assert carrier.raft.log_start.index > stepped.nodes[first].replicas.by_id(group.carrier).raft.last.index
     stepped.cut = set()
     stepped.run(500)
-    del stepped.nodes[first].replicas.host(group.carrier)._has_left
+    del stepped.nodes[first].replicas.by_id(group.carrier)._has_left
     stepped.answer(carrier.raft.leader, TransferRequest(group.group, first))
     stepped.run(8_000)
     assert_rows_follow_the_metadata(stepped)

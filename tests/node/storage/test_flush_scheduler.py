@@ -129,7 +129,7 @@ def test_a_reply_does_not_wait_for_a_piece_and_constant_replies_stop_no_flush(al
 def test_the_slice_of_a_dropped_group_is_written_in_the_same_step(alone, monkeypatch):
     alone.answer(N1, alone.batch(many(alone, 60)))
     assert step_with_reply(alone) is None
-    monkeypatch.setattr(alone.nodes[N1].replicas, "host", lambda group: None)
+    monkeypatch.setattr(alone.nodes[N1].replicas, "by_id", lambda group: None)
     assert step_with_reply(alone) is not None
 
 
@@ -259,7 +259,7 @@ def test_a_leaderless_replica_that_lost_its_disk_copies_only_as_fast_as_it_flush
     assert 2 << 20 < sum(slow.flush_scheduler.unflushed_bytes(slow.replicas)) < 4 << 20
     nodes.release()
     nodes.run(20_000)
-    assert not slow.replicas.host(group).replica.is_recovering
+    assert not slow.replicas.by_id(group).replica.is_recovering
     assert sum(len(row) > 200_000 for _, row in slow.engine.scan(VALUE, bytes([VALUE[0] + 1]))) == 50
 
 

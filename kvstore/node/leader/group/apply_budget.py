@@ -49,9 +49,9 @@ def rows_of(write: QueuedWrite) -> int:
     if type(write.batch) is not CommandBatch:
         return range_rows([write.batch])
     rows = 0
-    host = write.partition
-    for partition, part in parts_of(write.batch, write.runs) if write.runs else [(host.group, write.batch)]:
-        state = host.carrier.state_of(partition)
+    addressed = write.partition
+    for partition, part in parts_of(write.batch, write.runs) if write.runs else [(addressed.group, write.batch)]:
+        state = addressed.carrier.state_of(partition)
         for key in [command.key for command in part.commands if command.kind == _UPDATE]:
             rows += UPDATE_ROWS
             with suppress(Corruption):  # found again when the write is applied

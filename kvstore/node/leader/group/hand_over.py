@@ -40,13 +40,13 @@ class HandOverMember:
     def __init__(
         self,
         me: NodeId,
-        host_of: Callable[[GroupId], object],
+        replica_by_id: Callable[[GroupId], object],
         flush_scheduler: FlushScheduler,
         report: Callable[[StepOutput, HandOverReport], None],
     ) -> None:
-        """`host_of` returns this node's replica of a group, and `report` sends to the leader of group 0."""
+        """`replica_by_id` returns this node's replica of a group, and `report` sends to the leader of group 0."""
         self._me = me
-        self._host_of = host_of
+        self._replica_by_id = replica_by_id
         self._flush_scheduler = flush_scheduler
         self._report = report
         self._stage = (0, Stage.PREPARING)
@@ -67,8 +67,8 @@ class HandOverMember:
             self._flush_until = None
             self._rounds = 0
         self.wake_at = NEVER
-        source = self._host_of(hand_over.source)
-        target = self._host_of(hand_over.target)
+        source = self._replica_by_id(hand_over.source)
+        target = self._replica_by_id(hand_over.target)
         may_report = repeat or not self._is_reported
         if not isinstance(target, SharedGroup) or not (may_report or hand_over.stage == Stage.PREPARING):
             return

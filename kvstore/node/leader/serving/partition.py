@@ -89,24 +89,24 @@ class LeaderPartition(LeaderPartitionReads):
         carrier: "PartitionGroup",
         *,
         me: NodeId,
-        where: Place,
+        place: Place,
         clock: HybridClock,
         forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
     ) -> None:
-        super().__init__(partition, carrier, me=me, where=where, clock=clock, forward=forward)
-        self.settings = partition_settings(where.keyspace)
+        super().__init__(partition, carrier, me=me, place=place, clock=clock, forward=forward)
+        self.settings = partition_settings(place.keyspace)
         self.history = History(self.settings.history_versions, self.settings.history_seconds)
-        self.follow_settings(where)
+        self.follow_settings(place)
         self._collected_writes: list[QueuedWrite] = []
         self._blocked_writes = BlockedWrites(self.admission)
         self._is_dropped = False
         self._reads: list[tuple[int, AnyRead]] = []
         self._blocked_reads: list[tuple[int, AnyRead]] = []
 
-    def follow_settings(self, where: Place) -> None:
+    def follow_settings(self, place: Place) -> None:
         """Use the keyspace's defaults for requests. The settings of the state machine change only by the log."""
-        self._partition_place = where
-        self._default_acks = Acks[where.keyspace.settings.acks.upper()]
+        self._partition_place = place
+        self._default_acks = Acks[place.keyspace.settings.acks.upper()]
 
     # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -89,7 +89,7 @@ class LeaderPartitionReads:
         carrier: "PartitionGroup",
         *,
         me: NodeId,
-        where: Place,
+        place: Place,
         clock: HybridClock,
         forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
     ) -> None:
@@ -98,7 +98,7 @@ class LeaderPartitionReads:
         self.carrier = carrier
         """The Raft group that replicates it."""
         self._me = me
-        self._partition_place = where
+        self._partition_place = place
         self._clock = clock
         self._forward = forward
         self._lock_queue: LockQueue[ReadRequest] = LockQueue()

@@ -34,14 +34,14 @@ _MAJORITY = Acks.MAJORITY
 
 
 class JointCommit:
-    """The transactions of one request, until it is answered. `host` is the partition that the client sent it to."""
+    """The transactions of one request, until it is answered. The client sent it to the partition `addressed`."""
 
     def __init__(
-        self, handle: int, host: LeaderPartition, partitions: Partitions, admitted: list[Shares], *, may_wait: bool
+        self, handle: int, addressed: LeaderPartition, partitions: Partitions, admitted: list[Shares], *, may_wait: bool
     ) -> None:
         """`admitted` has the transactions in the order of the request; those without shares get no result."""
         self.handle = handle
-        self._host = host
+        self._addressed = addressed
         self._by_number = partitions
         self._transactions = admitted
         self._may_wait = may_wait
@@ -66,7 +66,12 @@ class JointCommit:
 
     @classmethod
     def of_many(
-        cls, out: StepOutput, handle: int, host: LeaderPartition, transactions: list[Shares], partitions: Partitions
+        cls,
+        out: StepOutput,
+        handle: int,
+        addressed: LeaderPartition,
+        transactions: list[Shares],
+        partitions: Partitions,
     ) -> Self:
         """Admit those of the checked transactions that have only these partitions and need not wait."""
         for each in partitions.values():
@@ -75,7 +80,7 @@ class JointCommit:
             late = beyond_budget([range_rows(shares.values()) for shares in transactions])
             transactions = [{} if at in late else shares for at, shares in enumerate(transactions)]
         admitted = [shares if _try_to_admit(out, shares, partitions) else {} for shares in transactions]
-        return cls(handle, host, partitions, admitted, may_wait=False)
+        return cls(handle, addressed, partitions, admitted, may_wait=False)
 
     def writes(self) -> list[QueuedWrite]:
         """Return a write for each share. The first of each transaction has the handle.
@@ -102,7 +107,7 @@ class JointCommit:
 
     def refuse_as_locked(self, out: StepOutput) -> None:
         """Refuse its one transaction as `_admit` would now."""
-        self._host.abort(out, self.handle, self._transactions[0][self._host.group])
+        self._addressed.abort(out, self.handle, self._transactions[0][self._addressed.group])
         _release(out, self._transactions[0], self._by_number)
 
     def on_applied(self, out: StepOutput, index: Index, results: Answers | None) -> bool:
@@ -124,7 +129,7 @@ class JointCommit:
             start = end
             end = end + len(shares)
             results.append(self._finish(out, shares, self._answers[start:end]))
-        receipt = (self.partitions[0] if self.partitions else self._host).receipt(index)
+        receipt = (self.partitions[0] if self.partitions else self._addressed).receipt(index)
         out.reply(self.handle, Written(encode(results), receipt))
 
     def _finish(self, out: StepOutput, shares: Shares, answers: list[Answer | None]) -> Result | None:

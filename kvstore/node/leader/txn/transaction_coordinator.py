@@ -312,17 +312,19 @@ class TransactionCoordinators:
                 self._send_requests(out, running.coordinator, running.coordinator.give_up(late))
                 self._running[transaction] = running._replace(deadline=Millis(out.now.monotonic + REQUEST_TIMEOUT_MS))
         self._record_open(out, leaders)
-        for host in leaders:
-            self._finish_overdue(out, host)
+        for partition in leaders:
+            self._finish_overdue(out, partition)
 
     def _record_open(self, out: StepOutput, leaders: list[LeaderPartition]) -> None:
         """Record which transactions are open, and since when."""
         seen = self._first_seen
         self._first_seen = {}
-        for host in leaders:
-            assert host.state is not None, "only partitions with a state have open transactions"
-            for transaction in (*host.state.open.locks.prepared, *host.state.open.decided):
-                self._first_seen[host.group, transaction] = seen.get((host.group, transaction), out.now.monotonic)
+        for partition in leaders:
+            assert partition.state is not None, "only partitions with a state have open transactions"
+            for transaction in (*partition.state.open.locks.prepared, *partition.state.open.decided):
+                self._first_seen[partition.group, transaction] = seen.get(
+                    (partition.group, transaction), out.now.monotonic
+                )
 
     def _is_overdue(self, out: StepOutput, partition: GroupId, transaction: TransactionId, stamp: int) -> bool:
         """Return whether a transaction is overdue: by its stamp, which may be ahead of this clock, or since it was
@@ -331,16 +333,18 @@ class TransactionCoordinators:
         is_old = wall_of(Stamp(stamp)) <= out.now.wall - DECISION_TIMEOUT_MS
         return is_old or self._first_seen[partition, transaction] <= out.now.monotonic - DECISION_TIMEOUT_MS
 
-    def _finish_overdue(self, out: StepOutput, host: LeaderPartition) -> None:
-        assert host.state is not None, "only partitions with a state have open transactions"
+    def _finish_overdue(self, out: StepOutput, partition: LeaderPartition) -> None:
+        assert partition.state is not None, "only partitions with a state have open transactions"
         until = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
-        for prepared in list(host.state.open.locks.prepared.values()):
-            if prepared.id not in self._queried and self._is_overdue(out, host.group, prepared.id, prepared.stamp):
-                self._query_anchor(out, host.group, prepared)
-        for decided in list(host.state.open.decided.values()):
-            if decided.id not in self._running and self._is_overdue(out, host.group, decided.id, decided.committed):
-                coordinator = Coordinator.resume(decided.id, host.group, decided.committed, decided.participants)
-                self._running[decided.id] = RunningTransaction(coordinator, 0, until, host.receipt())
+        for prepared in list(partition.state.open.locks.prepared.values()):
+            if prepared.id not in self._queried and self._is_overdue(out, partition.group, prepared.id, prepared.stamp):
+                self._query_anchor(out, partition.group, prepared)
+        for decided in list(partition.state.open.decided.values()):
+            if decided.id not in self._running and self._is_overdue(
+                out, partition.group, decided.id, decided.committed
+            ):
+                coordinator = Coordinator.resume(decided.id, partition.group, decided.committed, decided.participants)
+                self._running[decided.id] = RunningTransaction(coordinator, 0, until, partition.receipt())
                 self._send_requests(out, coordinator, coordinator.notify(decided.committed))
 
     def _query_anchor(self, out: StepOutput, partition: GroupId, prepared: Prepared) -> None:

@@ -16,23 +16,25 @@ from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import GroupMetadata, delete_metadata, put_metadata
 
 
-class HintStoreHost(EventDrivenReplica):
+class HintStoreDriver(EventDrivenReplica):
     """Connects one hint store with the node. It has no state to flush, and no clients."""
 
     dirty_since = None
     has_collected_writes = has_proposed = False
 
-    def __init__(self, group: GroupId, group_metadata: GroupMetadata, store: HintStore, engine: Engine | None) -> None:
+    def __init__(
+        self, partition_id: GroupId, group_metadata: GroupMetadata, store: HintStore, engine: Engine | None
+    ) -> None:
         """Replay the log, or begin empty without an engine: it may still show the log of an earlier store, whose
         deletion is on its way to the disk.
 
         Raises Corruption if the log is damaged.
         """
-        self.group = group
+        self.group = partition_id
         self.group_metadata = group_metadata
         self.hint_store = store
         self.wake_at: Millis | None = Millis(0)
-        for entry in entry_log.load(engine, group, group_metadata.log_start.index) if engine is not None else ():
+        for entry in entry_log.load(engine, partition_id, group_metadata.log_start.index) if engine is not None else ():
             store.replay(entry)
 
     def step_replica(self, out: StepOutput, event: HintStoreEvent) -> None:
