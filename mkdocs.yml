@@ -57,6 +57,7 @@ nav:
       - guides/chaos.md
   - Operate:
       - operate/deploy.md
+      - operate/containers.md
       - operate/security.md
       - operate/tls.md
       - operate/monitor.md

@@ -1,8 +1,8 @@
 """Runs a node in this process, for `kvstore node run`."""
 
 import os
-from dataclasses import replace
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from kvstore.gateway import run_node
 
@@ -17,16 +17,13 @@ else (grpcio 1.85, 3 nodes on 2 cores).
 """
 
 
-def run_nodes(file: str, join: str | None = None, count: int | None = None) -> int:
-    """Run the node of a file, or `count` of them, and return the exit code. Raises KvError only before the start."""
+def run_nodes(config: "NodeConfig", count: int | None = None) -> int:
+    """Run a node, or `count` of them, and return the exit code. Raises KvError only before the start."""
     from importlib.metadata import version
 
     if poller := GRPC_EXPERIMENTS.get(version("grpcio").rpartition(".")[0]):
         # gRPC reads the variable when it is imported, which happens below for the first time
         os.environ.setdefault("GRPC_EXPERIMENTS", poller)
-    config = read_node_config(file)
-    if join is not None:
-        config = replace(config, cluster=replace(config.cluster, join=tuple(join.rpartition("://")[2].split(","))))
     if count is None:
         return run_node(config)
     from kvstore.server.process.shared_machine import configs_on_machine, run_all
@@ -34,9 +31,16 @@ def run_nodes(file: str, join: str | None = None, count: int | None = None) -> i
     return run_all(configs_on_machine(config, count), run_node)
 
 
-def read_node_config(file: str) -> "NodeConfig":
-    """Read a configuration and apply the environment. Raises ConfigError."""
+def read_node_config(file: str | None, options: Mapping[str, Any] = {}) -> "NodeConfig":
+    """Read a configuration. Options replace the environment, and that replaces the file. Raises ConfigError."""
+    from kvstore.node.config.variables import settings_in
     from kvstore.server.config_file import read_config
 
-    config = read_config(file)
-    return replace(config, insecure=True) if os.environ.get("KVSTORE_NODE_INSECURE") == "true" else config
+    return read_config(file, {**settings_in(os.environ), **options})
+
+
+def has_cluster_in_environment() -> bool:
+    """Return whether the environment names the nodes, so that no file is needed. Raises ConfigError."""
+    from kvstore.node.config.variables import settings_in
+
+    return not {"cluster.peers", "cluster.nodes"}.isdisjoint(settings_in(os.environ))

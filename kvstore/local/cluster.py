@@ -44,6 +44,7 @@ from kvstore.local.process import (
 )
 from kvstore.local.topology import Topology
 from kvstore.node.config.schema import split_address
+from kvstore.node.config.variables import PREFIX
 from kvstore.server.monitoring.logs import BYTES_MAX
 
 if TYPE_CHECKING:
@@ -476,13 +477,16 @@ def environment() -> dict[str, str]:
     """Return the environment for nodes. It includes the folder of this package, so that it need not be installed.
 
     PYTHONDONTWRITEBYTECODE is removed: a node that compiles its modules at every start needs twice as long.
+    Variables with settings of nodes are removed too, because they would override the files of all nodes alike.
     """
     package_folder = str(Path(__file__).parents[2])
     path = [
         package_folder,
         *(p for p in os.environ.get("PYTHONPATH", "").split(os.pathsep) if p and p != package_folder),
     ]
-    inherited = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
+    inherited = {
+        name: value for name, value in os.environ.items() if not name.startswith(("PYTHONDONTWRITEBYTECODE", PREFIX))
+    }
     return {BYTES_MAX: str(LOG_BYTES_MAX), **inherited, "PYTHONPATH": os.pathsep.join(path), "PYTHONUNBUFFERED": "1"}
 
 

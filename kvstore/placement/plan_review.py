@@ -42,7 +42,8 @@ def too_few_nodes(ring: Ring, goal: Goal) -> list[str]:
     return list(
         shortened_list(
             f"keyspace {name} needs {count} nodes for its replicas, and the cluster would have {len(nodes)} "
-            f"({format_names(nodes)}): {advice}, or lower the number of replicas"
+            f"({format_names(nodes)}): {advice}, or lower the number of replicas "
+            f"(kvstore keyspace alter {name} -n {len(nodes)})"
             for name, count in counts
             if count > len(nodes)
         )

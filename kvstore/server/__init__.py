@@ -12,6 +12,7 @@ Start reading at `main.py`, which opens the listeners of a node, and `runtime.py
     metadata_changes.py  submits a change of the cluster metadata until it is committed
     storage/             data directory, journal and disk writer
     peers/               connections between nodes, and joining
+    discovery/           finds the cluster from a list of peers, before the node opens
     sessions/            sessions of the Python client, and their framed TCP endpoint
     grpc_api/            the gRPC port: admission, errors, health checks, the stream of a session
     http/                the HTTP port: limits, health checks, metrics and status

@@ -77,7 +77,7 @@ def _refuse(config: NodeConfig, address: str, has_users: bool) -> None:
         raise ConfigError(
             f"{address} is beyond loopback, and the node has no {' and no '.join(missing)}: "
             f"{'; '.join(_REMEDIES[each] for each in missing)}. On a network that you trust, write `insecure = true` "
-            "in the first line of the configuration instead"
+            "in the first line of the configuration instead, or set KVSTORE_NODE_INSECURE=true"
         )
 
 

@@ -23,6 +23,7 @@ from kvstore.node.config.schema import split_address
 from kvstore.server import REMOVED
 from kvstore.server.access.root_password import start_setting_root
 from kvstore.server.admin.api import AdminApi, AdminService
+from kvstore.server.discovery.search import find_cluster
 from kvstore.server.exposure import check_new_node
 from kvstore.server.grpc_api.admission import AdmissionInterceptor, current_call
 from kvstore.server.grpc_api.draining import RunningCalls, close_connections
@@ -41,6 +42,7 @@ from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.server.storage.data_directory import is_unused, make_unused
 from kvstore.server.tls.grpc_relay import GrpcRelay
+from kvstore.server.tls.listener import port_error
 from kvstore.system.processes import raise_file_limit
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, sync_pb2, sync_pb2_grpc
 from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
@@ -131,9 +133,22 @@ async def _serve(config: NodeConfig, frontend: FrontendFactory | None) -> int:
         raise ConfigError("listen: a node that runs as a process needs the addresses client, peer and http")
     stop = asyncio.Event()
     _handle_signals(stop)
-    while (status := await _serve_once(config, listen, frontend, stop)) is None:
+    found = await _unless_stopped(find_cluster(config, listen), stop)
+    if found is None:
+        log.info("node %s was stopped before it had opened its data", config.node.id)
+        return 0
+    while (status := await _serve_once(found, listen, frontend, stop)) is None:
         pass
     return status
+
+
+async def _unless_stopped(search: Coroutine[Any, Any, NodeConfig], stop: asyncio.Event) -> NodeConfig | None:
+    searching = asyncio.ensure_future(search)
+    stopping = asyncio.ensure_future(stop.wait())
+    stopping.add_done_callback(lambda _: searching.cancel())
+    await asyncio.wait([searching])
+    stopping.cancel()
+    return None if searching.cancelled() else searching.result()
 
 
 async def _serve_once(
@@ -170,7 +185,7 @@ async def _serve_once(
     finally:
         await listeners.close()
         await runtime.close()
-        if is_new and config.cluster.join and not runtime.identity.founded:
+        if (is_new or config.cluster.peers) and config.cluster.join and not runtime.identity.founded:
             # The configuration may have to be corrected. If the cluster has recorded the node already, it admits it
             # again at the same addresses, as a member with an empty disk.
             make_unused(folder)
@@ -250,14 +265,14 @@ class Listeners:
         try:
             await runtime.peer_connections.listen()
         except OSError as error:
-            raise _port_error("listen.peer", listen.peer, error) from error
+            raise port_error("listen.peer", listen.peer, error) from error
         try:
             if self._relay is not None:
                 await self._relay.open(self._grpc, *split_address(listen.client))
             else:
                 self._grpc.add_insecure_port(listen.client)
         except (RuntimeError, OSError) as error:
-            raise _port_error("listen.client", listen.client, error) from error
+            raise port_error("listen.client", listen.client, error) from error
         await self._open_framed()
         await self._grpc.start()
         if self.frontend is not None:
@@ -265,7 +280,7 @@ class Listeners:
         try:
             await self._http.open()
         except OSError as error:
-            raise _port_error("listen.http", listen.http, error) from error
+            raise port_error("listen.http", listen.http, error) from error
 
     async def _open_framed(self) -> None:
         framed = self._runtime.config.framed
@@ -275,7 +290,7 @@ class Listeners:
         try:
             await self.framed.open(host, framed.port, grpc_port, self._runtime.tls if self._relay else None)
         except OSError as error:
-            raise _port_error("framed.port", f"port {framed.port} of {host}", error) from error
+            raise port_error("framed.port", f"port {framed.port} of {host}", error) from error
 
     def _admin_api(self) -> AdminApi:
         call = current_call()
@@ -314,7 +329,3 @@ def _create_fault_injector(runtime: NodeRuntime) -> "NodeFaultInjector | None":
     from kvstore.server.fault_injection.injector import NodeFaultInjector
 
     return NodeFaultInjector(runtime)
-
-
-def _port_error(name: str, address: str, error: Exception) -> ConfigError:
-    return ConfigError(f"{name}: cannot listen on {address} (is the port in use?): {error}")

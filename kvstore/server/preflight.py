@@ -20,6 +20,7 @@ from kvstore.node.config import NodeConfig
 from kvstore.node.config.founders import check_founders
 from kvstore.node.config.schema import split_address
 from kvstore.server.access.root_password import RESET_FILE, read_root_password
+from kvstore.server.discovery.decisions import resumed_config
 from kvstore.server.exposure import check_new_node, check_protected_node
 from kvstore.server.merge_functions import find_all
 from kvstore.server.storage.data_directory import (
@@ -37,6 +38,8 @@ from kvstore.server.tls.node_certificates import NodeCertificates
 
 def check_startup(config: NodeConfig) -> list[str]:
     """Return warnings. Raises the KvError with which the node would end."""
+    if config.cluster.peers:
+        config = resumed_config(config) or config
     data = Path(config.node.data)
     with translate_errors(data):
         manifest = read_manifest(data)

@@ -133,16 +133,26 @@ class JoinReply(_message.Message):
     def __init__(self, member_list: _Optional[bytes] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
-    __slots__ = ("whole_cluster",)
+    __slots__ = ("whole_cluster", "may_stop")
     WHOLE_CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    MAY_STOP_FIELD_NUMBER: _ClassVar[int]
     whole_cluster: bool
-    def __init__(self, whole_cluster: _Optional[bool] = ...) -> None: ...
+    may_stop: str
+    def __init__(self, whole_cluster: _Optional[bool] = ..., may_stop: _Optional[str] = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("nodes_json",)
+    __slots__ = ("nodes_json", "stop_check")
     NODES_JSON_FIELD_NUMBER: _ClassVar[int]
+    STOP_CHECK_FIELD_NUMBER: _ClassVar[int]
     nodes_json: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, nodes_json: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    stop_check: StopCheck
+    def __init__(self, nodes_json: _Optional[_Iterable[bytes]] = ..., stop_check: _Optional[_Union[StopCheck, _Mapping]] = ...) -> None: ...
+
+class StopCheck(_message.Message):
+    __slots__ = ("obstacles",)
+    OBSTACLES_FIELD_NUMBER: _ClassVar[int]
+    obstacles: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, obstacles: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TransferLeaderRequest(_message.Message):
     __slots__ = ("group", "to", "hand_over")

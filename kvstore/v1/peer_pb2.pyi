@@ -8,14 +8,18 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Frame(_message.Message):
-    __slots__ = ("greeting", "messages", "refusal")
+    __slots__ = ("greeting", "messages", "refusal", "is_inquiry", "node_state")
     GREETING_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    IS_INQUIRY_FIELD_NUMBER: _ClassVar[int]
+    NODE_STATE_FIELD_NUMBER: _ClassVar[int]
     greeting: Greeting
     messages: _containers.RepeatedCompositeFieldContainer[Addressed]
     refusal: str
-    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Addressed, _Mapping]]] = ..., refusal: _Optional[str] = ...) -> None: ...
+    is_inquiry: bool
+    node_state: bytes
+    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Addressed, _Mapping]]] = ..., refusal: _Optional[str] = ..., is_inquiry: _Optional[bool] = ..., node_state: _Optional[bytes] = ...) -> None: ...
 
 class Greeting(_message.Message):
     __slots__ = ("protocol", "cluster", "node", "incarnation", "members", "boot", "newest_level", "has_member_list", "receiver", "address")

@@ -7,6 +7,7 @@ closed, because the start of the next frame is unknown.
 from collections.abc import Iterable
 from struct import Struct
 
+import msgspec
 from google.protobuf.message import DecodeError
 from zlib_ng.zlib_ng import crc32
 
@@ -15,6 +16,7 @@ from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import GroupId, Incarnation, NodeId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.node.effects import Addressed
+from kvstore.node.members.discovery import NodeState
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire.peer_messages import decode_message, put_message
 
@@ -97,6 +99,16 @@ def encode_greeting(
 def encode_refusal(reason: str) -> bytes:
     """Encode the answer to the greeting of a process that must end."""
     return _encode(pb.Frame(refusal=reason))
+
+
+def encode_inquiry() -> bytes:
+    """Encode the question whether the receiver has a cluster."""
+    return _encode(pb.Frame(is_inquiry=True))
+
+
+def encode_node_state(state: NodeState) -> bytes:
+    """Encode the answer to an inquiry."""
+    return _encode(pb.Frame(node_state=msgspec.json.encode(state)))
 
 
 def _encode(frame: pb.Frame) -> bytes:

@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wrap_with
+from kvstore.node.members import discovery
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.members.member_tracker import MemberTracker
 from kvstore.node.metadata import joining
@@ -50,6 +51,11 @@ def _adopt_any_timeline(handle: Callable[..., None]) -> Callable[..., None]:
 
 
 RULES = (
+    Rule(
+        "bootstrap-needs-all-answers",
+        "A node with a list of peers bootstraps only if all of them have answered.",
+        replace_with(discovery, "_silent_nodes", lambda answers: ()),
+    ),
     Rule(
         "rejoin-recovers",
         "A member that joins again with an empty disk recovers before it votes.",

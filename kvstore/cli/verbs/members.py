@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 REFUSED, INCOMPLETE, INTERRUPTED = 1, 5, 130
 DRAIN_S = 30
+STOP_CHECK_PAUSE_S = 0.5
 SECTION = "inspection and repair"
 FOLLOW = "kvstore cluster plan --wait shows the progress"
 Outcome = Callable[["ClusterPlan"], str]
@@ -270,6 +271,20 @@ def undrain(context: Context, parsed: Parsed) -> CliResult:
     return _done(f"{node} may lead again", context.client.cluster.undrain(node))
 
 
+def may_stop(context: Context, parsed: Parsed) -> CliResult:
+    node = str(parsed.word("node"))
+    give_up_at = time.monotonic() + (parsed.seconds("wait") or 0)
+    while (obstacles := context.client.cluster.stop_obstacles(node)) and time.monotonic() < give_up_at:
+        time.sleep(STOP_CHECK_PAUSE_S)
+    document = {"node": node, "may_stop": not obstacles, "obstacles": obstacles}
+    if not obstacles:
+        return DoneResult(message=f"OK  {node} may stop: every quorum holds without it", facts=document)
+    lines = [StyledLine(f"  {obstacle}") for obstacle in obstacles]
+    return ReportResult(
+        blocks=[StyledLine(f"{node} may not stop now", "bad"), *lines], document=document, exit_code=REFUSED
+    )
+
+
 def move(context: Context, parsed: Parsed) -> CliResult:
     word, source, target = (str(parsed.word(name)) for name in ("partition", "source", "target"))
     keyspace, partitions = context.db.info(), context.db.partitions()
@@ -393,6 +408,16 @@ COMMANDS = (
         arguments=(Argument("action", ArgumentType.CHOICE, required=False, choices=("on", "off", "now")),),
         options=PLAN_OPTIONS,
         examples=(Example("cluster balance off"), Example("cluster balance now --stage")),
+    ),
+    _verb(
+        "may-stop",
+        "check that every quorum holds if a node stops now",
+        may_stop,
+        arguments=(_NODE,),
+        options=(Option("wait", kind=ArgumentType.DURATION, help="wait at most this long until it may stop"),),
+        examples=(Example("cluster may-stop n2 --wait 5min"),),
+        about="The answer reserves nothing, so stop one node at a time. Each node answers for itself at /may-stop.\n"
+        "Exit code 0: it may stop; 1: it may not.",
     ),
     _verb(
         "move",

@@ -11,19 +11,19 @@ import msgspec
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.error_messages import with_plain_keys
 from kvstore.cli.formats import format_count, size
-from kvstore.cli.node_process import read_node_config, run_nodes
+from kvstore.cli.node_process import has_cluster_in_environment, read_node_config, run_nodes
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, StyledLine, TableResult
 from kvstore.system import require_posix
 
 if TYPE_CHECKING:
-    pass
+    from kvstore.node.config import NodeConfig
 
 DAMAGED = 1
 INLINE_COLUMNS_MAX = 100
 """Maximum length in columns of a TOML array on one line."""
-ADVICE = {"ConfigError": "correct the file, then: kvstore node check-config FILE", "Unavailable": ""}
+ADVICE = {"ConfigError": "correct the setting, then: kvstore node check-config FILE", "Unavailable": ""}
 
 
 def run(context: Context, parsed: Parsed) -> CliResult:
@@ -31,9 +31,34 @@ def run(context: Context, parsed: Parsed) -> CliResult:
     if not __debug__:
         raise CommandRefused("a node cannot run with python -O: its assertions protect the data", "run it without -O")
     file = parsed.text("config")
-    if file is None:
-        raise CommandRefused("node run needs --config FILE", "kvstore node show-config prints an example")
-    return CliResult(exit_code=run_nodes(file, parsed.text("join"), parsed.number("nodes")))
+    if file is None and "peers" not in parsed and not has_cluster_in_environment():
+        raise CommandRefused(
+            "node run needs --config FILE, or --data DIR and --peers HOSTS",
+            "kvstore node show-config prints an example",
+        )
+    config = _read_config(context, file, _settings_in_options(parsed))
+    return CliResult(exit_code=run_nodes(config, parsed.number("nodes")))
+
+
+def _settings_in_options(parsed: Parsed) -> dict[str, Any]:
+    from kvstore.node.config.variables import split_list
+
+    settings: dict[str, Any] = {
+        f"node.{name}": parsed.text(name) for name in ("id", "data", "address") if name in parsed
+    }
+    if (peers := parsed.text("peers")) is not None:
+        settings["cluster.peers"] = split_list(peers)
+    if (join := parsed.text("join")) is not None:
+        settings["cluster.join"] = join.rpartition("://")[2].split(",")
+    return settings
+
+
+def _read_config(context: Context, file: str | None, options: Mapping[str, Any] = {}) -> "NodeConfig":
+    from kvstore.node.config.variables import unknown_variables
+
+    for warning in unknown_variables(os.environ):
+        context.warn(warning)
+    return read_node_config(file, options)
 
 
 def check_config(context: Context, parsed: Parsed) -> CliResult:
@@ -41,23 +66,27 @@ def check_config(context: Context, parsed: Parsed) -> CliResult:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # or gRPC logs a failed trial handshake; read at its import
     from kvstore.server.preflight import check_startup
 
-    file = str(parsed.word("file"))
-    config = read_node_config(file)
+    file = parsed.text("file")
+    if file is None and not has_cluster_in_environment():
+        raise CommandRefused("node check-config needs FILE, or KVSTORE_NODE_CLUSTER_PEERS in the environment")
+    config = _read_config(context, file)
     for warning in check_startup(config):
         context.warn(warning)
     whole = f"cluster {config.cluster.id} of {format_count(len(config.cluster.nodes), 'node')}"
-    message = f"{file} is valid: node {config.node.id} in {whole}"
+    message = f"{file or 'the environment'} is valid: node {config.node.id} in {whole}"
     return DoneResult(
         message=message, facts={"file": file, "node": config.node.id, "cluster": config.cluster.id, "valid": True}
     )
 
 
 def show_config(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.server.config_file import read_config
-
     file = parsed.text("file")
-    config = read_config(file) if file is not None else _example()
-    text = f"# {file}, with all defaults\n" if file is not None else "# A single node, with all defaults\n"
+    if file is not None or has_cluster_in_environment():
+        config = _read_config(context, file)
+        text = f"# {file or 'The environment'}, with all defaults\n"
+    else:
+        config = _example()
+        text = "# A single node, with all defaults\n"
     document = {field.name: _plain(getattr(config, field.name)) for field in fields(config)}
     if not config.insecure:  # scripts of earlier versions expect only tables
         del document["insecure"]
@@ -252,16 +281,23 @@ COMMANDS = (
         where=Availability.CLI,
         advice=ADVICE,
         options=(
-            Option("config", kind=ArgumentType.FILE, metavar="FILE", help="configuration of the node (required)"),
+            Option("config", kind=ArgumentType.FILE, metavar="FILE", help="configuration of the node"),
+            Option("data", kind=ArgumentType.FOLDER, metavar="DIR", help="data directory"),
+            Option("peers", metavar="HOSTS", help="bootstrap or join a cluster with these: [NAME=]HOST[:PORT],..."),
+            Option("id", metavar="NAME", help="name of this node (default: the host name)"),
+            Option("address", metavar="HOST[:PORT]", help="where others reach this node, if --peers does not imply it"),
             Option("join", metavar="HOST:PORT", help="join the cluster of the node with this client address"),
             Option("nodes", kind=ArgumentType.NUMBER, help="run this many nodes, to use more cores of this server"),
         ),
         examples=(
             Example("node run --config n1.toml"),
+            Example("node run --data /data --peers db1,db2,db3", "the same line on every node"),
             Example("node run --config n4.toml --join 10.0.0.1:7401", "a new node"),
             Example("node run --config n1.toml --nodes 8", "n1 and n1-2 to n1-8, on the following ports"),
         ),
-        about="--join replaces cluster.join of the file. It has no effect on a node that is a member already.\n"
+        about="Each setting has a variable, such as KVSTORE_NODE_TLS_CA for tls.ca. Options take precedence over\n"
+        "variables, and variables over the file.\n"
+        "--join replaces cluster.join of the file. It has no effect on a node that is a member already.\n"
         "Exit code 9: the node was removed from its cluster.",
     ),
     CliCommand(
@@ -271,7 +307,9 @@ COMMANDS = (
         section="nodes",
         where=Availability.CLI,
         advice=ADVICE,
-        arguments=(Argument("file", ArgumentType.FILE),),
+        arguments=(
+            Argument("file", ArgumentType.FILE, required=False, help="a configuration file (default: the environment)"),
+        ),
         about="Also checks certificates, password files and the data directory as a start would. Run it on the node's\n"
         "machine, with its account. An address that is taken or belongs to another machine is only a warning.",
     ),
@@ -283,7 +321,12 @@ COMMANDS = (
         where=Availability.CLI,
         advice=ADVICE,
         arguments=(
-            Argument("file", ArgumentType.FILE, required=False, help="a configuration file (default: an example)"),
+            Argument(
+                "file",
+                ArgumentType.FILE,
+                required=False,
+                help="a configuration file (default: the environment, or an example)",
+            ),
         ),
         examples=(Example("node show-config > n1.toml"),),
     ),

@@ -11,7 +11,7 @@ from kvstore.client.deadlines import seconds_of
 from kvstore.client.options import build_message, check_count
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.errors import ChangeIncomplete, InvalidRequest, KvError
+from kvstore.core.errors import ChangeIncomplete, InvalidRequest, KvError, NotYetAvailable
 from kvstore.placement.cluster_plan import ClusterPlan
 from kvstore.placement.recovery_plan import RecoveryPlan
 from kvstore.v1 import admin_pb2 as pb
@@ -99,6 +99,16 @@ class AsyncClusterAdmin:
     async def undrain(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
         """Let a drained node lead again."""
         return await self._request(timeout, undrain=node)
+
+    async def stop_obstacles(self, node: str, *, timeout: float | str | None = None) -> list[str]:
+        """Return the quorums that would be lost if this member stopped now. It may stop if the list is empty."""
+        if not node:
+            raise InvalidRequest("node: expected the id of a member, got an empty one")
+        request = build_message(pb.StatusRequest, may_stop=node)
+        reply = await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True)
+        if not reply.HasField("stop_check"):
+            raise NotYetAvailable("the version of the node that was asked lacks this check: use the status instead")
+        return list(reply.stop_check.obstacles)
 
     async def set_balancing(self, enabled: bool, *, timeout: float | str | None = None) -> ClusterPlan:
         """Switch automatic balancing on or off."""

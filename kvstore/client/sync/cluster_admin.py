@@ -81,6 +81,10 @@ class ClusterAdmin(Handle):
         """Let a drained node lead again."""
         return self._thread.run(self._inner.undrain(node, timeout=timeout))
 
+    def stop_obstacles(self, node: str, *, timeout: float | str | None = None) -> list[str]:
+        """Return the quorums that would be lost if this member stopped now. It may stop if the list is empty."""
+        return self._thread.run(self._inner.stop_obstacles(node, timeout=timeout))
+
     def set_balancing(self, enabled: bool, *, timeout: float | str | None = None) -> ClusterPlan:
         """Switch automatic balancing on or off."""
         return self._thread.run(self._inner.set_balancing(enabled, timeout=timeout))

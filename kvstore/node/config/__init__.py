@@ -6,16 +6,19 @@ file, key and expected form:
 
     n1.toml: raft.election_timeout_ms_min: expected an integer from 50 to 60000, got "fast"
 
-The tables are defined in `sections.py`, and `schema.py` checks their values. `founders.py` reads the first members.
+The tables are defined in `sections.py`, and `schema.py` checks their values. `founders.py` reads the first members,
+`peer_list.py` a list of peers, and `variables.py` the environment.
 """
 
 import tomllib
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Self, get_type_hints
 
 from kvstore.core.errors import ConfigError
+from kvstore.node.config.peer_list import listen_address, own_entry, parse_peers
 from kvstore.node.config.schema import (
+    Peers,
     as_table,
     build,
     check_distinct,
@@ -80,8 +83,10 @@ __all__ = [
     "TlsConfig",
     "config_from",
     "parse_config",
+    "parse_tables",
 ]
 
+DEFAULT_CLUSTER_ID = "kvstore"
 EMBEDDED_JOURNAL_BYTES = 4 * MIB  # allocated at once, so not more than a small database may take
 
 
@@ -138,6 +143,13 @@ class NodeConfig:
         return self.listen is None
 
     @property
+    def own_line(self) -> MemberConfig:
+        """The line of this node in `cluster.nodes`."""
+        line = self.cluster.member(self.node.id)
+        assert line is not None, "only an embedded node has no line"
+        return line
+
+    @property
     def peers(self) -> tuple[MemberConfig, ...]:
         """The other members, in the order of the file."""
         return tuple(member for member in self.cluster.nodes if member.id != self.node.id)
@@ -154,8 +166,13 @@ class NodeConfig:
 
 def parse_config(text: str, name: str) -> NodeConfig:
     """Parse the TOML text of a configuration file. `name` is the file's, for messages. Raises ConfigError."""
+    return config_from(parse_tables(text, name), name)
+
+
+def parse_tables(text: str, name: str) -> dict[str, Any]:
+    """Parse TOML without checking its content. Raises ConfigError."""
     try:
-        return config_from(tomllib.loads(text), name)
+        return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"{name}: not TOML: {error}") from error
 
@@ -174,13 +191,15 @@ def _config_from(tables: Mapping[str, Any]) -> NodeConfig:
     for name, table in tables.items():
         if isinstance(table, Mapping) and "insecure" in table:
             raise ConfigError(f"{name}.insecure: expected `insecure` before the first table of the file")
-    cluster = _cluster_from(table_at(tables, "cluster"))
     own = dict(table_at(tables, "node"))
+    cluster = _cluster_from(_with_lines_of_peers(table_at(tables, "cluster"), own))
     member = cluster.member(own["id"]) if isinstance(own.get("id"), str) else None
     listen = dict(table_at(tables, "listen"))
     if member is not None:
         own = {"zone": member.zone, **own}
-        listen = {field: getattr(member, field) for field in ("client", "peer", "http")} | listen
+        for port in ("client", "peer", "http"):
+            address = getattr(member, port)
+            listen.setdefault(port, listen_address(address) if cluster.peers else address)
     parts = {
         part: build(kind, table_at(tables, part), part)
         for part, kind in kinds.items()
@@ -193,6 +212,25 @@ def _config_from(tables: Mapping[str, Any]) -> NodeConfig:
         listen=build(ListenConfig, listen, "listen"),
         **parts,
     )
+
+
+def _with_lines_of_peers(table: Mapping[str, Any], own: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return `[cluster]` with a line for this node and for each of `peers`. Lines in `nodes` take precedence."""
+    if not table.get("peers"):
+        if own.get("address") or table.get("bootstrap") is False:
+            raise ConfigError("node.address and cluster.bootstrap need cluster.peers, but it is missing")
+        return table
+    check_value("cluster.peers", table["peers"], Peers)
+    if table.get("join"):
+        raise ConfigError("cluster.join: leave it out, because a node with cluster.peers joins by itself")
+    table = {"id": DEFAULT_CLUSTER_ID, **table}
+    node = build(SelfConfig, own, "node")
+    entries = parse_peers(table["peers"])
+    lines = {name: entry.line() for name, entry in entries.items()}
+    lines[node.id] = own_entry(node.id, node.address, entries).line() | {"zone": node.zone}
+    if "nodes" in table:
+        lines |= {line.id: asdict(line) for line in _cluster_from(table).nodes}
+    return {**table, "nodes": list(lines.values())}
 
 
 def _cluster_from(table: Mapping[str, Any]) -> ClusterConfig:

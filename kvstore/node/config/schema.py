@@ -39,6 +39,8 @@ Address = Annotated[
 ]
 OptionalAddress = Annotated[str, Meta(description='an address as "127.0.0.1:7301", or "" for none')]
 Addresses = Annotated[tuple[Address, ...], Meta(description='a list of addresses such as ["10.0.0.1:7401"]')]
+Peers = Annotated[tuple[str, ...], Meta(description='a list of hosts such as ["db1", "db2", "db3=10.0.0.3:7401"]')]
+OptionalHost = Annotated[str, Meta(description='a host such as "db4.example.org" or "10.0.0.4:7401"')]
 HostNames = Annotated[
     tuple[Annotated[str, Meta(pattern=r"\A[\w.-]+\Z")], ...],
     Meta(description='a list of host names such as ["kv.example.org"]'),

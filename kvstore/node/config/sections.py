@@ -17,8 +17,10 @@ from kvstore.node.config.schema import (
     HostNames,
     Name,
     OptionalAddress,
+    OptionalHost,
     OptionalName,
     Origins,
+    Peers,
     PemFile,
     References,
     Section,
@@ -41,11 +43,15 @@ class SelfConfig(Section):
 
     TABLE: ClassVar[str] = "node"
     id: Name
-    """The name of this node, as in `cluster.nodes`."""
+    """The name of this node, as in `cluster.nodes`. It defaults to the host name, up to its first dot."""
     data: Folder
     """The data directory."""
     zone: Name = "default"
     """The rack, building or region of this node. It must be that of its line in `cluster.nodes`."""
+    address: OptionalHost = ""
+    """With `cluster.peers`: where others reach this node. It defaults to the node's entry in the list, or else to its
+    name with the domain and the port of the entries.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -157,15 +163,24 @@ class ClusterConfig(Section):
 
     TABLE: ClassVar[str] = "cluster"
     id: Name
-    """The name of the cluster. Nodes with different names refuse each other."""
+    """The name of the cluster. Nodes with different names refuse each other. With `peers` the default is `kvstore`."""
     nodes: tuple[MemberConfig, ...] = ()
     join: Addresses = ()
     """Client addresses of members. With an empty disk the node joins their cluster, and never founds one."""
+    peers: Peers = ()
+    """Instead of `nodes` and `join`: the same hosts on every node, each as `[NAME=]HOST[:PORT]`. A node with an empty
+    disk joins their cluster, or bootstraps one with them if all answer that they have none.
+    """
+    bootstrap: bool = True
+    """With `peers`: whether the node may bootstrap a cluster. Switch it off once the cluster exists, and the nodes wait
+    instead of serving an empty cluster if all listed ones come up without their disks.
+    """
     hold_level: bool = False
     """Hold the format level back from the start, as `kvstore cluster level hold` does later."""
 
     def check_section(self) -> None:
         object.__setattr__(self, "join", tuple(self.join))  # TOML has lists
+        object.__setattr__(self, "peers", tuple(self.peers))
         for address in self.join:
             check_value("cluster.join", address, Address)
         if len(self.nodes) > MEMBERS_MAX:

@@ -1,6 +1,7 @@
 """This node among the others: which are members, which are up, and what it reports about itself.
 
 identity.py           the ids of this node, and whether an empty disk founds a cluster
+discovery.py          whether a node with a list of peers bootstraps, joins or waits
 member_tracker.py     keeps the peers equal to the members; `address_book.py` has their addresses
 liveness.py           what heartbeats say about the peers; `failure_detector.py` rates their delays
 round_trip.py         measures the distance of a peer by its heartbeats

@@ -227,9 +227,10 @@ class MemberTracker:
         listed = self._identity.member_list
         me = self._identity.me
         if listed is not None and me in listed.removed:
+            remedy = "start it with" if self._config.cluster.peers else "join with another node.id and"
             out.effects.removal = (
                 f"{me} was removed from cluster {self._config.cluster.id!r}, which does not use its data any "
-                "more. To use this machine again, join with another node.id and an empty data directory"
+                f"more. To use this machine again, {remedy} an empty data directory"
             )
 
     def _report_addresses(self, out: StepOutput) -> None:

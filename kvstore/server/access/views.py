@@ -34,6 +34,8 @@ def restrict_reply(caller: Caller, request: Any, reply: Message) -> None:
         restrict_ring(caller, reply)
     elif isinstance(reply, admin_pb2.StatusReply):
         reply.nodes_json[:] = [status_for(caller, report) for report in reply.nodes_json]
+        if obstacles := reply.stop_check.obstacles:
+            obstacles[:] = problems_for(caller, list(obstacles))
     elif isinstance(reply, admin_pb2.ListConflictsReply):
         allowed = [value for value in reply.values if caller.allows(Right.READ, request.keyspace, value.key)]
         reply.ClearField("values")

@@ -6,6 +6,7 @@ alter_keyspace.py  changes the settings of a keyspace in steps
 drop_keyspace.py   waits for open transactions before a keyspace is dropped
 plan_actions.py    translates requested changes of the members
 maintenance.py     requests that query several nodes and combine their answers
+stop_check.py      whether a node may stop without the loss of a quorum
 backup.py          passes the calls of backups and restores to their replicas
 recovery.py        the recovery from a disaster
 """

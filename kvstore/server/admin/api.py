@@ -30,6 +30,7 @@ from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.effects import DiskCondition
 from kvstore.node.metadata.keyspace_planning import default_partitions
 from kvstore.node.metadata.state import check_founded
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, JoinRequest, PlanRequest
@@ -71,6 +72,7 @@ from kvstore.server.admin.maintenance import (
 )
 from kvstore.server.admin.plan_actions import decode_action
 from kvstore.server.admin.recovery import Recovery
+from kvstore.server.admin.stop_check import stop_obstacles
 from kvstore.server.admin.users import AccessApi
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
 from kvstore.v1 import admin_pb2 as pb
@@ -292,10 +294,20 @@ class AdminApi(AccessApi, BackupApi):
     async def status(self, request: pb.StatusRequest, deadline_ms: int) -> pb.StatusReply:
         """Return the status of nodes. Those that do not answer are included, with this as their problem."""
         me = self._host.config.node.id
-        others = list(self._host.node.liveness.peers) if request.whole_cluster else []
+        others = list(self._host.node.liveness.peers) if request.whole_cluster or request.may_stop else []
         timeout_ms = min(STATUS_MS_MAX, deadline_ms)
         reports = await asyncio.gather(*(self._status(name, timeout_ms) for name in (me, *others)))
+        if request.may_stop:
+            return pb.StatusReply(stop_check=self._check_stop(request.may_stop, reports))
         return pb.StatusReply(nodes_json=reports)
+
+    def _check_stop(self, node: str, reports: list[bytes]) -> pb.StopCheck:
+        liveness = self._host.node.liveness
+        disks = {name: peer.disk_condition for name, peer in liveness.peers.items()}
+        disks[liveness.identity.me] = liveness.disk_condition
+        failing = [name for name, disk in disks.items() if disk in (DiskCondition.FULL, DiskCondition.STALLED)]
+        decoded = [msgspec.json.decode(report) for report in reports]
+        return pb.StopCheck(obstacles=stop_obstacles(node, self._ring(), decoded, failing))
 
     async def _status(self, name: str, timeout_ms: int) -> bytes:
         answer = await self._host.request(StatusRequest(name), timeout_ms)

@@ -1,5 +1,5 @@
-"""The HTTP port. It serves `/healthz`, `/readyz`, `/metrics` and `/api/v1/status`, and passes other requests to the
-gateway, which has the API and the page.
+"""The HTTP port. It serves `/healthz`, `/readyz`, `/may-stop`, `/metrics` and `/api/v1/status`, and passes other
+requests to the gateway, which has the API and the page.
 """
 
 import asyncio
@@ -20,6 +20,7 @@ from kvstore.server.access.views import metrics_for, problems_for, status_for, u
 from kvstore.server.http.access import BrowserRules, challenge_of, credentials_of
 from kvstore.server.http.bodies import BodyLimits
 from kvstore.server.http.connection import HttpConnection
+from kvstore.server.http.may_stop import MayStopRoute
 from kvstore.server.http.messages import (
     JSON,
     Handler,
@@ -66,6 +67,7 @@ class HttpServer:
             "/": self._index,
             "/healthz": self._healthz,
             "/readyz": self._readyz,
+            "/may-stop": MayStopRoute(runtime),
             "/metrics": self._metrics,
             "/api/v1/status": self._status,
         }

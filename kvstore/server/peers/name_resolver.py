@@ -7,6 +7,10 @@ import asyncio
 import socket
 from typing import Any, Final
 
+from aiohappyeyeballs import start_connection
+
+NEXT_ADDRESS_S = 0.25
+"""Seconds without an answer after which the next address of the peer's name is tried in parallel (RFC 8305)."""
 WAIT_S: Final = 0.25
 """Seconds without an answer of the name server after which its last answer is used."""
 
@@ -40,3 +44,13 @@ class NameResolver:
     def close(self) -> None:
         for lookup in self._lookups.values():
             lookup.cancel()
+
+
+async def connect_to_any(addresses: list[Any], within_s: float) -> socket.socket:
+    """Connect to the first address of a name that accepts. Raises OSError.
+
+    Addresses are tried in parallel with a short delay, so that one that drops packets hardly delays the next.
+    `create_connection` tries one after the other, and uvloop's version has no `happy_eyeballs_delay`.
+    """
+    delay_s = min(NEXT_ADDRESS_S, within_s / (len(addresses) + 1))  # so that the last address is tried, too
+    return await start_connection(addresses, happy_eyeballs_delay=delay_s)

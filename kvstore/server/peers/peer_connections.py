@@ -13,14 +13,11 @@ With TLS both sides must have the certificate of a node.
 
 import asyncio
 import logging
-import socket
 import ssl
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Any, Protocol, cast
-
-from aiohappyeyeballs import start_connection
+from typing import Protocol, cast
 
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.format_levels import FIRST_LEVEL
@@ -31,10 +28,11 @@ from kvstore.node.effects import Addressed, FrameArrived, LinkLost, MemberListAr
 from kvstore.node.members.address_book import AddressBook
 from kvstore.node.members.liveness import Liveness
 from kvstore.placement.nodes import is_address
+from kvstore.server.discovery.inquiry import state_of_running_node
 from kvstore.server.monitoring.metrics import Metrics
 from kvstore.server.peers.duplicate_nodes import DuplicateDetector, Refusal
-from kvstore.server.peers.name_resolver import NameResolver
-from kvstore.server.tls.listener import TlsListener
+from kvstore.server.peers.name_resolver import NameResolver, connect_to_any
+from kvstore.server.tls.listener import TlsListener, close_server
 from kvstore.server.tls.node_tls import NodeTls
 from kvstore.system.sockets import set_tcp_options
 from kvstore.tls.failures import explain
@@ -46,6 +44,7 @@ from kvstore.wire.frames import (
     decode_messages,
     encode_frames,
     encode_greeting,
+    encode_node_state,
     encode_refusal,
 )
 
@@ -54,8 +53,6 @@ log = logging.getLogger("kvstore.server.peers")
 REDIAL_S_MIN, REDIAL_S_MAX = 0.05, 1.0
 DIAL_S_MAX = 2.0
 """Seconds for a peer to accept a connection. The kernel would retry for two minutes, at growing intervals."""
-NEXT_ADDRESS_S = 0.25
-"""Seconds without an answer after which the next address of the peer's name is tried in parallel (RFC 8305)."""
 UNACKNOWLEDGED_MS_MAX = 3_000
 """Milliseconds after which a connection with unacknowledged data is broken.
 
@@ -199,7 +196,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
         loop, tls = asyncio.get_running_loop(), self._tls
         addresses = await self._resolver.resolve(host, port)
         if tls is not None and tls.certificates is not None:
-            connection, context = await _connect(addresses), tls.certificates.client_context()
+            connection, context = await connect_to_any(addresses, DIAL_S_MAX), tls.certificates.client_context()
             try:
                 await loop.create_connection(lambda: self, sock=connection, ssl=context, server_hostname=host)
                 return
@@ -207,7 +204,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
                 if not tls.config.transitional:
                     tls.on_refused(self.peer, "it closed the connection in the handshake; does it have [tls]?")
                     raise
-        await loop.create_connection(lambda: self, sock=await _connect(addresses))
+        await loop.create_connection(lambda: self, sock=await connect_to_any(addresses, DIAL_S_MAX))
 
     def _report(self, error: Exception | None) -> None:
         if self._tls is not None and isinstance(error, ssl.SSLError):
@@ -253,16 +250,6 @@ class OutgoingPeerConnection(asyncio.Protocol):
         await asyncio.wait([self._task])
         self._resolver.close()
         self.abort()
-
-
-async def _connect(addresses: list[Any]) -> socket.socket:
-    """Connect to the first address of a name that accepts. Raises OSError.
-
-    Addresses are tried in parallel with a short delay, so that one that drops packets hardly delays the next.
-    `create_connection` tries one after the other, and uvloop's version has no `happy_eyeballs_delay`.
-    """
-    delay_s = min(NEXT_ADDRESS_S, DIAL_S_MAX / (len(addresses) + 1))  # so that the last address is tried, too
-    return await start_connection(addresses, happy_eyeballs_delay=delay_s)
 
 
 class IncomingPeerConnection(asyncio.Protocol):
@@ -314,6 +301,11 @@ class IncomingPeerConnection(asyncio.Protocol):
             self.abort()
 
     def _on_greeting(self, frame: pb.Frame, transport: asyncio.Transport) -> None:
+        if frame.is_inquiry:
+            transport.write(self._links.answer_inquiry())
+            self._transport = None
+            transport.close()
+            return
         sender = self._links.check_greeting(frame)
         refusal = self._links.admit(frame.greeting)
         if refusal is None:
@@ -352,6 +344,7 @@ class PeerConnections:
         """`on_refusal` is called if a peer has found that this node is a copy of a running member."""
         self._addresses = addresses
         self._on_refusal = on_refusal
+        self._liveness = liveness
         self._duplicates = DuplicateDetector(liveness.peers)
         self._config, self.on_events, self._metrics, self.tls = config, on_events, metrics, tls
         self._identity, self._peers = liveness.identity, liveness.peers
@@ -432,6 +425,10 @@ class PeerConnections:
             else:
                 link.forget_addresses()
 
+    def answer_inquiry(self) -> bytes:
+        """Return the frame for a node that looks for its cluster (`server/discovery`)."""
+        return encode_node_state(state_of_running_node(self._config, self._liveness))
+
     def check_greeting(self, frame: pb.Frame) -> tuple[NodeId, Incarnation]:
         """Check a greeting and return the peer's name and incarnation. Raises MalformedFrame to end the connection."""
         greeting = frame.greeting
@@ -487,10 +484,7 @@ class PeerConnections:
     async def close(self) -> None:
         self.is_closed = True
         if self._server is not None:
-            # asyncio leaves a socket open if the server closes between its accept and the creation of its transport.
-            # A task that a timer has woken never runs between the two.
-            await asyncio.sleep(0.001)
-            self._server.close()
+            await close_server(self._server)
         for link in self._links.values():
             await link.close()
         for incoming in list(self.incoming):

@@ -27,6 +27,8 @@ def configs_on_machine(config: NodeConfig, count: int) -> list[NodeConfig]:
     assert own is not None and listen is not None, "a file describes a node with addresses"
     if not 1 <= count <= MEMBERS_MAX:
         raise ConfigError(f"--nodes: expected a number from 1 to {MEMBERS_MAX}, got {count}")
+    if config.cluster.peers:
+        raise ConfigError("--nodes needs cluster.nodes instead of --peers; or list each node with a port of its own")
     _check_ports(config, listen, count)
     _check_ports(config, own, count)
     own = replace(own, machine=own.machine or own.id)

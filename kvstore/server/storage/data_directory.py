@@ -4,6 +4,7 @@
     DIR/manifest.json        which node the data belongs to; replaced whole, never edited
     DIR/manifest.json.new    space for the next manifest, so that nodes can join when the disk is full; never read
     DIR/addresses.json       peer addresses of the last start (see storage/address_file.py); optional
+    DIR/discovery.json       whether the node bootstrapped or joined (see discovery/decisions.py); only with --peers
     DIR/protected            empty; with it the node needs TLS and users beyond loopback (see server/exposure.py)
     DIR/data/                the LMDB environment and its files
     DIR/data/journal         rows that are durable but not yet in the environment (see storage/journal.py)
@@ -142,6 +143,7 @@ GROWTH_BYTES = 16 << 10
 """The next manifest has space for this much more than the present one: some fifty members."""
 LOCK_FILE = "lock"
 PROTECTED_FILE = "protected"
+DISCOVERY_FILE = "discovery.json"
 ENGINE_FOLDER = "data"
 JOURNAL_FILE = "journal"
 
@@ -308,7 +310,7 @@ def make_unused(path: Path) -> None:
     with locked(path), translate_errors(path):
         shutil.rmtree(path / ENGINE_FOLDER)
         (path / MANIFEST_FILE).unlink()
-        for name in (NEW_MANIFEST_FILE, PROTECTED_FILE):
+        for name in (NEW_MANIFEST_FILE, PROTECTED_FILE, DISCOVERY_FILE):
             (path / name).unlink(missing_ok=True)
 
 

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol, Self
 
+from kvstore.core.errors import ConfigError
 from kvstore.server.tls.origin import format_address
 from kvstore.tls.failures import explain
 
@@ -48,6 +49,21 @@ async def bind_all(host: str, port: int) -> list[socket.socket]:
     if not sockets:
         raise errors[0]
     return sockets
+
+
+async def close_server(server: "asyncio.Server | TlsListener") -> None:
+    """Close a port.
+
+    asyncio leaves a socket open if the server closes between its accept and the creation of its transport. A task that
+    a timer has woken never runs between the two.
+    """
+    await asyncio.sleep(0.001)
+    server.close()
+
+
+def port_error(setting: str, address: str, error: Exception) -> ConfigError:
+    """Return the error with which a node ends if it cannot open a port."""
+    return ConfigError(f"{setting}: cannot listen on {address} (is the port in use?): {error}")
 
 
 class Observer(Protocol):

@@ -4,15 +4,20 @@ from collections.abc import Iterator
 from dataclasses import MISSING, fields
 from typing import Any, get_args, get_type_hints
 
-from kvstore.node.config import NodeConfig
+from kvstore.node.config import MemberConfig, NodeConfig
 from kvstore.node.config import sections as config_sections
 from kvstore.node.config.schema import Section, describe_type, format_value
+from kvstore.node.config.variables import variable_of
 from tests.conventions.reference.markdown import inline, prose
 from tests.conventions.reference.source import fields_of
 
 INTRODUCTION = """\
 A node reads these settings from its TOML file when it starts. [Deploy](../operate/deploy.md) generates such files.
 The settings of a keyspace are options of [`keyspace create`](commands.md#kvstore-keyspace-create).
+
+Each setting also has an environment variable, which takes precedence over the file. Write lists with commas, and
+`KVSTORE_NODE_CLUSTER_NODES` as in TOML. An empty variable counts as unset, and a relative path begins at the working
+directory. A node in a [container](../operate/containers.md) needs no file.
 
 ```bash
 kvstore node show-config > defaults.toml  # every setting with its value
@@ -44,7 +49,8 @@ def _settings(kind: type, prefix: str) -> Iterator[str]:
         assert descriptions[field.name], f"{prefix}{field.name} needs a docstring, which becomes its documentation"
         yield f"### `{prefix}{field.name}`"
         yield prose(descriptions[field.name])
-        yield f"Type: {inline(describe_type(form))}.{_default(field.name, field.default)}"
+        variable = "" if kind is MemberConfig else f" Variable: `{variable_of(prefix + field.name)}`."
+        yield f"Type: {inline(describe_type(form))}.{_default(field.name, field.default)}{variable}"
 
 
 def _is_section(form: Any) -> bool:

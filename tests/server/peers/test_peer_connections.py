@@ -17,7 +17,7 @@ from kvstore.node.config.schema import split_address
 from kvstore.node.effects import NODE_LEVEL, LinkLost, NodeHeartbeat
 from kvstore.replication.raft.messages import TimeoutNow, VoteRequest
 from kvstore.server.monitoring.metrics import Metrics
-from kvstore.server.peers import peer_connections
+from kvstore.server.peers import name_resolver, peer_connections
 from kvstore.server.peers.peer_connections import OutgoingPeerConnection
 from kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.v1 import peer_pb2 as pb
@@ -234,7 +234,7 @@ async def test_a_peer_that_does_not_answer_is_dialled_again_soon(monkeypatch: py
         tries.append(True)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(peer_connections, "start_connection", swallow)
+    monkeypatch.setattr(name_resolver, "start_connection", swallow)
     async with dialling("127.0.0.1:1"):
         await until(lambda: len(tries) > 2, "it waits for an answer for ever")
 
@@ -250,7 +250,7 @@ async def test_a_greeting_ends_the_pause_before_the_next_dial(monkeypatch: pytes
         connection.on_announced("127.0.0.1:1")
         raise ConnectionRefusedError
 
-    monkeypatch.setattr(peer_connections, "start_connection", refuse)
+    monkeypatch.setattr(name_resolver, "start_connection", refuse)
     async with dialling("127.0.0.1:1") as connection:
         await until(lambda: len(tries) > 30, "the pauses grow")
 
