@@ -126,11 +126,14 @@ async def test_a_node_that_stops_answering_pings_is_lost(
 async def test_a_broken_framed_connection_ends_the_transport(
     cluster: InProcessCluster, sent: bytes, error: type
 ) -> None:
+    watchers = list(cluster.one._ring_watchers)
     transport, received = await moved(cluster)
     (connection,) = cluster.listeners["n1"].framed.connections
     connection._transport.write(sent) if sent else connection.abort()
     assert type(await received.lost) is error
-    await until(lambda: transport._channel is None and not cluster.one._ring_watchers, "the gRPC stream stayed open")
+    await until(
+        lambda: transport._channel is None and cluster.one._ring_watchers == watchers, "the gRPC stream stayed open"
+    )
     await transport.close()
 
 

@@ -101,6 +101,7 @@ async def test_an_invalid_frame_ends_the_session_with_its_reason(
 
 
 async def test_a_session_ends_with_either_connection(cluster: InProcessCluster) -> None:
+    watchers = list(cluster.one._ring_watchers)
     first, second = RawFramedSession(cluster.kv()), RawFramedSession(cluster.kv())
     for session in (first, second):
         await session.send(pb.SessionHello(client=77), [get(1, cluster.group_of(b"a"), b"a")])
@@ -109,7 +110,7 @@ async def test_a_session_ends_with_either_connection(cluster: InProcessCluster) 
     assert await first._stream.read() is grpc.aio.EOF
     second._stream.cancel()
     assert not await second.receive()
-    assert not cluster.one._ring_watchers
+    assert cluster.one._ring_watchers == watchers
 
 
 async def test_a_stopping_node_answers_the_open_calls(cluster: InProcessCluster) -> None:
