@@ -56,6 +56,7 @@ COMMAND_MODULES = (
     "verbs.roles",
     "verbs.deploy",
     "verbs.nodes",
+    "verbs.compact",
     "verbs.cert",
     "verbs.local",
     "verbs.local_network",

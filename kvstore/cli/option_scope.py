@@ -39,7 +39,7 @@ _COMMANDS: tuple[tuple[Scope, tuple[str, ...]], ...] = (
     (CLUSTER | WRITE_LEVELS | {"read"}, ("keyspace create",)),
     (MAINTENANCE | WRITE_LEVELS | {"read"}, ("keyspace alter",)),
     (MAINTENANCE | {"keyspace"}, ("cluster backup", "cluster restore", "cluster repair")),
-    (MAINTENANCE, ("keyspace spread", "cluster scrub", "cluster drain", "cluster recover")),
+    (MAINTENANCE, ("keyspace spread", "cluster scrub", "cluster drain", "cluster recover", "node compact")),
     (CLUSTER | {"keyspace"}, ("keyspace describe", "explain", "cluster move")),
     (CLUSTER | {"key_format"}, ("grant", "revoke", "role list", "whoami")),
     (CLUSTER, ("status", "top", "cluster", "keyspace", "auth", "user", "token", "role", "local")),

@@ -76,6 +76,23 @@ class RepairResult:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CompactionResult:
+    """The size of a node's files before and after a compaction."""
+
+    node: str
+    bytes_before: int
+    bytes_after: int
+    data_bytes: int
+    """What is in use: values, history and logs. The rest of `bytes_after` is the journal and a reserve."""
+
+    @classmethod
+    def of(cls, reply: admin_pb2.CompactReply) -> "CompactionResult":
+        return cls(
+            node=reply.node, bytes_before=reply.bytes_before, bytes_after=reply.bytes_after, data_bytes=reply.data_bytes
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ScrubResult:
     """Result of reading and checking all rows of a node."""
 

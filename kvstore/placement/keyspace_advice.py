@@ -7,13 +7,16 @@ does not make a cluster unhealthy.
 from typing import Final
 
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT
+from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.core.text_format import format_count, format_names
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.placement.cluster_plan import Advice
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.placement.keyspaces import REDIS_CHANNELS, Keyspace
 from kvstore.placement.ring import Ring
 
 NAMES_MAX: Final = 5
+INTERNAL: Final = (BACKUP_SCHEDULE, REDIS_CHANNELS, WATCH_GROUPS)
+"""These keyspaces have one partition on purpose."""
 
 
 def keyspace_advice(ring: Ring) -> tuple[Advice, ...]:
@@ -31,7 +34,7 @@ def keyspace_advice(ring: Ring) -> tuple[Advice, ...]:
 
 def _needs_partitions(keyspace: Keyspace, nodes: int) -> bool:
     replicas = max(REPLICAS_DEFAULT, keyspace.settings.replicas)
-    return len(keyspace.partitions) * replicas < nodes and keyspace.name != WATCH_GROUPS
+    return len(keyspace.partitions) * replicas < nodes and keyspace.name not in INTERNAL
 
 
 def _more_replicas(keyspaces: list[Keyspace], nodes: int) -> Advice:

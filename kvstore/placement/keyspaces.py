@@ -32,6 +32,8 @@ HISTORY_SECONDS_MAX: Final = 10 * 365 * 86_400
 QUOTA_BYTES_MAX: Final = 1 << 60
 STRATEGIES: Final = ("optimistic", "pessimistic")
 """Strategies of transactions; see `client/transactions`."""
+REDIS_CHANNELS: Final = "redis-channels"
+"""The keyspace through which the Redis port passes published messages."""
 NO_CARRIER: Final = GroupId(0)
 
 

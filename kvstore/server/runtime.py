@@ -16,10 +16,11 @@ from collections.abc import Callable
 from random import Random
 from threading import get_ident
 
-from kvstore.core.errors import NotReady, StorageFull, VersionSkew
+from kvstore.core.errors import KvError, NotReady, StorageFull, VersionSkew
 from kvstore.core.hybrid_clock import wall_of
 from kvstore.core.ids import GroupId, Instant, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.core.text_format import format_size
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import (
     Addressed,
@@ -347,6 +348,18 @@ class NodeRuntime:
         self.gate.follow_metadata()
         for watcher in list(self._ring_watchers):
             watcher()
+
+    async def compact(self) -> None:
+        """Return the free pages of the data file to the file system. Raises KvError."""
+        log.info("compacting the data file; the files take %s", format_size(self.engine.folder_bytes()))
+        try:
+            await self._writer.compact()
+        except KvError as error:
+            log.warning("the compaction failed: %s", error)
+            if self.engine.refuses_writes:
+                self.fail(f"the disk failed: {error}")
+            raise
+        log.info("the compaction has ended; the files take %s", format_size(self.engine.folder_bytes()))
 
     # ── shutdown ──────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -158,6 +158,9 @@ class SimHost:
             raise OutcomeUnknown(f"{self._machine.name}: the connection ended before the response")
         return answer
 
+    async def compact(self) -> None:
+        """A simulated disk has no free pages."""
+
     def watch_ring(self, watcher: Callable[[], None]) -> None:
         self._machine.connections[self] = None
         self._watchers.append(watcher)

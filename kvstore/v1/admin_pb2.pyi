@@ -601,3 +601,21 @@ class CountConflictsReply(_message.Message):
     reasons: _containers.ScalarMap[str, int]
     silent: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, reasons: _Optional[_Mapping[str, int]] = ..., silent: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CompactRequest(_message.Message):
+    __slots__ = ("node",)
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    def __init__(self, node: _Optional[str] = ...) -> None: ...
+
+class CompactReply(_message.Message):
+    __slots__ = ("node", "bytes_before", "bytes_after", "data_bytes")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    BYTES_BEFORE_FIELD_NUMBER: _ClassVar[int]
+    BYTES_AFTER_FIELD_NUMBER: _ClassVar[int]
+    DATA_BYTES_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    bytes_before: int
+    bytes_after: int
+    data_bytes: int
+    def __init__(self, node: _Optional[str] = ..., bytes_before: _Optional[int] = ..., bytes_after: _Optional[int] = ..., data_bytes: _Optional[int] = ...) -> None: ...

@@ -101,6 +101,11 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.ScrubRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.ScrubReply.FromString,
                 _registered_method=True)
+        self.Compact = channel.unary_unary(
+                '/kvstore.v1.Admin/Compact',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.CompactRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.CompactReply.FromString,
+                _registered_method=True)
         self.BackupMark = channel.unary_unary(
                 '/kvstore.v1.Admin/BackupMark',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.BackupMarkRequest.SerializeToString,
@@ -264,6 +269,12 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Scrub(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Compact(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -438,6 +449,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.Scrub,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.ScrubRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.ScrubReply.SerializeToString,
+            ),
+            'Compact': grpc.unary_unary_rpc_method_handler(
+                    servicer.Compact,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.CompactRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.CompactReply.SerializeToString,
             ),
             'BackupMark': grpc.unary_unary_rpc_method_handler(
                     servicer.BackupMark,
@@ -876,6 +892,33 @@ class Admin:
             '/kvstore.v1.Admin/Scrub',
             kvstore_dot_v1_dot_admin__pb2.ScrubRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.ScrubReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Compact(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/Compact',
+            kvstore_dot_v1_dot_admin__pb2.CompactRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.CompactReply.FromString,
             options,
             channel_credentials,
             insecure,

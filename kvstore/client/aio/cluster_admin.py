@@ -9,7 +9,8 @@ import msgspec
 
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.options import build_message, check_count
-from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
+from kvstore.client.results import CompactionResult
+from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest, KvError, NotYetAvailable
 from kvstore.placement.cluster_plan import ClusterPlan
@@ -21,6 +22,7 @@ POLL_PAUSE_FACTOR: Final = 10
 POLL_INTERVAL_S_MAX: Final = 2.0
 """The pause grows with the time of the last request: a plan of many partitions keeps the metadata's leader busy."""
 RECOVERY_TIMEOUT_S: Final = 60.0
+COMPACTION_TIMEOUT_S: Final = 3_600.0
 _PLANS = msgspec.json.Decoder(ClusterPlan)
 
 
@@ -124,6 +126,17 @@ class AsyncClusterAdmin:
             raise InvalidRequest(f"replicas must be a list of at least one node, got {replicas!r}")
         request = build_message(pb.MoveReplicasRequest, group=check_count("group", group), replicas=replicas)
         await call_admin(self._runtime, request, self._deadline(timeout), repeatable=False)
+
+    async def compact(self, node: str, *, timeout: float | str | None = None) -> CompactionResult:
+        """Let a running node return the unused space of its data file to the file system.
+
+        Its writes may stall while it copies the data, so compact one node at a time. Raises StorageFull if the disk has
+        no room for the copy, or Unavailable if this client does not reach the node. The default timeout is one hour.
+        """
+        await self._runtime.ready(self._deadline(timeout))
+        deadline = self._deadline(COMPACTION_TIMEOUT_S if timeout is None else timeout)
+        request = build_message(pb.CompactRequest, node=node)
+        return CompactionResult.of(await call_node(self._runtime, node, request, deadline))
 
     async def plan_recovery(self, *lost_nodes: str, timeout: float | str | None = None) -> RecoveryPlan:
         """Return the partitions that have no quorum without these nodes, and what is left of each. Changes nothing."""

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from kvstore.client.aio.cluster_admin import (
     AsyncClusterAdmin,
 )
+from kvstore.client.results import CompactionResult
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.placement.cluster_plan import ClusterPlan
 from kvstore.placement.recovery_plan import RecoveryPlan
@@ -96,6 +97,14 @@ class ClusterAdmin(Handle):
         Automatic balancing may move them again.
         """
         self._thread.run(self._inner.move(group, replicas, timeout=timeout))
+
+    def compact(self, node: str, *, timeout: float | str | None = None) -> CompactionResult:
+        """Let a running node return the unused space of its data file to the file system.
+
+        Its writes may stall while it copies the data, so compact one node at a time. Raises StorageFull if the disk has
+        no room for the copy, or Unavailable if this client does not reach the node. The default timeout is one hour.
+        """
+        return self._thread.run(self._inner.compact(node, timeout=timeout))
 
     def plan_recovery(self, *lost_nodes: str, timeout: float | str | None = None) -> RecoveryPlan:
         """Return the partitions that have no quorum without these nodes, and what is left of each. Changes nothing."""

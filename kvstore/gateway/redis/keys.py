@@ -38,11 +38,12 @@ from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.typed_values import escape
 from kvstore.gateway.redis.leases import LeasedAttempt
 from kvstore.gateway.redis.replies import RedisError
+from kvstore.placement.keyspaces import REDIS_CHANNELS
 from kvstore.v1 import kv_pb2 as pb
 
 DATABASES: Final = 16
 NUMBERED: Final = re.compile(r"redis-(\d|1[0-5])")
-CHANNELS: Final = "redis-channels"
+CHANNELS: Final = REDIS_CHANNELS
 """The keyspace of published messages, which is created at its first use, too."""
 PAGE_KEYS_MAX: Final = 500
 READ_BYTES_MAX: Final = 64 << 20

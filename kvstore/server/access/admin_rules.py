@@ -25,7 +25,7 @@ WITH_KNOWN_RIGHTS: Final = frozenset(
 )
 """Calls that only show something, and are checked like reads of keys. The others need the latest metadata."""
 WITHOUT_METADATA_LEADER: Final = frozenset(
-    {"recover", "acknowledge_loss", "hold_level", "repair", "scrub"}
+    {"recover", "acknowledge_loss", "hold_level", "repair", "scrub", "compact"}
     | {"backup_mark", "backup_marks", "backup_page", "backup_log", "backup_logs", "backup_access"}
 )
 """Calls that an operator needs while group 0 has no leader. They are checked with the known rights then."""
@@ -182,6 +182,7 @@ RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
     "AcknowledgeLoss": _cluster_admin,
     "Join": _cluster_admin,
     "Scrub": _cluster_admin,
+    "Compact": _cluster_admin,
     "ForgetLeader": _cluster_admin,
     "HoldLevel": _cluster_admin,
     "ChangeAccess": _change_access,

@@ -30,6 +30,7 @@ from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.text_format import format_names, quoted
 from kvstore.node.effects import DiskCondition
 from kvstore.node.metadata.keyspace_planning import default_partitions
 from kvstore.node.metadata.state import check_founded
@@ -278,6 +279,23 @@ class AdminApi(AccessApi, BackupApi):
     async def scrub(self, request: pb.ScrubRequest, deadline_ms: int) -> pb.ScrubReply:
         """Verify disks. The reply includes nodes that did not finish in time, with the reason."""
         return await scrub(self._host, self._ring(), request, deadline_ms)
+
+    async def compact(self, request: pb.CompactRequest, deadline_ms: int) -> pb.CompactReply:
+        """Compact the data file of this node. It continues if the caller gives up."""
+        node = self._host.node
+        if request.node not in ("", node.me):
+            members = [node.me, *node.liveness.peers]
+            if request.node not in members:
+                raise InvalidRequest(f"there is no node {quoted(request.node)}; known: {format_names(members)}")
+            raise Unavailable(f"nothing was changed: {request.node} is down, or this client cannot reach its address")
+        bytes_before = node.engine.folder_bytes()
+        await self._host.compact()
+        return pb.CompactReply(
+            node=node.me,
+            bytes_before=bytes_before,
+            bytes_after=node.engine.folder_bytes(),
+            data_bytes=node.engine.size_bytes(),
+        )
 
     async def why_not_gc(self, request: pb.WhyNotGcRequest, deadline_ms: int) -> pb.WhyNotGcReply:
         return await why_not_gc(self._host, self._ring(), request, deadline_ms)

@@ -57,6 +57,10 @@ class NodeHandle(Protocol):
         """Submit a request to the node and wait for the answer."""
         ...
 
+    async def compact(self) -> None:
+        """Return the free pages of the data file to the file system."""
+        ...
+
     def watch_ring(self, watcher: Callable[[], None]) -> None:
         """Call `watcher` whenever the ring or a leader changes."""
         ...

@@ -9,6 +9,7 @@ Start reading at `disk_writer.py`, which decides the order of writes.
     journal.py         appends hard states and log entries
     lmdb_writer.py     writes the data file (LMDB) on a thread
     lost_write_files.py  writes the keys that a replica sets aside
+    compaction.py      shrinks the data file of a stopped node
     verify.py          checks a data directory that no node uses
 """
 

@@ -32,7 +32,7 @@ from threading import Lock
 
 from kvstore.core.errors import KvError, OutcomeUnknown, Unavailable
 from kvstore.server.storage.journal import Journal
-from kvstore.server.storage.lmdb_writer import DataFile
+from kvstore.server.storage.lmdb_writer import CompactionJob, DataFile
 from kvstore.server.storage.write_jobs import (
     Completion,
     Job,
@@ -77,6 +77,7 @@ class DiskWriter:
         """The same job, while it waits for the data file."""
         self._copy_job: Job | None = None
         """The job that copies rows of the journal to the data file."""
+        self._compaction: CompactionJob | None = None
         self._is_closed = False
         self._start_lock = Lock()
         """Held while a job is started. `close` waits for it, because the data file's thread then ends the
@@ -109,6 +110,17 @@ class DiskWriter:
         """
         self._rows.append(self._enqueued(rows, ticket, for_journal=False))
         self._start()
+
+    async def compact(self) -> None:
+        """Compact the data file, or wait for the compaction that runs. Reads and the journal continue meanwhile.
+
+        Raises KvError. If the engine refuses writes then, it cannot be used any more.
+        """
+        job = self._compaction = self._compaction or CompactionJob()
+        self._start()
+        await job.ended.wait()
+        if job.error is not None:
+            raise job.error
 
     def _enqueued(self, batch: DiskBatch, ticket: int, for_journal: bool) -> QueuedBatch:
         if self._is_closed:
@@ -148,6 +160,8 @@ class DiskWriter:
         with self._start_lock:
             if self._is_closed:
                 return
+            if self._compaction is not None and self._data_file.is_idle:
+                self._data_file.start_compaction(self._compaction)
             if self._job is None and self._data_file.is_idle:
                 self._copy_journal()
             if self._job is None and self._batches and (self._batches[0].for_journal or self._data_file.is_idle):
@@ -209,12 +223,28 @@ class DiskWriter:
         if job is self._job:
             self._end_job(completions)
             return
+        if isinstance(job, CompactionJob):
+            self._end_compaction(job)
+            return
         if job is self._copy_job:
             self._end_copy(completions[0].error)
             return
         self._start()
         if completions:
             self._on_rows_done(completions)
+
+    def _end_compaction(self, job: CompactionJob) -> None:
+        with self._start_lock:
+            try:
+                if self._is_closed:  # the data file has taken over the journal since the copy was made
+                    job.error = Unavailable("nothing was changed: the node is stopping")
+                elif job.has_copy:
+                    self._engine.switch_to_copy()
+            except KvError as error:
+                job.error = error
+        self._compaction = None
+        job.ended.set()
+        self._start()
 
     def _end_copy(self, error: KvError | None) -> None:
         """Handle the end of a copy. If the disk has failed, the next write reports it."""

@@ -25,9 +25,9 @@ Urgent batches were admitted earlier, and the state in memory contains them. If 
 thread retries until there is; later batches wait. Reads continue meanwhile, and so does the journal until it is full.
 """
 
+import asyncio
 import logging
 import time
-from asyncio import get_running_loop
 from collections.abc import Callable
 from contextlib import suppress
 from threading import Event, Semaphore
@@ -47,6 +47,16 @@ BYTES_ON_LOOP_MAX = 16 << 20  # the same
 DISK_FULL_RETRY_S_MIN, DISK_FULL_RETRY_S_MAX = 0.01, 0.25
 
 
+class CompactionJob(Job):
+    """Copies the data file without its free pages. Other jobs wait meanwhile, as for a slow disk."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.has_copy = False
+        self.error: KvError | None = None
+        self.ended = asyncio.Event()
+
+
 class DataFile:
     """Must be created on the event loop. `on_done` is called there with a job and the completions of its batches.
 
@@ -57,10 +67,12 @@ class DataFile:
         self, engine: LmdbEngine, journal: Journal | None, on_done: Callable[[Job, list[Completion]], None]
     ) -> None:
         self._engine, self._journal, self._on_done = engine, journal, on_done
-        self._loop = get_running_loop()
+        self._loop = asyncio.get_running_loop()
         self.is_idle = False
         """Whether a job can be started."""
         self._transaction: WriteTransaction | None = None  # open and empty while idle; owned by the thread
+        self._is_compacting = False
+        """Whether the last job was a compaction, after which the event loop reopens the engine."""
         self._filled = Semaphore(0)
         """Released by the thread for a job whose filling the event loop waits for."""
         self._closing = Event()
@@ -82,6 +94,11 @@ class DataFile:
         if waits:
             self._filled.acquire()
 
+    def start_compaction(self, job: CompactionJob) -> None:
+        """Write the copy. Must only be called when idle. No transaction is open from its end until the next job."""
+        self.is_idle = False
+        self._worker.submit(job)
+
     def _on_job_done(self, job: Job, completions: list[Completion]) -> None:
         self.is_idle = True
         self._on_done(job, completions)
@@ -97,18 +114,28 @@ class DataFile:
         """Open the transaction for the next job in advance. Waking the thread only for this would double the thread
         switches.
         """
-        if self._transaction is not None:
+        if self._transaction is not None or self._is_compacting:
             return
         try:
             self._transaction = self._engine.begin()
         except KvError:
             self._transaction = None  # the next job reports the error
 
-    def _end(self) -> None:
-        """Move the journal's content to the data file at an orderly end. If that fails, the journal keeps it."""
+    def _abort_transaction(self) -> None:
         if self._transaction is not None:
             self._transaction.abort()
             self._transaction = None
+
+    def _write_copy(self, job: CompactionJob) -> None:
+        self._abort_transaction()
+        try:
+            job.has_copy = self._engine.write_compact_copy()
+        except KvError as error:
+            job.error = error
+
+    def _end(self) -> None:
+        """Move the journal's content to the data file at an orderly end. If that fails, the journal keeps it."""
+        self._abort_transaction()
         journal = self._journal
         if journal is None:
             return
@@ -124,6 +151,9 @@ class DataFile:
         """Commit a job's rows and return the completions. Never raises: if the thread ended, no batch would be
         reported.
         """
+        self._is_compacting = isinstance(job, CompactionJob)
+        if isinstance(job, CompactionJob):
+            self._write_copy(job)
         if job.rows is None:
             return []
         rows = job.rows

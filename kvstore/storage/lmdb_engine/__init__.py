@@ -4,6 +4,7 @@
     transactions.py  the write transaction, views for reads, and the translation of errors
     environment.py   creates and opens the files
     file_space.py    the room left in the data file, and its reserve for a full disk
+    compact_copy.py  replaces the data file by a copy without free pages
     split_rows.py    large rows in pieces, if the free pages of a file that cannot grow are scattered
     readahead.py     lets the kernel read ahead while the file fits into unused memory
 

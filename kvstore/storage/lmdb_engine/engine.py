@@ -13,6 +13,8 @@ import lmdb
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, StorageFull, Unavailable
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch, Row, check_row_key
+from kvstore.storage.lmdb_engine import file_space
+from kvstore.storage.lmdb_engine.compact_copy import discard_copy, install_copy, write_copy
 from kvstore.storage.lmdb_engine.environment import (
     DATA_FILE,
     file_bytes,
@@ -33,6 +35,7 @@ RESERVE_BYTES_MIN = 64 << 20
 DISK_RESERVE_BYTES = 4 << 20
 SNAPSHOT_MS_MAX = Millis(60_000)
 KEPT_PER_WANTED = 4  # the space that is wanted varies with each flush, and the file should not follow it
+COMPACTED_BYTES_MIN = 1 << 20  # fewer free pages are not worth a copy
 _NO_ROW = b"\0"  # no table begins with it
 
 
@@ -108,6 +111,7 @@ class LmdbEngine:
         with translating(f"opening {path}"):
             if not readonly:
                 make_folder(path)
+                discard_copy(path)
             environment = open_environment(path, start, readonly)
             disk = None
             try:
@@ -390,11 +394,45 @@ class LmdbEngine:
             self._readahead.on_remapped()
             return True
 
+    # ── compaction: no write transaction may be open from the first call to the end of the second ──
+
+    def write_compact_copy(self) -> bool:
+        """Copy the live pages to a second file, on any thread. Return False if that would gain nothing.
+
+        Raises StorageFull, Corruption or Unavailable; the engine can go on then.
+        """
+        if self._used_bytes() - self._live_bytes < COMPACTED_BYTES_MIN:
+            return False
+        with translating(f"nothing was changed: compacting {self.path}"):
+            spare_bytes = file_space.RESERVE_BYTES_MIN + 2 * self.deferred_bytes
+            write_copy(self._environment, self.path, self._live_bytes + spare_bytes)
+        return True
+
+    def switch_to_copy(self) -> None:
+        """Continue on that file. Call it on the reading thread; open scans and snapshots end, as when the map grows.
+
+        If this raises KvError, the engine can only be closed.
+        """
+        assert self._disk is not None, "the environment is read-only"
+        with self.reading_lock, translating(f"switching to the compacted file in {self.path}"):
+            map_bytes = self._environment.info()["map_size"]
+            try:
+                install_copy(self.path)
+                self.close()
+                self._environment = open_environment(self.path, map_bytes, readonly=False)
+                self._disk = FileSpace(self.path / DATA_FILE, self._disk.reserve_bytes_max)
+            except BaseException as error:
+                self.refuse_writes(f"a compaction failed ({error})")
+                raise
+            self._stale = True
+            self._allocate_ahead()
+            self._readahead.on_remapped()
+
     # ── size and state of the file ──
 
     def size_bytes(self) -> int:
-        """Return the size of the live pages. The file may be larger: freed pages are reused, never returned to the
-        disk.
+        """Return the size of the live pages. The file may be larger: freed pages are reused, and only a compaction
+        returns them to the disk.
         """
         return self._live_bytes
 

@@ -133,3 +133,23 @@ def test_the_distribution_counts_everything_once(values: list[float]) -> None:
     assert sum(count for _, count in spread) == len(values)
     assert spread[0][1]
     assert spread[-1][1]
+
+
+def test_status_says_what_happens_to_a_node_that_is_down(kvstore):
+    seen = {"peers": {"n3": {"up": False, "heard_ms_ago": 200_000}}, "healthy": False, "problems": ["n3 is down"]}
+    outlook = {"node": "n3", "obstacle": "", "due_in_s": 400, "command": "kvstore cluster leave n3 --force"}
+    silent = {"node": "n3", "healthy": False, "problems": ["it does not answer"]}
+    kvstore.client.store.reports = [report("n1", **seen), report("n2", **seen, replacements=[outlook]), silent]
+    text = kvstore("status", "-o", "table").text
+    assert "n3 is down, last seen 3 min 20 s ago" in text
+    assert "replaced in 6 min 40 s" in text
+    assert text.endswith("kvstore cluster leave n3 --force\n")
+    assert "without n3, writes could stall" in kvstore("node", "compact").err
+
+
+def test_large_files_get_advice_and_are_healthy(kvstore):
+    kvstore.client.store.reports = [report("n1", storage_file_bytes=246 << 20)]
+    run = kvstore("status", "-o", "table")
+    assert run.code == 0
+    assert "4 KiB  246 MiB" in run.text
+    assert run.text.endswith("kvstore node compact n1\n")

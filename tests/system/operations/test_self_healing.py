@@ -1,0 +1,95 @@
+"""Real nodes replace a lost one by themselves, and compact their files while clients write."""
+
+import re
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from urllib.request import urlopen
+
+import pytest
+
+from kvstore.client.sync.client import Client
+from kvstore.local.cluster import ProcessCluster
+from kvstore.local.process import wait_until
+from kvstore.local.topology import Topology
+
+pytestmark = [pytest.mark.cluster]
+
+TIMEOUT_S = 120.0
+
+
+def spaces_of_all_modes(db):
+    for mode in ("leaderless", "multileader"):
+        db.create_keyspace(mode, mode=mode, conflicts="lww", write_quorum=2)
+    return [db.keyspace(name) for name in ("default", "leaderless", "multileader")]
+
+
+def write_one_more(spaces, rows):
+    key = f"key:{len(rows)}"
+    for space in spaces:
+        space.put(key, b"value")
+    rows[key] = b"value"
+
+
+def metric(cluster, name, nodes):
+    total = 0
+    for node in nodes:
+        with urlopen(f"http://{cluster.node(node).http}/metrics") as response:
+            total += float(re.search(rf"^{name}\S* (.*)", response.read().decode(), re.MULTILINE)[1])
+    return total
+
+
+def test_a_lost_node_is_replaced_once_there_is_a_spare(tmp_path):
+    topology = replace(Topology.plain(3, name="heal"), settings={"replacement": {"after_s": 8}})
+    with (
+        ProcessCluster.create(topology, folder=tmp_path / "heal") as cluster,
+        Client(cluster.url, timeout=TIMEOUT_S) as db,
+    ):
+        spaces = spaces_of_all_modes(db)
+        rows = {}
+        write_one_more(spaces, rows)
+        cluster.kill("n3")
+        reason = "n3 will not be replaced automatically: too few nodes would remain"
+        assert wait_until(lambda: reason in cluster.logs("n1") + cluster.logs("n2"), TIMEOUT_S)
+        assert wait_until(lambda: metric(cluster, "kvstore_replacements_blocked", ["n1", "n2"]) == 1, TIMEOUT_S)
+        cluster.add_node(zone="z3")
+        for plan in db.cluster.progress(timeout=TIMEOUT_S):
+            write_one_more(spaces, rows)
+            if plan.is_settled and plan.members[2].state == "gone":
+                break
+        assert "n3 was down for replacement.after_s" in cluster.logs("n1", 0) + cluster.logs("n2", 0)
+        assert metric(cluster, "kvstore_replacements_total", ["n1", "n2"]) >= 1
+        cluster.start("n3", wait=False)
+        assert wait_until(lambda: cluster.state("n3") == "removed", TIMEOUT_S)
+        cluster.kill("n1")
+        assert wait_until(lambda: all(space.get_many(list(rows)) == rows for space in spaces), TIMEOUT_S)
+
+
+def test_compacted_nodes_keep_their_identity_and_all_writes(tmp_path):
+    with (
+        ProcessCluster.create(Topology.plain(3, name="compact"), folder=tmp_path / "compact") as cluster,
+        Client(cluster.url, timeout=TIMEOUT_S) as db,
+    ):
+
+        def of_nodes(field):
+            return {each["node"]: each.get(field, 0) for each in db.status().nodes}
+
+        spaces = spaces_of_all_modes(db)
+        db.create_keyspace("large", mode="leaderless")
+        for number in range(40):
+            db.keyspace("large").put(f"{number}", bytes(500_000), write="all")
+        assert wait_until(lambda: min(of_nodes("storage_bytes").values()) > 16 << 20, TIMEOUT_S)
+        db.drop_keyspace("large")
+        assert wait_until(lambda: max(of_nodes("storage_bytes").values()) < 2 << 20, TIMEOUT_S)
+        manifests = [(cluster.data_path(name) / "manifest.json").read_text() for name in cluster.nodes]
+        rows = {}
+        with ThreadPoolExecutor(1) as pool:
+            compactions = [pool.submit(db.cluster.compact, name) for name in cluster.nodes]
+            while not compactions[-1].done():
+                write_one_more(spaces, rows)
+        assert all(each.result().bytes_before - each.result().bytes_after > 10 << 20 for each in compactions)
+        write_one_more(spaces, rows)
+        cluster.kill(*cluster.nodes)
+        cluster.launch()
+        assert wait_until(lambda: db.status().healthy, TIMEOUT_S)
+        assert wait_until(lambda: all(space.get_many(list(rows)) == rows for space in spaces), TIMEOUT_S)
+        assert [(cluster.data_path(name) / "manifest.json").read_text() for name in cluster.nodes] == manifests
