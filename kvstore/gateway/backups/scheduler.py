@@ -20,6 +20,7 @@ from kvstore.gateway.backups.messages import Job, Outcome
 from kvstore.gateway.backups.status import status_of
 from kvstore.gateway.clients import LocalClients
 from kvstore.node.status.document import BackupStatus
+from kvstore.core.limits import REPLICAS_DEFAULT
 from kvstore.server.admin.api import AdminApi
 from kvstore.server.runtime import NodeRuntime
 
@@ -40,6 +41,8 @@ class Reading(NamedTuple):
 
 
 class BackupScheduler:
+    """Takes this node's turns, and supplies the schedule to its status report."""
+
     def __init__(self, runtime: NodeRuntime, clients: LocalClients) -> None:
         self._runtime = runtime
         self._clients = clients
@@ -73,10 +76,17 @@ class BackupScheduler:
         now_ms = self._runtime.wall()
         if self._decoding_error:
             return BackupStatus(read_ms=now_ms, is_overdue=True, warning=self._decoding_error)
-        if self._reading is None or not self._has_keyspace.is_set():
+        keyspace = self._runtime.node.replicas.metadata.keyspaces.get(BACKUP_SCHEDULE)
+        if self._reading is None or keyspace is None:
             return None
-        is_paused = turns.is_copy(self._reading.state, self._members().values())
-        return status_of(self._reading.state, self._reading.at_ms, now_ms, is_paused=is_paused)
+        members = self._members()
+        return status_of(
+            self._reading.state,
+            self._reading.at_ms,
+            now_ms,
+            is_paused=turns.is_copy(self._reading.state, members.values()),
+            lacks_replicas=keyspace.settings.replicas < REPLICAS_DEFAULT <= len(members),
+        )
 
     def _members(self) -> dict[str, str]:
         """Return the address of each member."""

@@ -115,3 +115,12 @@ def test_a_target_that_nodes_cannot_use_or_that_has_a_secret_is_refused(target):
 def test_a_database_without_a_scheduler_refuses_a_schedule(tmp_path):
     with SimCluster(1, partitions=1) as simulated, pytest.raises(errors.NotYetAvailable, match="no node can"):
         simulated.client().schedule_backups(tmp_path, **HOURLY)
+
+
+async def test_a_schedule_with_one_replica_on_three_nodes_has_a_warning(tmp_path, monkeypatch):
+    use_worker(monkeypatch, "import time; time.sleep(600)")
+    async with running_cluster(tmp_path, 3) as cluster:
+        root = await lock(cluster)
+        await root.create_keyspace(BACKUP_SCHEDULE, replicas=1, partitions=1)
+        await root.schedule_backups(tmp_path, **HOURLY)
+        await status_with(cluster, lambda status: "would not survive" in status.warning)

@@ -5,6 +5,8 @@ import pytest
 
 import kvstore
 from chaos.mixed_versions.revisions import checkout, node_command
+from kvstore.client.backup.catalog import Catalog
+from kvstore.client.backup.targets import open_target
 from kvstore.local import cluster_files
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
@@ -61,6 +63,7 @@ def test_another_node_completes_the_backup_of_a_killed_one(tmp_path):
         assert not list(target.glob("*/manifest.json"))
         assert {first, eventually(lambda: db.backup_schedule().last_node)} == {"n1", "n3"}
     with kvstore.open(tmp_path / "restored") as db:
-        assert db.restore(target).users == ("root",)
+        name = db.restore(target).backup
+        assert list(Catalog(open_target(target)).get(name).access.users) == ["root"]
         assert all(dict(db.keyspace(mode).scan()) == ROWS for mode in MODES)
         assert db.backup_schedule() is None
