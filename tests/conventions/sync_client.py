@@ -326,7 +326,7 @@ def module_source(name: str, module: ast.Module) -> str:
             target = node.targets[0] if isinstance(node, ast.Assign) else getattr(node, "target", None)
             head.append(f"from kvstore.client.aio.{name} import {ast.unparse(target) if target else node.name}")
     classes = "\n".join(ClassTranslator(node, lazy_imports, name).source() for node in classes_of(module))
-    lazy_imports = {name: line for name, line in lazy_imports.items() if line in classes}
+    lazy_imports = {name: line for name, line in lazy_imports.items() if line in classes or f"-> '{name}" in classes}
     if lazy_imports:
         head += ["if TYPE_CHECKING:", *(f"    {line}" for line in lazy_imports.values())]
     head += [ast.unparse(node) for node in variables if re.search(rf"\b{ast.unparse(node.targets[0])}\b", classes)]

@@ -11,7 +11,7 @@ from kvstore.cli.verbs.backup import RATE, SECTION, TARGET
 from kvstore.client.deadlines import seconds_of
 
 if TYPE_CHECKING:
-    from kvstore.client.backup.results import BackupSchedule
+    from kvstore.client.backup.schedule import BackupSchedule
 
 USAGE = "kvstore backup schedule TARGET --every 1h --keep 14d"
 LOCAL_FOLDER = (

@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import partial
 from os import fspath
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from google.protobuf.message import Message
 
@@ -13,7 +13,7 @@ from kvstore.client import codecs
 from kvstore.client.aio.access_admin import AsyncAccessAdmin
 from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
 from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.backup.results import BackupInfo, BackupSchedule, Location, ProgressCallback, RestoreResult
+from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
 from kvstore.client.config import Target, configured_target, parse_url
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.ignored_options import check_acks_apply, report_unmet_settings
@@ -48,6 +48,9 @@ from kvstore.placement.nodes import NodeInfo
 from kvstore.tls.certificates import ClientCertificates, FilePath
 from kvstore.tls.credentials import Authorization, ClientCredentials
 from kvstore.v1 import admin_pb2
+
+if TYPE_CHECKING:
+    from kvstore.client.backup.schedule import BackupSchedule
 
 T = TypeVar("T")
 
@@ -447,7 +450,7 @@ class AsyncClient(AsyncSpace[bytes]):
         full_every: float | str | None = None,
         rate: int = 0,
         timeout: float | str = MAINTENANCE_TIMEOUT_S,
-    ) -> BackupSchedule:
+    ) -> "BackupSchedule":
         """Let the nodes back up all keyspaces regularly, and prune the target. This replaces an earlier schedule.
 
             await db.schedule_backups("s3://backups/kv", every="1h", keep="14d")
@@ -461,7 +464,7 @@ class AsyncClient(AsyncSpace[bytes]):
         settings = settings_of(target, every, keep, full_every, rate)
         return await set_schedule(self._runtime, settings, self._deadline(timeout))
 
-    async def backup_schedule(self, *, timeout: float | str | None = None) -> BackupSchedule | None:
+    async def backup_schedule(self, *, timeout: float | str | None = None) -> "BackupSchedule | None":
         """Return the backup schedule with its last success and failure; None if the cluster has none.
 
         print(await db.backup_schedule())

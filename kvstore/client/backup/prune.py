@@ -6,13 +6,13 @@ or one that was running, and both are kept. So a prune needs no lock, and may ru
 
 import re
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kvstore.client.backup import markers, retention
 from kvstore.client.backup.catalog import Catalog, began_ms_of, check_files
 from kvstore.client.backup.manifest import FILE_NAME
-from kvstore.client.backup.results import Location, PruneResult
+from kvstore.client.backup.results import Location
 from kvstore.client.backup.retention import Reason, State, Stored
 from kvstore.client.backup.targets import Target, open_target
 from kvstore.client.deadlines import clocks, seconds_of
@@ -21,6 +21,19 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import origin_of
 
 _OWN_FILE: Final = re.compile(rf"(\d+\.data|{re.escape(FILE_NAME)})(\.part)?")
+
+
+@dataclass(frozen=True, slots=True)
+class PruneResult:
+    """What a prune has removed, or would remove."""
+
+    removed: tuple[str, ...]
+    kept: dict[str, str]
+    """The other backups, each with the reason."""
+    size_bytes: int
+    """Of the complete backups among the removed ones."""
+    problems: tuple[str, ...] = ()
+    """Damage that the prune has found; each names a file."""
 
 
 def prune_backups(target: Location, *, keep: float | str, dry_run: bool = False) -> PruneResult:

@@ -49,43 +49,6 @@ class RestoreResult:
 
 
 @dataclass(frozen=True, slots=True)
-class PruneResult:
-    """What a prune has removed, or would remove."""
-
-    removed: tuple[str, ...]
-    kept: dict[str, str]
-    """The other backups, each with the reason."""
-    size_bytes: int
-    """Of the complete backups among the removed ones."""
-    problems: tuple[str, ...] = ()
-    """Damage that the prune has found; each names a file."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class BackupSchedule:
-    """The backup schedule of a cluster, and its latest results."""
-
-    target: str
-    every: timedelta
-    keep: timedelta
-    full_every: timedelta
-    rate: int
-    next_run: datetime
-    running_on: str
-    """The node that takes a backup now, if any."""
-    last_success: datetime | None
-    last_backup: str
-    last_node: str
-    """The node that took the last backup. A local folder is on its host."""
-    warnings: tuple[str, ...]
-    """Of the last backup and its prune."""
-    failures: int
-    """The number of runs in a row that have failed."""
-    failure: str
-    """The node and the reason of the last of these."""
-
-
-@dataclass(frozen=True, slots=True)
 class BackupProgress:
     """The progress of a backup, a restore or a verification."""
 

@@ -1,6 +1,7 @@
 """Sets and reads the backup schedule of a cluster. The nodes carry it out: see `kvstore/gateway/backups`."""
 
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
@@ -10,7 +11,7 @@ from msgspec.structs import replace
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.backup.access import read_access
-from kvstore.client.backup.results import BackupSchedule, Location
+from kvstore.client.backup.results import Location
 from kvstore.client.backup.schedule_state import KEY, ScheduleState, Settings, decode_state
 from kvstore.client.backup.targets import has_secrets, text_of
 from kvstore.client.deadlines import seconds_of
@@ -30,6 +31,30 @@ TARGET_CHARACTERS_MAX: Final = 1_000
 CHAINS_KEPT: Final = 7
 CHAIN_BACKUPS_MAX: Final = 500
 """By default the kept backups form seven chains, or more if a chain would be longer than this."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupSchedule:
+    """The backup schedule of a cluster, and its latest results."""
+
+    target: str
+    every: timedelta
+    keep: timedelta
+    full_every: timedelta
+    rate: int
+    next_run: datetime
+    running_on: str
+    """The node that takes a backup now, if any."""
+    last_success: datetime | None
+    last_backup: str
+    last_node: str
+    """The node that took the last backup. A local folder is on its host."""
+    warnings: tuple[str, ...]
+    """Of the last backup and its prune."""
+    failures: int
+    """The number of runs in a row that have failed."""
+    failure: str
+    """The node and the reason of the last of these."""
 
 
 def settings_of(

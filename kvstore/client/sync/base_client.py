@@ -1,10 +1,10 @@
 """Generated from kvstore/client/aio/client.py by tests/conventions/regenerate.py: do not edit."""
 
 from collections.abc import Sequence
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.backup.results import BackupInfo, BackupSchedule, Location, ProgressCallback, RestoreResult
+from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
 from kvstore.client.options import (
     AcksLevel,
     AsOf,
@@ -20,6 +20,9 @@ from kvstore.client.sync.access_admin import AccessAdmin
 from kvstore.client.sync.cluster_admin import ClusterAdmin
 from kvstore.client.sync.space import Space
 from kvstore.placement.nodes import NodeInfo
+
+if TYPE_CHECKING:
+    from kvstore.client.backup.schedule import BackupSchedule
 
 
 class BaseClient(Space[bytes]):
@@ -271,7 +274,7 @@ class BaseClient(Space[bytes]):
         full_every: float | str | None = None,
         rate: int = 0,
         timeout: float | str = MAINTENANCE_TIMEOUT_S,
-    ) -> BackupSchedule:
+    ) -> "BackupSchedule":
         """Let the nodes back up all keyspaces regularly, and prune the target. This replaces an earlier schedule.
 
             db.schedule_backups("s3://backups/kv", every="1h", keep="14d")
@@ -286,7 +289,7 @@ class BaseClient(Space[bytes]):
             )
         )
 
-    def backup_schedule(self, *, timeout: float | str | None = None) -> BackupSchedule | None:
+    def backup_schedule(self, *, timeout: float | str | None = None) -> "BackupSchedule | None":
         """Return the backup schedule with its last success and failure; None if the cluster has none.
 
         print(db.backup_schedule())

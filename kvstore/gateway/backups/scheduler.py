@@ -12,6 +12,7 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.backup.schedule_state import KEY, Lease, ScheduleState, decode_state
 from kvstore.core.errors import BackupError, KvError, UnknownKeyspace
 from kvstore.core.ids import origin_of
+from kvstore.core.limits import REPLICAS_DEFAULT
 from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.core.versions import Version
 from kvstore.gateway.backups import turns
@@ -20,7 +21,6 @@ from kvstore.gateway.backups.messages import Job, Outcome
 from kvstore.gateway.backups.status import status_of
 from kvstore.gateway.clients import LocalClients
 from kvstore.node.status.document import BackupStatus
-from kvstore.core.limits import REPLICAS_DEFAULT
 from kvstore.server.admin.api import AdminApi
 from kvstore.server.runtime import NodeRuntime
 

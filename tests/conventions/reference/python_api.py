@@ -14,7 +14,9 @@ import kvstore
 import kvstore.client
 import kvstore.client.sync
 import kvstore.testing
-from kvstore.client.backup.results import BackupInfo, BackupProgress, BackupSchedule, PruneResult, RestoreResult
+from kvstore.client.backup.prune import PruneResult
+from kvstore.client.backup.results import BackupInfo, BackupProgress, RestoreResult
+from kvstore.client.backup.schedule import BackupSchedule
 from kvstore.local.embedded import Database
 from tests.conventions.reference.markdown import fenced, inline, prose
 from tests.conventions.reference.source import definition_in, definition_of, fields_of
