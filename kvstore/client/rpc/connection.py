@@ -30,7 +30,7 @@ from kvstore.client.rpc.transport import (
     Transport,
     decode_error,
 )
-from kvstore.client.rpc.write_attempts import SlowCoordinator, attempt_s
+from kvstore.client.rpc.write_attempts import WAITING_READ_MS_MIN, SlowCoordinator, attempt_s
 from kvstore.core.errors import InvalidRequest, KvError, WrongCluster, WrongTimeline
 from kvstore.core.remote_clock import RemoteClock
 from kvstore.v1 import kv_pb2 as pb
@@ -240,7 +240,7 @@ class NodeConnection:
                 self._time_attempt(batch, call, now)
             else:
                 self._runtime.slow_writes.add_requirement(now, call)
-            if now < self._proximity.moves_until:
+            if now < self._proximity.moves_until and call.deadline_ms > WAITING_READ_MS_MIN:
                 self._proximity.add_requirement(call)
 
     def expect_reply(self, batch: RequestBatch) -> None:
@@ -341,8 +341,8 @@ class NodeConnection:
         waited_s = self.last_message_at - batch.last_sent
         if waited_s < self._round_trip_s:
             self._round_trip_s = waited_s
-        if waited_s > NEAR_S:
-            self._proximity.on_slow_answer(self.last_message_at, batch, answer.receipt)
+        if waited_s > NEAR_S and _has_choice_of_replica(batch):
+            self._proximity.on_slow_answer(self.last_message_at, self.node, batch.group, answer.receipt)
         if not batch.call_id % _LATENCY_SAMPLE_INTERVAL and not batch.poll_s:
             self.latency.add_sample(waited_s)
 
@@ -437,6 +437,11 @@ class NodeConnection:
             f"<NodeConnection {self.node or '?'} at {self.address}, {self.state.value}{silent}, "
             f"{len(self._queued)} queued, {len(self.in_flight)} in flight>"
         )
+
+
+def _has_choice_of_replica(batch: RequestBatch) -> bool:
+    """Return whether a nearer replica would answer a batch sooner."""
+    return (batch.route.is_causal or batch.any_replica) and not batch.only_node and not batch.poll_s
 
 
 def _release(batch: RequestBatch) -> None:

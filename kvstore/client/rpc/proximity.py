@@ -16,9 +16,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from math import inf
 from typing import Final
 
-from kvstore.client.rpc.request_batch import RequestBatch
 from kvstore.client.rpc.routing import ClusterMap
-from kvstore.client.rpc.write_attempts import WAITING_READ_MS_MIN
 from kvstore.v1 import kv_pb2 as pb
 
 NEAR_S: Final = 0.010
@@ -72,17 +70,16 @@ class Proximity:
         self._positions: dict[int, bytes] = {}
         """By multileader partition: the leader's vector in the last slow answer."""
 
-    def on_slow_answer(self, now: float, batch: RequestBatch, receipt: pb.Receipt) -> None:
-        """Handle an answer that took longer than `NEAR_S`, on any thread."""
+    def on_slow_answer(self, now: float, node: str, group: int, receipt: pb.Receipt) -> None:
+        """Handle an answer that any replica could have given and that took longer than `NEAR_S`, on any thread."""
         cluster_map = self._cluster_map
-        has_choice = (batch.route.is_causal or batch.any_replica) and not (batch.only_node or cluster_map.only_node)
-        if not has_choice or batch.poll_s or cluster_map.is_in_own_zone(batch.node):
+        if cluster_map.only_node or cluster_map.is_in_own_zone(node):
             return
-        if batch.route.info.mode == "multileader" and receipt.position:
-            self._positions[batch.group] = receipt.position
+        if receipt.mode == "multileader" and receipt.position:
+            self._positions[group] = receipt.position
         self._slow_answers += 1
-        self._slow_nodes.add(batch.node)
-        self._replicas.update(cluster_map.replicas_of(batch.group))
+        self._slow_nodes.add(node)
+        self._replicas.update(cluster_map.replicas_of(group))
         if self._slow_answers >= SLOW_ANSWERS_MIN and now >= self._next_survey_at and len(self._replicas) > 1:
             self._next_survey_at = inf
             self.is_due = True
@@ -115,9 +112,9 @@ class Proximity:
                 return
 
     def add_requirement(self, call: pb.Call) -> None:
-        """Let a call wait for what the client has seen, unless it has a session or too little time."""
+        """Let a call wait for what the client has seen, unless it has a session."""
         position = self._positions.get(call.group)
         kind = call.WhichOneof("body")
-        if position is not None and kind in ("read", "write", "page") and call.deadline_ms > WAITING_READ_MS_MIN:
+        if position is not None and kind in ("read", "write", "page"):
             body = getattr(call, kind)
             body.after = body.after or position
