@@ -13,8 +13,8 @@ from typing import NamedTuple
 import click
 
 from bench.harness.report import OUTPUTS, print_table
-from kvstore import Client
 from kvstore.client.options import ReplicationMode
+from kvstore.client.sync.client import Client
 from kvstore.testing import SimCluster
 
 ROUND_TRIPS_MS = (80, 220, 160)
