@@ -270,7 +270,9 @@ def _outages(nodes: Iterable[NodeView], answered: Sequence[Report]) -> Iterator[
             yield OutageView(name, down_ms)
 
 
-def _compaction_advice(nodes: Iterable[NodeView]) -> Iterator[Advice]:
+def _compaction_advice(nodes: Sequence[NodeView]) -> Iterator[Advice]:
+    if any(node.state == "DOWN" for node in nodes):
+        return  # quorums would have to wait for the node that compacts
     bloated = (node.id for node in nodes if (node.files or 0) > 2 * (node.disk or 0) + UNUSED_BYTES_MIN)
     if names := sorted(bloated, key=natural_order):
         yield Advice(

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from kvstore.core.errors import InvalidRequest, QuorumNotMet
+from kvstore.placement.disk_room import NEARLY_FULL_BYTES
 from kvstore.testing import SimCluster
 from tests.support.sim.changing_cluster import MODES, ChangingCluster
 
@@ -110,3 +111,15 @@ def test_writes_to_all_replicas_continue_while_their_number_falls(mode):
             disks.append(db.keyspace("carts").write(f"k{number}", b"v", write="all").receipt.on_disk)
             cluster.sleep(0.05)
         assert (disks[0], min(disks), disks[-1]) == (4, 3, 3)
+
+
+def test_a_new_node_reports_its_small_disk_and_gets_only_what_fits():
+    with SimCluster(3) as cluster:
+        db = cluster.client()
+        db.put_many({f"key:{number}": bytes(10_000) for number in range(400)})
+        cluster.sleep(6)
+        engine = cluster._cluster.machines[cluster.add_node()].disk.engine
+        engine.size_bytes_max = NEARLY_FULL_BYTES + (4 << 20)
+        plan = db.cluster.wait(timeout=120)
+        assert 0 < plan.members[-1].replicas < 4
+        assert db.status().healthy

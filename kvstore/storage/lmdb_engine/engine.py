@@ -425,7 +425,8 @@ class LmdbEngine:
                 self.refuse_writes(f"a compaction failed ({error})")
                 raise
             self._stale = True
-            self._allocate_ahead()
+            self._allocate_ahead()  # records the used size, on which that of the reserve depends
+            self.reserve_disk(self._disk.reserve_bytes_max)
             self._readahead.on_remapped()
 
     # ── size and state of the file ──

@@ -50,6 +50,7 @@ SECTIONS = [
     ("leaderless", "hints_max", 7),
     ("multileader", "stuck_ms", 77),
     ("conflicts", "kept_s", 77),
+    ("replacement", "after_s", 900),
     ("merge", "functions", ("shop.merging:cart",)),
     ("auth", "root_password_file", "root-password"),
     ("log", "level", "debug"),

@@ -112,7 +112,7 @@ function lastBackup({ backups, at_ms: now }) {
 /** The free space is that of the fullest node: it stops writes first, and nodes may share a disk. */
 function capacity(cluster) {
   const nodes = running(cluster);
-  const used = size(nodes.reduce((sum, node) => sum + node.view.disk, 0));
+  const used = size(nodes.reduce((sum, node) => sum + (node.view.files ?? node.view.disk), 0));
   const [fullest] = nodes.filter((node) => node.free_bytes !== null).sort((a, b) => a.free_bytes - b.free_bytes);
   if (!fullest) return [used];
   const share = fullest.view.disk / (fullest.view.disk + fullest.free_bytes);
