@@ -3,7 +3,7 @@
 A step has up to two writes. Its *batch* has log entries and votes, and messages may wait for it. Its *rows* are a
 *slice* of a flush: applied values that are in the log already, for which no message waits. Each write gets a number,
 its *ticket*, which comes back in the event `Persisted` or `RowsWritten`. A replica that is notified is *touched*, so
-that the node completes the step for it.
+that the node completes the step for it. The `snapshot_groups` of a batch are the groups whose snapshots it changes.
 """
 
 from kvstore.node.members.position_reports import PositionReports
@@ -48,9 +48,9 @@ class DiskWrites:
             self._disk_space.allocate_for(out.batch.size_bytes)  # entries of other nodes need space, too
             self._peer_disks.save(out.batch, out.now.monotonic, at_once=self._open_requests.stopping)
             self._history.advance(out.batch)
-            self._pending_writes.open(out)
+            self._pending_writes.add_step(out)
         elif out.messages_after_fsync or out.pending_rows is not None:
-            self._pending_writes.open(out)
+            self._pending_writes.add_step(out)
 
     def on_persisted(self, out: StepOutput, ticket: int) -> None:
         self._history.on_persisted(ticket)

@@ -61,7 +61,7 @@ class PendingWrites:
         """The ticket of the first rows that are not on disk yet."""
         return self._rows[0].number if self._rows else None
 
-    def open(self, out: StepOutput) -> None:
+    def add_step(self, out: StepOutput) -> None:
         """Move the disk writes of a step into its effects, and keep the messages that depend on them."""
         effects = out.effects
         rows = out.pending_rows

@@ -110,9 +110,9 @@ def _answer_while_uncommitted(on_recovery_query: Callable[..., None]) -> Callabl
     return broken
 
 
-def _create_voter(create_metadata: Callable[..., GroupMetadata]) -> Callable[..., GroupMetadata]:
+def _create_voter(create_row: Callable[..., GroupMetadata]) -> Callable[..., GroupMetadata]:
     def broken(*args: Any) -> GroupMetadata:
-        created = create_metadata(*args)
+        created = create_row(*args)
         return created.with_voter_status(VoterStatus.VOTER) if created.joined else created
 
     return broken
@@ -223,7 +223,7 @@ RULES = (
     Rule(
         "new-replicas-recover",
         "A new replica does not vote until it has recovered: its node may have had one before.",
-        wrap_with(ReplicaLifecycle, "_create_metadata", _create_voter),
+        wrap_with(ReplicaLifecycle, "_create_row", _create_voter),
     ),
     Rule(
         "learners-are-new-replicas",

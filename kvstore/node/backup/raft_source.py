@@ -1,11 +1,16 @@
 """Reads the rows and the log of a partition in leader mode, for `BackupService`.
 
-The log is that of the partition's *carrier*, a Raft group that it may share with others. A *position* is the number of
-an entry, and a *stamp* is the timestamp of one command.
+A backup copies pages of rows, and polls `log` for the writes since. The log is that of the partition's *carrier*, a
+Raft group that it may share with others. Writes that were cut from it may still be in the carrier's *archive*.
+
+    position  the number of a log entry, as the partition counts them
+    share     the part of an entry for one partition: batches of commands, or steps of transactions
+    stamp     a timestamp of the hybrid clock; the commands of a share have consecutive ones
+    stretch   as much of a log as is searched at a time; the reader yields a `StretchEnd` after each
 
 The log also has commands that were refused or were retries, which a restore must not apply. `ExecutedWrites` leaves
-them out by their results in the client table. Where a change feed would send a write in doubt, it raises FeedCompacted,
-and the backup reads the rows again.
+them out by their recorded answers. If it cannot tell any more, it raises FeedCompacted, and the backup reads the rows
+again.
 """
 
 from collections.abc import Iterator, Sequence
@@ -31,9 +36,9 @@ from kvstore.placement.keyspace_table import Place
 from kvstore.storage.feed_archive import LoggedWrites
 
 STRETCHES_MAX: Final = 2
-"""An answer passes so many stretches of a log (`feeds/log_reader.py`) that has little of its partition."""
+"""An answer ends after this many stretches, even if they had no writes of its partition."""
 LATE_FRACTION: Final = 4
-"""A request is late if it reaches back further than this fraction of the entries that a log keeps."""
+"""A backup is *late*, and polls more often, if it is behind by more than one in this many of the kept log entries."""
 _WRITTEN: Final = int(Status.WRITTEN)
 
 
@@ -43,11 +48,12 @@ class RaftSource(Source):
     def __init__(self, partition: LeaderPartition, me: NodeId, place: Place, reader: LogReader) -> None:
         state = partition.state
         group_state = partition.carrier.state
-        if (
-            state is None or group_state is None or not partition.carrier.is_healthy
-        ):  # without a leader it may fall far behind
+        # A replica without a leader may fall far behind.
+        if state is None or group_state is None or not partition.carrier.is_healthy:
             raise NotReady(f"the replica on {me} has no leader, or is catching up with it")
-        if not state.rows.is_consistent or state.has_applied(group_state.applied.index + 1):
+        # After a crash during a flush, the rows may have writes of entries that the group has yet to apply again.
+        is_ahead_of_group = state.has_applied(group_state.applied.index + 1)
+        if is_ahead_of_group or not state.rows.is_consistent:
             raise catching_up(me)
         super().__init__(me, {LOG: state.applied.index}, state.stamp)
         self._partition = partition
@@ -58,22 +64,23 @@ class RaftSource(Source):
         return self._state.rows.page(start, end, 0, bytes_max, keys_only=False, may_be_empty=True)
 
     def log(self, after: bytes) -> BackupAnswer:
+        """Return the next writes after an encoded position. Raises FeedCompacted or NotReady."""
         self.check_applied(after)
-        index = decode_position(after).get(LOG, 0)
+        position = decode_position(after).get(LOG, 0)
         reached = int(self._state.applied.index)
         writes: list[LoggedWrite] = []
-        size = 0
-        steps = 0
-        for logged in self._writes.logged_after(index):
+        size_bytes = 0
+        steps = 0  # the entries and writes that were examined
+        for logged in self._writes.logged_after(position):
             if isinstance(logged, StretchEnd):
                 logged = logged.entry
-                steps = steps + LOG_STEPS_MAX // STRETCHES_MAX
+                steps += LOG_STEPS_MAX // STRETCHES_MAX
             else:
                 found = self._writes.in_entry(logged)
                 writes += found
-                size += sum([len(each.key) + len(each.value) for each in found])
+                size_bytes += sum([len(each.key) + len(each.value) for each in found])
                 steps += 1 + len(found)
-            if size >= PAGE_BYTES or steps >= LOG_STEPS_MAX:
+            if size_bytes >= PAGE_BYTES or steps >= LOG_STEPS_MAX:
                 reached = self._writes.position_of(logged)
                 break
         return BackupAnswer(
@@ -82,11 +89,11 @@ class RaftSource(Source):
             encode(writes),
             len(writes),
             more=reached < self._state.last_change,
-            is_late=self._is_late(index, has_writes=bool(writes)),
+            is_late=self._is_late(position, has_writes=bool(writes)),
         )
 
     def _is_late(self, position: int, *, has_writes: bool) -> bool:
-        """Return whether the log may be cut beyond a request that reaches back a few times as far.
+        """Return whether a backup at this position has to poll more often, so that the log is not cut before it.
 
         That does not matter for a quiet keyspace, whose writes go to the archive.
         """
@@ -96,12 +103,16 @@ class RaftSource(Source):
 
 
 def _expiry_of(command: Command, stamp: int, wall: int) -> int:
-    """Return `LoggedWrite.expires`. The time of an edit is that of its own stamp, not that of its share."""
+    """Return when the value expires. A TTL counts from `wall`, the time of the share; for an edit, from its stamp."""
     return command.expiry(stamp >> COUNTER_BITS if command.kind == Kind.EDIT else wall)
 
 
 class ExecutedWrites(LogFeed):
-    """Finds the commands of a log entry that were executed, and when they took effect."""
+    """Finds the commands of a log entry that were executed, and when they took effect.
+
+    It inherits from the partition's change feed how to find entries, and how to tell that an answer may be forgotten.
+    Unlike that feed, it never returns a plain write in doubt.
+    """
 
     def in_entry(self, logged: LoggedWrites | Entry) -> list[LoggedWrite]:
         """Return the writes of an entry. Raises FeedCompacted if they are not known any more."""
@@ -127,7 +138,10 @@ class ExecutedWrites(LogFeed):
         return writes
 
     def _executed(self, batch: LogBatch, stamp: int) -> Iterator[tuple[Command, int, int]]:
-        """Yield each command that was executed, its stamp, and the stamp at which it took effect."""
+        """Yield each command that was executed, its stamp, and the stamp at which it took effect.
+
+        `stamp` is the batch's first. All commands of an atomic batch or a transaction take effect at one stamp.
+        """
         recorded = self._state.client_table.recorded
         if isinstance(batch, PLAIN_BATCHES):
             for own_stamp, command in enumerate(batch.commands, stamp):
@@ -135,13 +149,16 @@ class ExecutedWrites(LogFeed):
                 if answer == (_WRITTEN, own_stamp) or self._was_written(command.key, answer, own_stamp):
                     yield command, own_stamp, stamp if batch.atomic else own_stamp
         elif isinstance(batch, PrepareRequest) and not batch.anchor and self._was_committed(batch, stamp):
+            # The request names no other partition as `anchor` to decide the transaction, so it was written at once.
             answer = recorded(batch.client, batch.sequence)
             assert answer is not None, "a committed transaction has an answer"
             yield from ((command, own_stamp, answer[STAMP]) for own_stamp, command in enumerate(batch.commands, stamp))
         elif isinstance(batch, Decision) and batch.committed:
+            # Another partition has committed the transaction. A decision that was logged twice wrote only once.
             for command in batch.commands:
-                if self._may_have_version(command.key, stamp + command.sequence):
-                    yield command, stamp + command.sequence, batch.committed
+                own_stamp = stamp + command.sequence  # these sequences count from 0
+                if self._may_have_version(command.key, own_stamp):
+                    yield command, own_stamp, batch.committed
 
     def _was_written(self, key: bytes, answer: Answer | None, stamp: int) -> bool:
         """Return whether a command was executed at this stamp. If its answer is not kept, the row of the key

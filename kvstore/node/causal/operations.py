@@ -33,12 +33,13 @@ class RecentOperations:
         window = self._client_table.window(client)
         if stamp > self.stamp:
             self.stamp = stamp
-            if sequence > window.sequence_max:
+            if sequence > window.sequence_max:  # it has arrived in order, and can be stored in a compact run
                 window.written(sequence, 1, stamp)
                 return
         elif stamp < self.stamp - WINDOW_STAMPS:
             return  # outdated already
-        # Recorded as if decided now, so that the last answer of a row is its latest.
+        # It has arrived out of order. The table keeps answers in the order of their third field, the time of their
+        # decision, so that is the present.
         window.record_answer(sequence, (_WRITTEN, stamp, self.stamp))
 
     def remember_all(self, client: int, sequence: int, count: int, stamp: int) -> None:
@@ -80,7 +81,7 @@ class RecentOperations:
         return self._client_table.written_runs(start, bound - WINDOW_STAMPS, bound, limit)
 
     def known_outcome(self, client: int, sequence: int) -> Answer | None:
-        """Return the same for a client; None if it was not executed. Raises OperationExpired if that is unknown."""
+        """Like `outcome`, but None means that it was not executed. Raises OperationExpired if that is unknown."""
         answer = self.outcome(client, sequence)
         if answer is None and not self.is_new(client, sequence):
             if self._client_table.recorded(client, sequence) is not None:

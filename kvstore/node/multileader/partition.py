@@ -9,6 +9,14 @@ collected first. Its log entries come back through `_persist`, and its answers t
     link            what the protocol knows of one other leader
     offline leader  an embedded database that leads the partition, too; the cluster is its *home*
     merge           the end of a state transfer, in which a leader that no log can serve takes another one's records
+    kept log        the log of a disk that was rolled back; it may have writes that no other leader got
+
+The base class steps the protocol, collects writes and flushes. It also has `group`, the id of the partition; `voters`,
+the nodes of its replicas; and `group_metadata`, the row that describes this replica on disk.
+
+A leader *is starting* until it serves its first request. Then it keeps its actor only if its disk certainly has all
+writes of that actor. Either all peers have confirmed that, or the last process has left a *stop mark* at an orderly
+stop. `_previous_actor` holds this mark, and is *undecided* until the mark is used or given up.
 
 A request of a session that has seen more than this leader's vector waits for those writes. After a timeout the client
 gets an error that lets it try another leader, because this one may be cut off.
@@ -175,7 +183,7 @@ class MultileaderPartition(CausalPartition):
             self.replica.set_offline_leaders(offline_leaders.relations_of(place))
 
     def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
-        """Handle that the metadata has other replicas for the group, or another step of their change."""
+        """Handle that the metadata has other replicas for the partition, or another step of their change."""
         super().follow_replicas(out, replica_set)
         observe_clocks(self._clock, replica_set.change)
         linked = set(self.replica.links)
@@ -200,15 +208,16 @@ class MultileaderPartition(CausalPartition):
         super().step_replica(out, event)
         if len(self.session_waits):
             self.session_waits.on_applied(out, self.replica.vector)
-            ends = self.session_waits.wake_at
-            if ends is not None and (self.wake_at is None or ends < self.wake_at):
-                self.wake_at = ends
+            times_out_at = self.session_waits.wake_at
+            if times_out_at is not None and (self.wake_at is None or times_out_at < self.wake_at):
+                self.wake_at = times_out_at
 
     def _persist(self, out: StepOutput, effects: Effects) -> None:
         if effects.append:
             end = LogPosition(LOG_TERM, self.replica.log.last)
             self._append(out, effects.append, end)
             self._pending_vectors.append(_VectorAt(end.index, self.replica.vector))
+        # The row on disk repeats four facts of the protocol, and is written if any of them has changed.
         group_metadata = self.group_metadata
         voter_status = VoterStatus.RECOVERING if self.replica.is_recovering else VoterStatus.VOTER
         if group_metadata.voter_status != voter_status:
@@ -231,14 +240,16 @@ class MultileaderPartition(CausalPartition):
         super().on_persisted(out, end)
 
     def on_stopping(self, out: StepOutput) -> None:
-        """Let the next process keep the actor although a peer is down, unless this one could not have kept it."""
-        is_in_doubt = self._is_starting and (self._peers_without_vector() or self.replica_set.dead)
-        if len(self.voters) > 1 and (self._previous_actor.is_undecided or not is_in_doubt):
+        """Leave a stop mark, with which the next process can keep the actor although a peer is down."""
+        if len(self.voters) <= 1:
+            return
+        may_lack_writes = self._is_starting and not self._have_all_peers_confirmed()
+        if self._previous_actor.is_undecided or not may_lack_writes:  # an unused mark is passed on
             self.finish(out, may_propose=True)
             self._mark_stop(out)
 
     def on_time(self, out: StepOutput) -> None:
-        """Handle the time `wake_at`. A step continues the merge of one partition: the one with the oldest alarm."""
+        """Handle the time `wake_at`. To keep steps short, only the first partition that is due continues its merge."""
         if (transfer := self.replica.state_transfer) is not None and transfer.is_merging:
             if out.has_merged:
                 return
@@ -261,16 +272,20 @@ class MultileaderPartition(CausalPartition):
         if not self._is_starting:
             return
         replica = self.replica
-        without_vector = self._peers_without_vector()
-        self._check_not_awaiting([peer for peer in replica.up if peer in without_vector])
-        has_own_writes = self._previous_actor.pop_confirmed() is not None or not (
-            without_vector or self.replica_set.dead
-        )
+        unconfirmed = self._unconfirmed_peers()
+        self._check_not_awaiting([peer for peer in replica.up if peer in unconfirmed])
+        stop_mark = self._previous_actor.pop_confirmed()
+        may_keep_actor = stop_mark is not None or self._have_all_peers_confirmed()
         self._is_starting = False
-        if replica.counter and not has_own_writes:
+        if replica.counter and not may_keep_actor:
             replica.write_as_another()
 
-    def _peers_without_vector(self) -> list[NodeId]:
+    def _have_all_peers_confirmed(self) -> bool:
+        """Return whether no other leader can have writes of this actor that are unknown here."""
+        return not self._unconfirmed_peers() and not self.replica_set.dead
+
+    def _unconfirmed_peers(self) -> list[NodeId]:
+        """Return the cluster's leaders that have yet to send their vector, or to check this disk for a rollback."""
         return [
             peer
             for peer, link in self.replica.links.items()
@@ -409,15 +424,15 @@ class MultileaderPartition(CausalPartition):
         replica = self.replica
         flushed = Index(self.state.flushed.index)
         try:
-            begins = min(log_needed_from(replica, flushed), self._feed_log_start(flushed))
+            first_kept = min(log_needed_from(replica, flushed), self._feed_log_start(flushed))
         except Corruption as error:
             out.damaged.append((self.group, str(error)))
             return
-        if begins > max(1, replica.log.start_index):
-            replica.log.truncate(begins)
+        if first_kept > max(1, replica.log.start_index):
+            replica.log.truncate(first_kept)
             if self.feed_history is not None:
-                self.feed_history.on_log_cut(begins)
-            before = Index(begins - 1)
+                self.feed_history.on_log_cut(first_kept)
+            before = Index(first_kept - 1)
             self._store_metadata(out, self.group_metadata.with_log_start(LogPosition(LOG_TERM, before)))
             entry_log.compact(out.batch, self.group, before)
 

@@ -6,7 +6,7 @@ it would share their log. A replica is closed for one of three reasons:
 * It is *ahead*: after a restart, the node's copy of the cluster metadata does not know it yet.
 * It was *dropped*, or has moved away, but the metadata that says so is not on disk yet. If its rows were deleted now, a
   restart would create it again, without its votes.
-* It is being *deleted* by a write that may not be on disk yet.
+* Its id is *clearing*: its deletion may not be on disk yet, or the log holds hints that have to be delivered first.
 """
 
 from collections import deque
@@ -37,14 +37,13 @@ class ClosedReplicas:
         self._factory = factory
         self.ahead: dict[GroupId, GroupMetadata] = {}
         self._dropped: deque[_Dropped] = deque()
-        self.deleted: set[GroupId] = set()
-        """This also has the ids whose log still holds hints, which have to be delivered first."""
+        self.clearing: set[GroupId] = set()
 
     def has(self, group: GroupId) -> bool:
-        return group in self.ahead or group in self.deleted or any(each.group == group for each in self._dropped)
+        return group in self.ahead or group in self.clearing or any(each.group == group for each in self._dropped)
 
     def ids(self) -> set[GroupId]:
-        return self.ahead.keys() | self.deleted | {each.group for each in self._dropped}
+        return self.ahead.keys() | self.clearing | {each.group for each in self._dropped}
 
     def add_dropped(self, group: GroupId, group_metadata: GroupMetadata, removed_at: Index) -> None:
         self._dropped.append(_Dropped(removed_at, group, group_metadata))
@@ -54,7 +53,7 @@ class ClosedReplicas:
         while self._dropped and self._dropped[0].removed_at <= flushed:
             dropped = self._dropped.popleft()
             self.delete_rows(batch, dropped.group, dropped.group_metadata)
-            self.deleted.add(dropped.group)
+            self.clearing.add(dropped.group)
 
     def delete_rows(self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata) -> None:
         """Delete the log and the votes of a replica now, and its state and any partial snapshot in the background."""

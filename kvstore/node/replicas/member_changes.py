@@ -10,6 +10,9 @@ voters. In each step the leader
     switching    logs the joint configuration, and confirms when the final one is committed
     cancelling   logs the members without these learners
 
+A change ends with either of the last two (`is_last_step`). A *drained* node leads only if no other one can, and an
+*unfit* one has a bad disk.
+
 The leader compares the step with the configuration in its log, so a new leader continues. Its metadata may be older
 than its log: each configuration has a version, from the number of the change and its step, and versions never fall.
 That is why a cancellation is logged even if there is no learner to remove: another leader may still be copying.
@@ -66,9 +69,9 @@ class MemberChanges:
         self._step_replica = step_replica
 
     def drive(self, out: StepOutput, change: ReplicaChange, dead: frozenset[NodeId]) -> Progress | None:
-        """Log what the present step lacks, and return how far it is."""
+        """Log what the present step lacks, and return how far it is; None if only the leader can tell."""
         if change.present_step == RAFT_PREPARING:
-            return Progress(True)
+            return Progress(is_done=True)
         if not self._raft.is_leader:
             return None
         if self._raft.is_only_voter and self._raft.voters not in (change.before, change.after):
@@ -118,10 +121,14 @@ class MemberChanges:
             return "the group is in a later step already"
         if latest.version < version:
             is_switching = change.is_last_step and not change.is_cancelled
-            return (is_switching and self._lacks_quorum(change)) or "the leader cannot log the members yet"
+            if is_switching and (problem := self._lacks_quorum(change)):
+                return problem
+            return "the leader cannot log the members yet"
         if not membership.is_committed(raft) or raft.configuration.is_joint:
             return f"a quorum has to commit the members ({raft.configuration})"
-        return "" if change.is_last_step else self._behind(change.arriving) or self._lacks_quorum(change)
+        if change.is_last_step:
+            return ""
+        return self._behind(change.arriving) or self._lacks_quorum(change)
 
     def _lacks_quorum(self, change: ReplicaChange) -> str:
         """Return why the group could not commit in the joint configuration; empty if it could."""

@@ -4,14 +4,18 @@
 each change; the *ring* is the part of the metadata that says where partitions are. The node calls `finish` and
 `on_heartbeat` for what had to wait.
 
-A *host* is the object that runs a replica, and its *row* (`GroupMetadata`) describes it on disk. The row names the move
-that brought the replica (`joined`), which tells it from an earlier replica of the same group. After a restart the
-metadata may be older than that move; then the replica is *ahead*, and stays closed until the node has caught up. Rows
-are deleted only when the metadata on disk has their removal, and a replica that returns is created after that.
+Here `metadata` is always that of the cluster. Each replica is described on disk by its *row* (`group_metadata`). It has
+the id of its *group*: a Raft group, or the replicas of one leaderless or multileader partition. A *shared group* is a
+Raft group for many partitions, their *carrier*. The row names the move that brought the replica (`joined`), which tells
+it from an earlier replica of the same group. A replica that is not simply open is in one of these states:
 
-A *shared group* is a Raft group for many partitions, their *carrier*. A group from format level 1 is *emptied* when its
-one partition has moved into a shared group. A *hint store* keeps leaderless writes for other nodes, in the log that a
-replica of the partition would use.
+    ahead     After a restart, the metadata is older than its row. It stays closed until the node has caught up.
+    dropped   It has left this node. Its data is deleted once the metadata on disk says so, too.
+    clearing  Its log is being deleted, or a *hint store* uses it to keep leaderless writes for other nodes. A replica
+              that comes to this node with that id is created when the log is gone.
+    emptied   It is a group of format level 1, whose one partition has moved into a shared group (a *hand-over*).
+    kept      It is from a disk that was rolled back, and is set aside until its successor has recovered.
+    inactive  It is open, but the node has lost its disk. It serves no clients until the metadata is current.
 """
 
 from collections.abc import Iterable
@@ -60,13 +64,13 @@ class ReplicaLifecycle:
         self._factory = replicas.factory
         self._closed = replicas.closed
         self._sealed_rows = Level1SealedRows(engine, self._snapshots, self._partition_group, self._close_emptied)
-        self._floor: Index | None = None
+        self._recovery_floor: Index | None = None
         """After the loss of a disk: replicas from before this index of group 0 may have been on it."""
         self._kept = KeptReplicas(replicas)
         self._unopened: dict[GroupId, GroupMetadata] | None = None
         """The replicas on the disk, while the metadata that describes them is damaged."""
         self._inactive: set[GroupId] = set()
-        """Replicas of the other modes that may have been on a lost disk, and wait until the metadata is current."""
+        """Only leaderless and multileader replicas can be inactive."""
 
     # ── opening ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -81,12 +85,8 @@ class ReplicaLifecycle:
         self._kept.add(_take(found, VoterStatus.KEPT))
         for group, row in _take(found, VoterStatus.EMPTIED).items():
             self._sealed_rows.emptied[group] = row.data_id
-        self._floor = load_floor(self._engine)
-        for group, group_metadata in found.items():
-            if group_metadata.staging and not group_metadata.staging_cursor:  # this snapshot cannot continue
-                self._snapshots.states.schedule_deletion(batch, group_metadata.staging)
-                found[group] = group_metadata.with_staging(0)
-                put_metadata(batch, group, found[group])
+        self._recovery_floor = load_floor(self._engine)
+        self._discard_broken_snapshots(batch, found)
         if METADATA_GROUP not in found:
             voter_status = VoterStatus.RECOVERING if wiped else VoterStatus.VOTER
             found[METADATA_GROUP] = self._factory.create_metadata(batch, METADATA_GROUP, voter_status)
@@ -101,8 +101,16 @@ class ReplicaLifecycle:
             if metadata_group.metadata.member_list is None and not self._factory.has_member_list:
                 check_founders(self._config, [node.id for node in metadata_group.metadata.nodes], must_be_all=True)
             self._open_found(batch, found, metadata_group.metadata, now)
-        else:
+        else:  # no metadata was flushed yet
             self._closed.ahead = {group: row for group, row in found.items() if group != METADATA_GROUP}
+
+    def _discard_broken_snapshots(self, batch: DiskBatch, found: dict[GroupId, GroupMetadata]) -> None:
+        """Delete the partly received snapshots that have no cursor from which they could continue."""
+        for group, row in found.items():
+            if row.staging and not row.staging_cursor:
+                self._snapshots.states.schedule_deletion(batch, row.staging)
+                found[group] = row.with_staging(0)
+                put_metadata(batch, group, found[group])
 
     def _open_found(
         self, batch: DiskBatch, found: dict[GroupId, GroupMetadata], metadata: Metadata, now: Instant
@@ -115,27 +123,27 @@ class ReplicaLifecycle:
             if self._is_ahead(metadata, group, row):
                 self._closed.ahead[group] = found.pop(group)
                 wanted.pop(group, None)
-            elif group in wanted and self._is_current(row, wanted[group]):
+            elif group in wanted and self._is_assigned(row, wanted[group]):
                 continue
             elif self._was_emptied(metadata, group):
                 self._sealed_rows.add_emptied(batch, group, row, is_complete=True)
             else:
                 self._closed.delete_rows(batch, group, row)
-                self._closed.deleted.add(group)
+                self._closed.clearing.add(group)
                 wanted.pop(group, None)
         for group, replica_set in wanted.items():
             if group in self._replicas.hint_stores:
-                self._closed.deleted.add(group)
+                self._closed.clearing.add(group)
                 continue
             if group not in found:  # the metadata came with a snapshot, before the group's own rows were written
-                found[group] = self._create_metadata(batch, group, replica_set, None)
-            self._create(batch, group, found[group], replica_set, now, ring)
+                found[group] = self._create_row(batch, group, replica_set, None)
+            self._open_replica(batch, group, found[group], replica_set, now, ring)
         self._notify_groups(metadata)
         self._open_hint_stores(batch, ring, metadata.next_group)
 
     def _open_hint_stores(self, batch: DiskBatch, ring: Ring, next_group: int) -> None:
-        for group in self._replicas.hint_stores.open(batch, ring, next_group):
-            self._replicas.touch_hint_store(group)
+        for partition_id in self._replicas.hint_stores.open(batch, ring, next_group):
+            self._replicas.touch_hint_store(partition_id)
 
     def _groups_here(self, ring: Ring, keyspaces: Iterable[Keyspace]) -> dict[GroupId, ReplicaSet]:
         """Return the shared groups on this node, and its own replicas of these keyspaces."""
@@ -148,11 +156,11 @@ class ReplicaLifecycle:
             and self._me in replica_set.nodes
         }
 
-    def _is_current(self, row: GroupMetadata, replica_set: ReplicaSet) -> bool:
+    def _is_assigned(self, row: GroupMetadata, replica_set: ReplicaSet) -> bool:
         """Return whether a row belongs to the replica that the metadata assigns to this node."""
         return row.joined == replica_set.joined_by(self._me)
 
-    def _create_metadata(
+    def _create_row(
         self, batch: DiskBatch, group: GroupId, replica_set: ReplicaSet, notified_up_to: Index | None
     ) -> GroupMetadata:
         """Write the row of a new replica. One that a move brings has to copy its data before it votes."""
@@ -160,24 +168,22 @@ class ReplicaLifecycle:
         voter_status = VoterStatus.RECOVERING if joined else self._initial_voter_status(notified_up_to)
         return self._factory.create_metadata(batch, group, voter_status, joined)
 
-    def _create(
+    def _open_replica(
         self,
         batch: DiskBatch,
         group: GroupId,
-        group_metadata: GroupMetadata,
+        row: GroupMetadata,
         replica_set: ReplicaSet,
         now: Instant,
         ring: Ring,
     ) -> None:
         """Open a replica from its row, and add it to the registry."""
         place = ring.place_of(group)
-        if place is None:
-            shared = self._factory.create_shared_group(
-                batch, group, group_metadata, replica_set.replicas, now, self._sealed_rows
-            )
+        if place is None:  # the id is not that of a partition
+            shared = self._factory.create_shared_group(batch, group, row, replica_set.replicas, now, self._sealed_rows)
             self._replicas.add(shared, replica_set)
         else:
-            partition = self._factory.create_partition(batch, group, group_metadata, place, now, ring)
+            partition = self._factory.create_partition(batch, group, row, place, now, ring)
             self._replicas.add(partition, replica_set, place)
             if isinstance(partition, MultileaderPartition):
                 partition.replica.has_kept_log = self._kept.has_copy_of(group)
@@ -193,7 +199,7 @@ class ReplicaLifecycle:
             self._close(out, partition, NotReady("the replica is opened again"))
             row = partition.group_metadata.with_voter_status(VoterStatus.VOTER)
             put_metadata(out.batch, partition.group, row)
-            self._create(out.batch, partition.group, row, partition.replica_set, out.now, self._replicas.ring)
+            self._open_replica(out.batch, partition.group, row, partition.replica_set, out.now, self._replicas.ring)
 
     def _partition_group(self, group: GroupId) -> PartitionGroup | None:
         replica = self._replicas.by_id(group)
@@ -232,6 +238,7 @@ class ReplicaLifecycle:
         keyspaces: Iterable[Keyspace] = [after for _, after in changes if after]
         if self._closed.ahead or older is None or not _has_same_replica_sets(older, ring):
             self._follow_replica_sets(out, ring)
+            self._resolve_ahead(out, ring)
             keyspaces = ring.keyspaces.with_own_replicas
         if older is not None and older.groups is not ring.groups:
             self._close_removed_groups(out, older, ring)
@@ -240,7 +247,10 @@ class ReplicaLifecycle:
             if before is not None:
                 self._follow_keyspace(out, before, after)
         self._notify_groups(metadata)
-        self._open_hint_stores(out.batch, ring, metadata.next_group)
+        self._update_hint_stores(out, ring, metadata.next_group)
+
+    def _update_hint_stores(self, out: StepOutput, ring: Ring, next_group: int) -> None:
+        self._open_hint_stores(out.batch, ring, next_group)
         self._replicas.untouch(self._replicas.hint_stores.remove_dropped(out.batch, ring))
         for store in self._replicas.hint_stores:
             self._replicas.hint_stores.follow_ring(store, ring)
@@ -255,12 +265,12 @@ class ReplicaLifecycle:
             if group in closed:
                 continue
             if (known := self._replicas.by_id(group)) is None and self._has_hint_log(group):
-                self._closed.deleted.add(group)
+                self._closed.clearing.add(group)
             elif known is None:
-                group_metadata = load_metadata(self._engine, group)
-                if group_metadata is None or not self._is_current(group_metadata, replica_set):
-                    group_metadata = self._create_metadata(out.batch, group, replica_set, notified_up_to)
-                self._create(out.batch, group, group_metadata, replica_set, out.now, ring)
+                row = load_metadata(self._engine, group)
+                if row is None or not self._is_assigned(row, replica_set):
+                    row = self._create_row(out.batch, group, replica_set, notified_up_to)
+                self._open_replica(out.batch, group, row, replica_set, out.now, ring)
             elif isinstance(known, LeaderlessPartition):
                 self._replicas.touch(group)
                 known.follow_ring(out, ring)
@@ -288,12 +298,15 @@ class ReplicaLifecycle:
             replica_set = ring.replica_set(replica.group)
             if replica_set is None or replica_set == replica.replica_set:
                 continue
-            if replica.group == METADATA_GROUP or self._is_current(replica.group_metadata, replica_set):
+            if replica.group == METADATA_GROUP or self._is_assigned(replica.group_metadata, replica_set):
                 self._replicas.touch(replica.group)
                 replica.follow_replicas(out, replica_set)
             else:
                 self._close(out, replica, NoLeader(REMOVED))
-                self._drop_rows(replica.group, replica.group_metadata)
+                self._delete_later(replica.group, replica.group_metadata)
+
+    def _resolve_ahead(self, out: StepOutput, ring: Ring) -> None:
+        """Handle the replicas with which the metadata has caught up. Those that it still assigns are opened next."""
         metadata = self._replicas.metadata
         for group, row in list(self._closed.ahead.items()):
             if self._is_ahead(metadata, group, row):
@@ -301,8 +314,8 @@ class ReplicaLifecycle:
             del self._closed.ahead[group]
             if self._was_emptied(metadata, group) and ring.replica_set(group) is None:
                 self._sealed_rows.add_emptied(out.batch, group, row, is_complete=True)
-            elif (replica_set := ring.replica_set(group)) is None or not self._is_current(row, replica_set):
-                self._drop_rows(group, row)
+            elif (replica_set := ring.replica_set(group)) is None or not self._is_assigned(row, replica_set):
+                self._delete_later(group, row)
 
     @staticmethod
     def _is_ahead(metadata: Metadata, group: GroupId, row: GroupMetadata) -> bool:
@@ -313,10 +326,10 @@ class ReplicaLifecycle:
         for group in sorted({each.id for each in older.groups} - {each.id for each in ring.groups}):
             if (replica := self._replicas.by_id(group)) is not None:
                 self._close(out, replica, NoLeader(MOVED))
-                self._drop_rows(group, replica.group_metadata)
+                self._delete_later(group, replica.group_metadata)
 
-    def _drop_rows(self, group: GroupId, row: GroupMetadata) -> None:
-        """Delete the rows of a closed replica when the present metadata is on disk."""
+    def _delete_later(self, group: GroupId, row: GroupMetadata) -> None:
+        """Delete the data of a closed replica when the present metadata is on disk."""
         state = self._replicas.metadata_group.state
         assert state is not None, "the ring was just read from it"
         self._closed.add_dropped(group, row, removed_at=state.applied.index)
@@ -330,7 +343,7 @@ class ReplicaLifecycle:
             self._close_emptied(out, replica)
         else:
             self._close(out, replica, error)
-            self._drop_rows(replica.group, replica.group_metadata)
+            self._delete_later(replica.group, replica.group_metadata)
 
     def _initial_voter_status(self, notified_up_to: Index | None) -> VoterStatus:
         """Return how a replica starts that the node learns of from a change after this index (None: unknown).
@@ -338,7 +351,9 @@ class ReplicaLifecycle:
         If the disk was lost, the replica may have been on it, unless its group is certainly younger.
         """
         recovering = self._replicas.metadata_group.group_metadata.voter_status == VoterStatus.RECOVERING
-        may_be_old = self._floor is not None and (notified_up_to is None or notified_up_to < self._floor)
+        may_be_old = self._recovery_floor is not None and (
+            notified_up_to is None or notified_up_to < self._recovery_floor
+        )
         return VoterStatus.RECOVERING if recovering or may_be_old else VoterStatus.VOTER
 
     def have_all_recovered(self) -> bool:
@@ -380,25 +395,25 @@ class ReplicaLifecycle:
             self._factory.archive_of(group).discard(out.batch, group)
 
     def _create_returning(self, out: StepOutput) -> None:
-        """Create the replicas that waited until the rows of former ones of their groups were deleted on disk."""
+        """Create the replicas that waited while their ids were clearing."""
         ring = self._replicas.ring
         assert ring is not None, "a ring has removed them"
-        for group in sorted(self._closed.deleted):
+        for group in sorted(self._closed.clearing):
             if group in self._replicas.hint_stores or load_metadata(self._engine, group) is not None:
                 continue
-            self._closed.deleted.remove(group)
+            self._closed.clearing.remove(group)
             self._factory.archive_of(group).drop_cached(group)
             replica_set = ring.replica_set(group)
             if replica_set is not None and self._me in replica_set.nodes:
-                row = self._create_metadata(out.batch, group, replica_set, None)
-                self._create(out.batch, group, row, replica_set, out.now, ring)
+                row = self._create_row(out.batch, group, replica_set, None)
+                self._open_replica(out.batch, group, row, replica_set, out.now, ring)
                 self._notify_groups(self._replicas.metadata)
 
-    def _has_hint_log(self, group: GroupId) -> bool:
+    def _has_hint_log(self, partition_id: GroupId) -> bool:
         """Return whether the log of a group has hints, or had some whose deletion is not on disk yet."""
-        if group in self._replicas.hint_stores:
+        if partition_id in self._replicas.hint_stores:
             return True
-        row = load_metadata(self._engine, group)
+        row = load_metadata(self._engine, partition_id)
         return row is not None and row.voter_status == VoterStatus.HINTS_ONLY
 
     def is_metadata_current(self) -> bool:
@@ -406,15 +421,15 @@ class ReplicaLifecycle:
         metadata_group = self._replicas.metadata_group
         if metadata_group.group_metadata.is_recovering or metadata_group.state is None:
             return False
-        return metadata_group.state.applied.index >= (self._floor or 0)
+        return metadata_group.state.applied.index >= (self._recovery_floor or 0)
 
     def _activate(self, out: StepOutput) -> None:
         """Let the inactive replicas take part once the metadata is current."""
         ring = self._replicas.ring
         if not self.is_metadata_current():
             return
-        for group in sorted(self._inactive):
-            partition = self._replicas.touch(group)
+        for partition_id in sorted(self._inactive):
+            partition = self._replicas.touch(partition_id)
             if isinstance(partition, LeaderlessPartition) and ring is not None:
                 partition.follow_ring(out, ring, is_current=True)
             elif isinstance(partition, MultileaderPartition):
@@ -428,8 +443,8 @@ class ReplicaLifecycle:
         metadata_group = self._replicas.metadata_group
         if metadata_group.has_recovered:
             metadata_group.has_recovered = False
-            self._floor = metadata_group.raft.last.index
-            put_floor(out.batch, self._floor)
+            self._recovery_floor = metadata_group.raft.last.index
+            put_floor(out.batch, self._recovery_floor)
         if metadata_group.state is not None:
             self._closed.delete_dropped(out.batch, metadata_group.state.flushed.index)
         if self._inactive:
@@ -438,7 +453,7 @@ class ReplicaLifecycle:
     def on_heartbeat(self, out: StepOutput) -> None:
         """Delete, create and activate the replicas that have waited for the disk or for a recovery."""
         self._kept.delete_replaced(out)
-        if self._closed.deleted:
+        if self._closed.clearing:
             self._create_returning(out)
         if self._inactive:
             self._activate(out)

@@ -88,12 +88,15 @@ class Forwards:
         self._liveness = liveness
         self._open_requests = open_requests
         self._open: dict[int, Forwarded] = {}
+        """The requests that wait for the answer of a peer, by their numbers."""
         self._polls: dict[tuple[NodeId, FeedRequest], int] = {}
         """The number of each long poll that was sent. Equal ones wait for its answer."""
         self._sharing: dict[int, list[int]] = {}
         """The numbers of the polls that wait for each sent one."""
         self._for_peers: dict[int, tuple[NodeId, int]] = {}
+        """The sender and number of each open request of a peer, by its handle."""
         self._recent: dict[NodeId, OrderedDict[int, None]] = {}
+        """The numbers of each peer's latest requests, to recognize a repeated frame."""
         self._number = first_number
         self._avoided_until: dict[NodeId, Millis] = {}
         self.held: deque[_HeldMessage] = deque(maxlen=RECENT_MAX)
@@ -114,20 +117,27 @@ class Forwards:
         self._number += 1
         if isinstance(request, FeedRequest) and request.wait_ms > FEED_WAIT_MS_MAX:
             request = msgspec.structs.replace(request, wait_ms=FEED_WAIT_MS_MAX)
-        self._open[self._number] = forwarded = Forwarded(handle, to, request, hops, out.now.monotonic)
-        if isinstance(request, FeedRequest) and request.after and request.wait_ms:
-            first = self._polls.get((to, request), 0)
-            if first in self._open:  # if that one is lost, this one is, too
-                self._open[self._number] = forwarded._replace(sent_at=self._open[first].sent_at)
-                self._sharing.setdefault(first, []).append(self._number)
-                return
-            self._polls[to, request] = self._number
+        self._open[self._number] = Forwarded(handle, to, request, hops, out.now.monotonic)
+        if isinstance(request, FeedRequest) and self._join_equal_poll(self._number, request, to):
+            return
         if isinstance(request, WriteRequest) and request.expires_at:
             expires_at = min(request.expires_at, self._open_requests.deadline_of(handle))
             on_peers_clock = self._liveness.peers[to].monotonic_clock.at(expires_at)
             request = msgspec.structs.replace(request, expires_at=on_peers_clock)
         left = self._open_requests.remaining_ms(handle, out.now.monotonic)
         out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
+
+    def _join_equal_poll(self, number: int, request: FeedRequest, to: NodeId) -> bool:
+        """Let a long poll wait for the answer to an equal one. Return False if it has to be sent itself."""
+        if not (request.after and request.wait_ms):
+            return False
+        first = self._polls.get((to, request), 0)
+        if first not in self._open:
+            self._polls[to, request] = number
+            return False
+        self._open[number] = self._open[number]._replace(sent_at=self._open[first].sent_at)  # they are lost together
+        self._sharing.setdefault(first, []).append(number)
+        return True
 
     def notify(self, out: StepOutput, request: Request, to: NodeId, *, after_fsync: bool = False) -> None:
         """Send a request of this node whose answer does not matter."""
@@ -155,8 +165,9 @@ class Forwards:
                 self._fail(out, number)
 
     def on_peer_silent(self, out: StepOutput, peer: NodeId) -> None:
-        """Do the same for a node that may only be paused. Writes wait until they expire, since their answer would
-        cause a retry.
+        """Fail the requests to a peer whose heartbeats have stopped.
+
+        It may only be paused, and execute a write after the client's retry. So writes that expire wait until then.
         """
         for number, forwarded in list(self._open.items()):
             if forwarded.to == peer and not forwarded.expires_at:

@@ -3,7 +3,7 @@
 A snapshot has only the state at one log entry, its *mark*, and the cursors of watches are older than that. So after the
 state, the leader sends the writes before the mark. `HistoryReader` takes them from the log, and then from the *feed
 archive*, which has the writes that were cut from the log. The follower collects them in `ReceivedHistory`, and begins
-its own archive with them. The cursors of these parts begin with `HISTORY_CURSOR`:
+its own archive with them. A snapshot is sent in *parts*; those of the history have this format:
 
     part := msgpack [[partition, after, [LoggedWrites ...]] ...]
 
@@ -25,10 +25,12 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive, LoggedWrites
 
 HISTORY_CURSOR: Final = b"\xffw"
+"""The transfer of a snapshot names each part by a cursor. Those of the history begin with this."""
 STATE_PER_HISTORY: Final = 64
+"""The history that no running watch needs is this many times smaller than the state."""
 PARTITION_BYTES_MIN: Final = 16 << 10
 PARTITION_BYTES_MAX: Final = 1 << 20
-"""The history that no running watch needs is this many times smaller than the state, within these limits."""
+"""The bounds of that allowance for each partition."""
 GROUP_BYTES_MAX: Final = 16 << 20
 """Limit for all history that moves. The receiver keeps it in memory until it installs the snapshot."""
 WORK_PER_PART: Final = 256
@@ -73,41 +75,41 @@ class HistoryReader:
         state_bytes: int,
         cursors: Mapping[GroupId, int],
     ) -> None:
-        """`upto` is the mark of the snapshot. `cursors`: the oldest of running watches."""
+        """`upto` is the mark of the snapshot. `cursors` has the position of each partition's slowest watch."""
         self._part_bytes = part_bytes
-        self._cursors = cursors
-        share_bytes = state_bytes // STATE_PER_HISTORY // max(1, len(spans))
-        self._share_bytes = min(PARTITION_BYTES_MAX, max(PARTITION_BYTES_MIN, share_bytes))
+        self._watch_positions = cursors
+        even_bytes = state_bytes // STATE_PER_HISTORY // max(1, len(spans))
+        self._partition_bytes_max = min(PARTITION_BYTES_MAX, max(PARTITION_BYTES_MIN, even_bytes))
         """The limit for the history of each partition, unless a running watch needs more."""
         self._group = group
         self._spans = spans
         self._archive = archive
-        self._open = dict.fromkeys(spans)
+        self._unfinished = dict.fromkeys(spans)
         """The partitions whose history has not reached a limit."""
         self._sizes: Counter[GroupId] = Counter()
         self._size_bytes = 0
-        self._work = self._read(log, upto)
-        self._number = -1
+        self._findings = self._read(log, upto)
+        self._part_number = -1
         self._part = (b"", False)
         """The part with that number, and whether it is the last."""
 
     @property
     def has_begun(self) -> bool:
-        return self._number >= 0
+        return self._part_number >= 0
 
     def part(self, number: int) -> tuple[bytes, bool] | None:
         """Return the next part or the last one again, and whether it ends the history; None for any other number."""
-        if number == self._number + 1:
-            self._number = number
+        if number == self._part_number + 1:
+            self._part_number = number
             self._part = self._next_part()
-        if number == self._number:
+        if number == self._part_number:
             return self._part
         return None
 
     def _next_part(self) -> tuple[bytes, bool]:
         items: list[Extension] = []
         examined_bytes = 0
-        for count, (size_bytes, found) in enumerate(self._work, 1):
+        for count, (size_bytes, found) in enumerate(self._findings, 1):
             items += found
             examined_bytes += size_bytes
             if count == WORK_PER_PART or examined_bytes >= self._part_bytes:
@@ -116,17 +118,17 @@ class HistoryReader:
 
     def _read(self, log: Log, upto: Index) -> Iterator[tuple[int, list[Extension]]]:
         """Yield the bytes examined and the items found, for each entry and then for each partition."""
-        while self._open and upto > log.start.index:  # the log may be cut meanwhile
+        while self._unfinished and upto > log.start.index:  # the log may be cut meanwhile
             try:
                 (entry,) = log.between(Index(upto - 1), upto)
             except Corruption:
-                yield 0, [Extension(each, self._position_of(each, upto), []) for each in self._open]
+                yield 0, [Extension(each, self._position_of(each, upto), []) for each in self._unfinished]
                 return
             upto = Index(upto - 1)
             if entry.payload:
                 found = self._in_entry(entry)
                 yield len(entry.payload) // (1 if found else SKIPPING_SPEED), found
-        for partition in list(self._open):
+        for partition in list(self._unfinished):
             while not self._archive.is_stored(partition):
                 yield self._part_bytes, []  # ends the part; the disk has it by one of the next
             before = self._size_bytes
@@ -140,7 +142,7 @@ class HistoryReader:
 
     def _in_entry(self, entry: Entry) -> list[Extension]:
         def is_wanted(partition: GroupId) -> bool:
-            return partition in self._open and entry.index > self._spans[partition].after
+            return partition in self._unfinished and entry.index > self._spans[partition].after
 
         first_stamp, shares = shares_of(entry.payload, self._group, is_wanted)
         by_partition: dict[GroupId, LoggedWrites] = {}
@@ -153,7 +155,7 @@ class HistoryReader:
                 found.append(Extension(partition, writes.position - 1, [writes]))
             else:
                 found.append(Extension(partition, writes.position, []))
-                del self._open[partition]
+                del self._unfinished[partition]
         return found
 
     def _in_archive(self, partition: GroupId, upto: int) -> Extension:
@@ -170,10 +172,10 @@ class HistoryReader:
     def _fits(self, partition: GroupId, writes: LoggedWrites) -> bool:
         """Count the writes if the limits allow them."""
         size = ROW_BYTES + sum(len(batch) for share in writes.shares for batch in share.batches)
-        is_awaited = writes.position > self._cursors.get(partition, writes.position)
+        is_awaited = writes.position > self._watch_positions.get(partition, writes.position)
         if self._size_bytes + size > GROUP_BYTES_MAX:
             return False
-        if self._sizes[partition] + size > self._share_bytes and not is_awaited:
+        if self._sizes[partition] + size > self._partition_bytes_max and not is_awaited:
             return False
         self._sizes[partition] += size
         self._size_bytes += size

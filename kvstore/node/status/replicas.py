@@ -2,7 +2,8 @@
 
 A *shared group* is a Raft group that replicates (*carries*) many partitions in one log. Each of them gets an entry with
 the figures of that log. A cluster may have so many that only the oldest are listed, and the others counted. A `Place`
-names a partition's keyspace and number; the metadata group and shared groups have none.
+names a partition's keyspace and number; the metadata group and shared groups have none. An entry's field `group` has
+the id of its partition, and `raft_group` that of the Raft group.
 """
 
 from collections.abc import Iterator
@@ -47,9 +48,9 @@ def list_replicas(replicas: Replicas, now: Instant) -> ReplicaListing:
             entries.append(status)
             continue
         entries += _partition_statuses(replica, listed[replica.group], status)
-        if rest := replica.size - len(listed[replica.group]):
-            unlisted[int(replica.group)] = rest
-            unlisted_leads += rest * replica.raft.is_leader
+        if unlisted_count := replica.size - len(listed[replica.group]):
+            unlisted[int(replica.group)] = unlisted_count
+            unlisted_leads += unlisted_count * replica.raft.is_leader
     entries += [
         _leaderless_status(replica, _place_of(replicas, replica.group), now)
         for replica in replicas.leaderless_partitions()
@@ -71,20 +72,20 @@ def listed_partitions(metadata: Metadata) -> dict[GroupId, list[Place]]:
     """Return the partitions of each shared group that reports list: the oldest ones, so all nodes list the same."""
     listed: dict[GroupId, list[Place]] = {group.id: [] for group in metadata.groups}
     left = LISTED_PARTITIONS_MAX
-    missing = {group.id for group in metadata.groups if group.size}
+    without_entry = {group.id for group in metadata.groups if group.size}
     for keyspace in metadata.keyspaces:
-        if left <= 0 and not missing:
+        if left <= 0 and not without_entry:
             break
         for number, partition in enumerate(keyspace.partitions):
-            if partition.carrier and (left > 0 or partition.carrier in missing):
+            if partition.carrier and (left > 0 or partition.carrier in without_entry):
                 listed[partition.carrier].append(Place(keyspace, PartitionId(number), partition))
-                missing.discard(partition.carrier)
+                without_entry.discard(partition.carrier)
                 left -= 1
     return listed
 
 
-def _place_of(replicas: Replicas, group: GroupId) -> Place | None:
-    return None if replicas.ring is None else replicas.ring.place_of(group)
+def _place_of(replicas: Replicas, partition_id: GroupId) -> Place | None:
+    return None if replicas.ring is None else replicas.ring.place_of(partition_id)
 
 
 def _group_status(group: RaftGroup, place: Place | None) -> GroupStatus:
@@ -111,15 +112,15 @@ def _group_status(group: RaftGroup, place: Place | None) -> GroupStatus:
 
 def _partition_statuses(group: SharedGroup, places: list[Place], status: GroupStatus) -> Iterator[GroupStatus]:
     """Describe the partitions of a group that carries many: in the same form, with the log of the group."""
-    shared = group.state
+    group_state = group.state
     for keyspace, number, partition in places:
-        state = shared.partitions.states.get(partition.group) if shared is not None else None
+        state = group_state.partitions.states.get(partition.group) if group_state is not None else None
         yield msgspec.structs.replace(
             status,
             group=partition.group,
             keyspace=keyspace.name,
             partition=number,
-            unflushed_rows=shared.unflushed_rows(partition.group) if shared is not None else 0,
+            unflushed_rows=group_state.unflushed_rows(partition.group) if group_state is not None else 0,
             expired_rows=state.reclaimer.expired_rows if state is not None else 0,
         )
 

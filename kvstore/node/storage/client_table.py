@@ -1,12 +1,24 @@
 """Client table: the result of each write is kept long enough that a retry gets the first answer (at most once).
 
 The state of each partition has one table. It looks up and records answers as it applies commands. When it flushes, it
-calls `freeze`, `flush_slice` and `end_flush`, and `sweep` to delete old rows. A *stamp* is the timestamp of a command.
+calls `freeze`, `flush_slice` and `end_flush`, and `sweep` to delete old rows.
 
-Every command has an operation id (client, sequence). A sequence above all that this partition has seen of the client is
-new; this is the usual case, and costs one comparison. Any other is looked up. Answers are in memory until the state is
-flushed. Most are stored as runs, in memory as on disk: consecutive operations that were all written, at consecutive
-stamps. There are two tables:
+    operation  one command, named by its client and the *sequence* with which the client has numbered it
+    stamp      the timestamp of a command
+    answer     (status, stamp, decided): the result for the client, and the stamp of the command that got it;
+               `decided` is left out if both stamps are equal
+    run        consecutive operations that were all written, at consecutive stamps; most answers are kept in runs
+    part       a run or a single answer: (first sequence, how many more, status, stamp, decided)
+    window     what is in memory of one client: its largest sequence, and the `Recent` answers since the last flush
+
+A sequence above the largest is new; this is the usual case, and costs one comparison. Any other is looked up:
+
+    recorded       returns the answer however old it is, for change feeds and replays
+    find           returns it only if it is not forgotten
+    known_answer   is `find` for a command that is being applied
+    known_outcome  is `find` for a client that asks what became of a write
+
+On disk there are two tables, `o` (`OUTCOME`) and `q` (`OUTCOME_RUNS`):
 
     o data_id client (sequence // 256 * 256) ->  checksum, then for each run or single answer:
                                                  offset u8, how many more u8, status u8, stamp u64, decided u64
@@ -50,7 +62,9 @@ from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
 ROW_RUNS_MAX = 96
 """A longer row of table `q` would take a whole page of the data file."""
 WINDOWS_MAX = 10_000
+"""If more clients have written since the last flush, their windows are not kept after it."""
 ROWS_READ_MAX = 16
+"""The size of the cache of decoded rows."""
 PARTS_PER_ROW = 4
 """Writing this many parts takes about as long as writing the row of one value."""
 SWEEP_ROWS_MIN = 16
@@ -58,6 +72,7 @@ SWEEP_ROWS_MIN = 16
 SWEPT_PER_ROW = 3
 """… and this many for each row of answers that was put. So at most one row in three is outdated."""
 WINDOW_STAMPS = OUTCOME_WINDOW_MS << COUNTER_BITS
+"""The age at which an answer is forgotten, as a difference of stamps."""
 SWEEP_STAMPS = WINDOW_STAMPS // 64
 """Pause between two rounds over the rows, since hardly anything becomes outdated in between."""
 AGE_MARGIN_STAMPS = WINDOW_STAMPS // 15
@@ -67,6 +82,10 @@ CLIENT_WINDOW_STAMPS = 7 * 86_400_000 << COUNTER_BITS
 _PART = Struct(">BBBQQ")
 _RUN = Struct(">QIQ")
 _WRITTEN = Status.WRITTEN.value
+_KEY_CLIENT = slice(-16, -8)
+_KEY_SEQUENCE = slice(-8, None)
+_KEY_WITHOUT_SEQUENCE = slice(None, -8)
+_ROW_LATEST_STAMP = slice(-8, None)
 
 
 RowAnswers = tuple[dict[int, Answer], dict[int, list[Answer]]]
@@ -89,7 +108,8 @@ class ClientTable:
         self._dirty: dict[int, Window] = {}
         """The windows that may have new answers since the last flush began, by client."""
         self._flushing: dict[int, Recent] = {}
-        self._queue: list[tuple[int, Iterator[Part]]] = []
+        """The answers that the present flush writes, by client."""
+        self._part_queue: list[tuple[int, Iterator[Part]]] = []
         """Clients with the answers that the present flush has yet to put into table `o`."""
         self._run_queue: list[tuple[int, int]] = []
         """Clients with runs for table `q`, and how many of these were put."""
@@ -141,6 +161,8 @@ class ClientTable:
         window = self.window(client)
         window.sequence_max = sequence_max
         window.recent.runs += runs
+
+    # ── lookups ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def find(self, client: int, sequence: int, stamp: int) -> Answer | None:
         """Return the answer to an operation, unless it is forgotten at `stamp`. Raises Corruption."""
@@ -231,7 +253,7 @@ class ClientTable:
         for key, record in self._engine.scan(first_key + start, end):
             if limit <= 0:
                 return runs, key[len(first_key) :]
-            client = int.from_bytes(key[-16:-8], "big")
+            client = int.from_bytes(key[_KEY_CLIENT], "big")
             if not _is_undamaged(record):
                 continue
             for first, more, status, stamp, decided in _parts_in(key, record):
@@ -247,6 +269,7 @@ class ClientTable:
         return first_key, last_key + b"\0"
 
     def _row(self, client: int, start: int) -> RowAnswers:
+        """Return the answers in both tables to the `ROW_SEQUENCES` operations from the sequence `start` on."""
         key = outcome_key(self._data_id, client, start)
         if key not in self._rows_read:
             answers = self._read_runs(client, start) if self._has_run_table else {}
@@ -308,25 +331,25 @@ class ClientTable:
             if recent.runs and self._has_run_table:
                 self._run_queue.append((client, 0))
             if recent.single or not self._has_run_table:
-                self._queue.append((client, recent.parts(with_runs=not self._has_run_table)))
+                self._part_queue.append((client, recent.parts(with_runs=not self._has_run_table)))
         # Windows are only a cache: the rows have the same. So those of clients that have not written are dropped.
         self._windows = self._dirty if len(self._dirty) <= WINDOWS_MAX else {}
         self._dirty = {}
 
     @property
     def has_slices(self) -> bool:
-        return bool(self._queue or self._run_queue)
+        return bool(self._part_queue or self._run_queue)
 
     def flush_slice(self, batch: DiskBatch, parts_max: int) -> int:
         """Put the next answers into a batch. Return the number of parts, each a run or a single answer."""
         put = 0
         while self._run_queue and put < parts_max:
             put += self._put_runs(batch, parts_max - put)
-        while self._queue and put < parts_max:
-            client, parts = self._queue[-1]
+        while self._part_queue and put < parts_max:
+            client, parts = self._part_queue[-1]
             taken = list(islice(parts, parts_max - put))
             if len(taken) < parts_max - put:
-                self._queue.pop()
+                self._part_queue.pop()
             self._put_rows(batch, client, taken)
             put += len(taken)
         return put
@@ -356,11 +379,12 @@ class ClientTable:
         return len(taken)
 
     def _put_rows(self, batch: DiskBatch, client: int, parts: list[Part]) -> None:
+        """Append parts to their rows of table `o`."""
         rows: dict[int, bytes] = {}
         for first, more, status, stamp, decided in parts:
             offset = first % ROW_SEQUENCES
             rows[first - offset] = rows.get(first - offset, b"") + _PART.pack(offset, more, status, stamp, decided)
-        prefix = outcome_key(self._data_id, client, 0)[:-8]
+        prefix = outcome_key(self._data_id, client, 0)[_KEY_WITHOUT_SEQUENCE]
         keys = [prefix + start.to_bytes(8, "big") for start in rows]
         bodies = list(rows.values())
         for nth, stored in enumerate(self._engine.get_many(keys)):
@@ -391,14 +415,20 @@ class ClientTable:
         if stamp < self._next_sweep_at:
             return
         start = self._sweep_from
-        if start is None:  # any client: a round can take days, and a node that restarts earlier would never end one
-            client = key_hash(stamp.to_bytes(8))
-            table = self._tables[client % len(self._tables)]
-            if not self._sweep_tables(batch, outcome_key(self._data_id, client, 0, table), stamp, rows_max):
+        if start is None:
+            has_reached_end = self._sweep_tables(batch, self._arbitrary_key(stamp), stamp, rows_max)
+            if not has_reached_end:
                 return
-        if self._sweep_tables(batch, start or b"", stamp, rows_max):
+            start = b""
+        if self._sweep_tables(batch, start, stamp, rows_max):
             self._sweep_from = b""
             self._next_sweep_at = stamp + SWEEP_STAMPS
+
+    def _arbitrary_key(self, stamp: int) -> bytes:
+        """Return where the first round begins. A round can take days, and a node may always restart before its end."""
+        client = key_hash(stamp.to_bytes(8))
+        table = self._tables[client % len(self._tables)]
+        return outcome_key(self._data_id, client, 0, table)
 
     def _sweep_tables(self, batch: DiskBatch, start: bytes, stamp: int, rows_max: int) -> bool:
         """Return whether the end of the last table was reached."""
@@ -408,24 +438,24 @@ class ClientTable:
         )
 
     def _sweep_rows(self, batch: DiskBatch, start: bytes, end: bytes, stamp: int, rows_max: int) -> bool:
-        """Return whether the end was reached."""
+        """Sweep one table. Return whether its end was reached; if not, set `_sweep_from`."""
         horizon = stamp - WINDOW_STAMPS
-        last = b""
+        previous = b""
         """The previous row, if it is forgotten and was kept."""
         for count, (key, record) in enumerate(self._engine.scan(start, end)):
             if count == rows_max:
-                self._sweep_from = last if last and count > 1 else key
+                self._sweep_from = previous if previous and count > 1 else key
                 return False
-            newest = int.from_bytes(record[-8:], "big")
+            newest = int.from_bytes(record[_ROW_LATEST_STAMP], "big")
             if newest >= horizon or key in self._slice_rows or not _is_undamaged(record):
-                last = b""  # its latest stamp, at its end, still counts; or it was just written, or is damaged
+                previous = b""  # its latest stamp, at its end, still counts; or it was just written, or is damaged
                 continue
-            if last[:-8] == key[:-8]:  # the same client
-                batch.delete(last)
-            last = key
+            if previous[_KEY_WITHOUT_SEQUENCE] == key[_KEY_WITHOUT_SEQUENCE]:  # the same client
+                batch.delete(previous)
+            previous = key
             if newest < stamp - CLIENT_WINDOW_STAMPS:
                 batch.delete(key)
-                last = b""
+                previous = b""
         return True
 
 
@@ -447,7 +477,7 @@ def _is_undamaged(record: bytes) -> bool:
 
 
 def _sequence_of(key: bytes) -> int:
-    return int.from_bytes(key[-8:], "big")
+    return int.from_bytes(key[_KEY_SEQUENCE], "big")
 
 
 @lru_cache(maxsize=256)

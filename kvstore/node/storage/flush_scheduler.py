@@ -3,6 +3,7 @@
 Replicas apply writes to memory, where they are *dirty*. A *flush* writes them as rows, after which the log can be cut.
 The node calls `step` at the end of each of its steps. A group with dirty rows is *waiting* for `flush_interval_ms`, or
 until it has many or space is short. Then it is *due*. After the flush, its memory is freed a little in each step.
+A *group* is what has a log of its own: a Raft group, or the replicas of a leaderless or multileader partition.
 
 A *slice* is the content of one commit: as many rows as a transaction can have without delaying the next one noticeably.
 It is built in *pieces*, one in each step, because everything in that step waits for the piece. For the same reason, a
@@ -73,7 +74,7 @@ class FlushScheduler:
         """Groups that may have flushed rows to free."""
         self._pauses = SlicePacer(config.flush_interval_ms)
         self._is_hurried = False
-        """Whether this step must not pause."""
+        """Whether requests wait for a flush, so that this step must not pause."""
         self._hurried_rows = min(EXTRA_ROWS_MAX, HURRIED_SLICES * config.flush_slice_rows)
         """Rows that such a step adds to its piece."""
         self._is_short_of_space = False
@@ -92,7 +93,7 @@ class FlushScheduler:
         """Return how much more may be applied before writes are refused; negative if the limit is exceeded.
 
         Large flushes count, too. So writers continue after each partition of a flush, and not only after the last.
-        While half of the limit is left, the next write may have any size: it might never fit otherwise.
+        While half of the limit is left, the next write (`write_bytes`) may have any size, or it might never fit.
         """
         limit = self._config.unflushed_bytes_max
         left_bytes = limit - waiting_bytes - max(0, flushing_bytes - BACKLOG_BYTES_MIN)
@@ -147,7 +148,7 @@ class FlushScheduler:
         begun = self._slice
         self._advance(out, replicas)
         self._plan_next_step(now)
-        if begun is self._slice:
+        if begun is self._slice:  # `_write_slice` has not replaced it with an empty one
             return None
         return begun
 
@@ -181,7 +182,7 @@ class FlushScheduler:
             if not self._due:
                 self._pauses.on_idle()
                 return
-            if out.now.monotonic < self._pauses.pause_until and not (is_hurried or self._is_urgent(replicas)):
+            if out.now.monotonic < self._pauses.pause_until and not (is_hurried or self._must_skip_pause(replicas)):
                 return
         if self._has_replaced_state(replicas):
             self._write_slice(out)
@@ -209,7 +210,7 @@ class FlushScheduler:
         is_sparse = isinstance(replica.state, SharedState) and replica.state.is_sparse
         return is_sparse and now - replica.dirty_since < SPARSE_INTERVALS_MAX * self._config.flush_interval_ms
 
-    def _is_urgent(self, replicas: Replicas) -> bool:
+    def _must_skip_pause(self, replicas: Replicas) -> bool:
         """Return whether so many rows are due that they would accumulate during a pause."""
         if self._is_short_of_space or self._backlog(replicas):
             return True

@@ -1,11 +1,11 @@
 """Measures the keyspaces that have a quota, so that the node refuses writes to those that have reached it.
 
-Each node reads the current values of its own replicas in passes, a slice at each heartbeat. Keys are hashed, so these
+Each node reads the current values of its own replicas in passes, a part at each heartbeat. Keys are hashed, so these
 show the size of the other partitions, too. A pass can take minutes, and clients can write faster than it reads, so the
 meter also counts what each flush adds and replaces. The next pass corrects for all other changes, such as snapshots.
 
-Expired values do not count: they stay as long as old versions, or until all replicas are up. Neither do tombstones
-without a leader: deletes would make no room while a replica is down.
+Expired values do not count: they stay as long as old versions, or until all replicas are up. Neither do the tombstones
+of leaderless and multileader keyspaces: deletes would make no room while a replica is down.
 
 The node calls `on_heartbeat` and `on_flush`. `WriteAdmission` compares `used_bytes` with the quota.
 """
@@ -71,38 +71,41 @@ class KeyspaceSize:
         self.keyspace = keyspace
         self.scans: dict[bytes, TableScan] = {}
         """The partitions of the latest pass, by the prefix of their rows."""
-        self._measured_partitions = 0
-        self._measured = RowBytes(wall)
+        self._last_pass_partitions = 0
+        self._last_pass = RowBytes(wall)
         """The result of the last complete pass, and all changes since."""
-        self._counted = RowBytes(wall)
+        self._this_pass = RowBytes(wall)
         """The rows that the pass in progress has read, or will not read."""
 
     def begin_pass(self, scans: dict[bytes, TableScan], wall: Millis) -> None:
         self.scans = scans
-        self._counted = RowBytes(wall)
+        self._this_pass = RowBytes(wall)
 
     def end_pass(self) -> None:
-        self._measured = self._counted
-        self._measured_partitions = len(self.scans)
+        self._last_pass = self._this_pass
+        self._last_pass_partitions = len(self.scans)
 
     def on_read(self, key: bytes, row: bytes) -> None:
-        self._counted.add(len(key) + len(row), self._expiry_of(row))
+        self._this_pass.add(len(key) + len(row), self._expiry_of(row))
 
     def on_flushed(self, key: bytes, before: bytes | None, after: bytes | None) -> None:
-        is_counted = self._counted is not self._measured and not self.scans[key[:_PREFIX_BYTES]].will_read(key)
+        is_in_pass = self._this_pass is not self._last_pass  # `end_pass` makes them one object
+        is_missed_by_pass = is_in_pass and not self.scans[key[:_PREFIX_BYTES]].will_read(key)
         for sign, row in ((-1, before), (1, after)):
             if row is not None:
                 size_bytes = sign * (len(key) + len(row))
                 expires = self._expiry_of(row)
-                self._measured.add(size_bytes, expires)
-                if is_counted:
-                    self._counted.add(size_bytes, expires)
+                self._last_pass.add(size_bytes, expires)
+                if is_missed_by_pass:
+                    self._this_pass.add(size_bytes, expires)
 
     def of_one_copy(self, wall: Millis) -> int:
-        """Return the size of all partitions. Until the first pass has ended, it may be too small."""
+        """Extrapolate from this node's partitions to all. Until the first pass has ended, it may be too small."""
         here = len(self.scans)
-        sizes = ((self._measured, max(here, self._measured_partitions)), (self._counted, here))
-        return max(max(0, rows.at(wall)) * len(self.keyspace.partitions) // partitions for rows, partitions in sizes)
+        total = len(self.keyspace.partitions)
+        by_last_pass = self._last_pass.at(wall) * total // max(here, self._last_pass_partitions)
+        by_this_pass = self._this_pass.at(wall) * total // here
+        return max(0, by_last_pass, by_this_pass)
 
     def _expiry_of(self, row: bytes) -> int:
         if self.keyspace.settings.mode == "leader":
@@ -155,7 +158,7 @@ class QuotaMeter:
             self._publish()
 
     def on_flush(self, batch: DiskBatch) -> None:
-        """Count the changes of a slice that is not on disk yet. All earlier slices must be on disk."""
+        """Count the changes of a flush's batch that is not on disk yet. All earlier batches must be on disk."""
         by_prefix = self._by_prefix
         if not by_prefix:
             return

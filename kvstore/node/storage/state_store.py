@@ -26,8 +26,12 @@ from kvstore.storage.keys import DELETING, STATE_TABLES, deletion_key, table_ran
 
 DELETED_ROWS_PER_BATCH = 1_000
 DELETED_STATES_PER_BATCH = 64
+WAITING_PER_DELETED_STATE = 16
+"""A batch deletes one state, and one more for this many that wait, up to the limits above."""
 DELETED_ROW_BYTES = 16 << 10
 """The search for the end of a slice reads the values. So a row counts once more for each part of this size."""
+_MARKERS_END = DELETING + b"\xff" * 5
+"""Above the keys of all markers, in which a data id has four bytes."""
 _STAGED = msgspec.msgpack.Decoder(tuple[int, GroupId, PartitionRow])
 
 
@@ -51,7 +55,7 @@ class StateStore:
 
     def _load_deletions(self) -> None:
         receiving = {metadata.staging for _, metadata in load_all_metadata(self._engine)}
-        for key, marker in self._engine.scan(DELETING, DELETING + b"\xff" * 5):
+        for key, marker in self._engine.scan(DELETING, _MARKERS_END):
             data_id = int.from_bytes(key[1:], "big")
             if marker:
                 staging, partition, row = _STAGED.decode(verified_body(marker, "a partition of a snapshot"))
@@ -81,7 +85,7 @@ class StateStore:
             self.schedule_deletion(batch, self._staged[staging].pop(partition).data_id)
 
     def staged_data_id(self, staging: int, partition: GroupId) -> int:
-        """Return the data id for the rows of a partition in a snapshot."""
+        """Return the data id for the rows of a partition in a snapshot. `OWN_ROWS` stands for the group's own."""
         if partition == OWN_ROWS:
             return staging
         return self._staged[staging][partition].data_id
@@ -116,7 +120,7 @@ class StateStore:
     def delete_some(self, batch: DiskBatch) -> None:
         """Delete the next slice of the scheduled states. Many small ones, as of a dropped keyspace, share a slice."""
         rows_left = DELETED_ROWS_PER_BATCH
-        for _ in range(min(DELETED_STATES_PER_BATCH, 1 + len(self._to_delete) // 16)):
+        for _ in range(min(DELETED_STATES_PER_BATCH, 1 + len(self._to_delete) // WAITING_PER_DELETED_STATE)):
             rows_left = self._delete_rows(batch, rows_left)
             if not rows_left:
                 return

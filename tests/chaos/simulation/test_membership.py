@@ -72,7 +72,7 @@ def test_a_change_that_hangs_is_found():
 
 
 def test_rows_of_a_removed_replica_are_found():
-    with replace_with(ReplicaLifecycle, "_drop_rows", do_nothing)():
+    with replace_with(ReplicaLifecycle, "_delete_later", do_nothing)():
         _, report = play([MoveReplicas(group, ("n1", "n2")) for group in range(1, 16)], timeout_s=5)
     assert report.check == "removed replicas leave no rows" and "n3 has log entries" in report.message
 

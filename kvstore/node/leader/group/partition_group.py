@@ -15,7 +15,8 @@ work, which its components do:
 This class is abstract; clusters run its subclass `SharedGroup`. A *hand-over* moves a partition to another group on the
 same nodes: the source *seals* it, which ends its writes, and the target *adopts* its rows. A *position* is an index of
 the log plus the partition's offset, so that positions continue when it changes its group. The *archive* has writes that
-were cut off the log, for watches.
+were cut off the log, for watches. The *alarm* is when the group needs a step for its own work, besides Raft's timers.
+A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own.
 """
 
 from abc import abstractmethod
@@ -197,10 +198,10 @@ class PartitionGroup(RaftGroup):
         is_due = self.changes.is_outdated or self.closed_timestamps.needs_entry or self._alarm is not None
         if not (has_writes or self.queues.reading or is_due or (self._state is not None and self._state.is_expiring)):
             return False
-        proposes = self._propose(out, may_propose=may_propose)
-        if self.queues.reading:  # more than one step serves
+        proposes_writes = self._propose(out, may_propose=may_propose)
+        if self.queues.reading:  # the reads that are left need another step
             self._set_alarm(out.now.monotonic)
-        return proposes
+        return proposes_writes
 
     def _propose(self, out: StepOutput, *, may_propose: bool) -> bool:
         """Propose changes, writes, and entries that only advance the time. Return whether writes were proposed.
@@ -212,23 +213,24 @@ class PartitionGroup(RaftGroup):
         is_catching_up = self._is_catching_up
         if self._state is not None and not is_catching_up:
             wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, out.now.wall)
-        proposes = may_propose and not wait_ms and not is_catching_up and self.has_collected_writes
+        proposes_writes = may_propose and not wait_ms and not is_catching_up and self.has_collected_writes
         if self.changes.is_outdated and not wait_ms and not is_catching_up:
-            proposes = self.changes.propose(out) and proposes
-        if proposes:
+            proposes_writes = self.changes.propose(out) and proposes_writes
+        if proposes_writes:
             self.proposals.propose_collected(out)
         if self.queues.reading:
             self.reads.start(out)
         if wait_ms:
             self._set_alarm(Millis(out.now.monotonic + wait_ms))
             return False
+        # The calls above may have applied entries or found damage, so the role and the state are checked again.
         if self.closed_timestamps.needs_entry and self.raft.is_leader and not self._is_catching_up:
             self.proposals.propose_entry(out, [])
         if self._state is not None and self._state.is_expiring and self.raft.is_leader and not self._is_catching_up:
             self._set_alarm(self.proposals.propose_time(out, self._state.next_expiry()))
         elif self._alarm is not None:
             self._set_alarm(None)
-        return proposes
+        return proposes_writes
 
     @property
     def _is_catching_up(self) -> bool:
@@ -256,7 +258,7 @@ class PartitionGroup(RaftGroup):
                 self.proposals.answer(out, entry.index, proposed, answers)
             if self.dirty_since is None:
                 self.dirty_since = out.now.monotonic
-        if self.changes.end:
+        if self.changes.end:  # an entry with changes was proposed
             self.changes.on_applied(out)
         if self.queues.blocked or self.joints.blocked:
             self.resume_blocked(out.now.monotonic)
@@ -312,7 +314,7 @@ class PartitionGroup(RaftGroup):
             return super().flush_piece(out, rows, rows_max)
         except Corruption as error:
             self.on_damage(out, error)
-            return 1
+            return 1  # 0 would mean that the flush waits for the log
 
     # ── moves ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -349,7 +351,10 @@ class PartitionGroup(RaftGroup):
         self.step_replica(out, Damaged())
 
     def _on_contradiction(self, out: StepOutput, lost: list[Entry] | None) -> None:
-        """Apply the whole log first: its last entries may have been acknowledged, too, unknown to this replica."""
+        """Report the keys of committed entries that the cluster has `lost`; all keys if those are unknown (None).
+
+        The whole log is applied first: its last entries may have been acknowledged, too, unknown to this replica.
+        """
         end = self.raft.last
         if self._state is not None:
             self._on_committed(out, self.raft.log.between(self._state.applied.index, end.index))

@@ -1,8 +1,8 @@
 """The state machine of a group of format level 1, which is the state of its only partition.
 
 `SinglePartitionGroup` gives it the committed entries, and lets it flush them. An entry with writes has only batches,
-and names no partition. Entries of the newer kind appear at level 2, to alter the settings or to *seal* the partition
-before a shared group takes it over.
+and names no partition. *Group entries*, the format of shared groups, appear once the cluster is at level 2. They alter
+the settings, or *seal* the partition, which ends its writes before a shared group takes it over.
 """
 
 from collections.abc import Sequence
@@ -29,7 +29,10 @@ from kvstore.storage.engine import DiskBatch, Engine
 
 
 class SinglePartitionState(PartitionState):
-    """A partition's state that also does what `SharedState` does for many: it is the `GroupState` of its group."""
+    """A partition's state that also does what `SharedState` does for many: it is the `GroupState` of its group.
+
+    `alone`: there is no other replica that could repair a damaged row.
+    """
 
     def __init__(
         self,
@@ -45,7 +48,11 @@ class SinglePartitionState(PartitionState):
         self.deferred_free = self.flusher.deferred_free
 
     def apply(self, entry: Entry, batches: Sequence[LogBatch] | None = None) -> list[Answers | None]:
-        """Apply the next committed entry, and return the answers by batch. Raises Corruption."""
+        """Apply the next committed entry, and return the answers by batch. Raises Corruption.
+
+        `batches` are those of the entry, if the caller has them decoded. A batch gets None, and has no effect, if a
+        prepared transaction has locked one of its keys.
+        """
         assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
         answers: list[Answers | None] = []
         position = LogPosition(entry.term, entry.index)

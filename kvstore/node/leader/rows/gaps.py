@@ -26,7 +26,7 @@ class Gap(NamedTuple):
     start: bytes
     end: bytes
     since: int
-    keys: int
+    key_count: int
     """Approximate number of the rows in it."""
 
 
@@ -43,7 +43,7 @@ class Gaps:
     def __len__(self) -> int:
         return len(self._gaps)
 
-    def follow(self, table: MemoryTable) -> None:
+    def apply_puts(self, table: MemoryTable) -> None:
         """Cut the keys of the table's new puts out of the gaps. Must be called before the other methods."""
         seen = self._seen
         self._seen = len(table.keys)
@@ -54,20 +54,20 @@ class Gaps:
         end = gaps[-1].end
         for key, value in zip(table.keys[seen:], table.values[seen:], strict=True):
             if value is not None and first <= key < end:
-                self._cut(key)
+                self._split_at(key)
 
-    def leave(self, table: MemoryTable) -> None:
-        """Follow a table for the last time. The next one begins empty."""
-        self.follow(table)
+    def end_table(self, table: MemoryTable) -> None:
+        """Apply the last puts of a memory table that is about to be flushed. The next table begins empty."""
+        self.apply_puts(table)
         self._seen = 0
 
-    def _cut(self, key: bytes) -> None:
+    def _split_at(self, key: bytes) -> None:
         gaps = self._gaps
         place = bisect_right(gaps, key, key=_END)
         if place == len(gaps) or key < gaps[place].start:
             return
-        start, end, since, keys = gaps[place]
-        parts = (Gap(start, key, since, keys // 2), Gap(key + b"\0", end, since, keys // 2))
+        start, end, since, key_count = gaps[place]
+        parts = (Gap(start, key, since, key_count // 2), Gap(key + b"\0", end, since, key_count // 2))
         gaps[place : place + 1] = [part for part in parts if part.start < part.end]
         self._limit()
 
@@ -87,11 +87,12 @@ class Gaps:
         """Add a gap, unless it overlaps another one, or has few keys and does not connect two others."""
         gaps = self._gaps
         place = bisect_left(gaps, gap.start, key=_START)
-        before = gaps[place - 1].end if place else b""
-        after = gaps[place].start if place < len(gaps) else None
-        if not before <= gap.start < gap.end or (after is not None and after < gap.end):
+        previous_end = gaps[place - 1].end if place else b""
+        next_start = gaps[place].start if place < len(gaps) else None
+        if not previous_end <= gap.start < gap.end or (next_start is not None and next_start < gap.end):
             return
-        if gap.keys >= GAP_KEYS_MIN or (place and (before, after) == (gap.start, gap.end)):
+        connects_two = place > 0 and previous_end == gap.start and next_start == gap.end
+        if gap.key_count >= GAP_KEYS_MIN or connects_two:
             gaps.insert(place, gap)
             self._limit()
 
@@ -102,26 +103,27 @@ class Gaps:
         """
         if len(self._gaps) <= GAPS_MAX:
             return
-        recent = sorted(gap.since for gap in self._gaps)[GAPS_MAX * 3 // 4]
+        kept_count = GAPS_MAX * 3 // 4  # leaves room, so that this does not run for each new gap
+        recent = sorted(gap.since for gap in self._gaps)[kept_count]
         joined = self._gaps[:1]
         for gap in self._gaps[1:]:
             last = joined[-1]
             if last.end == gap.start and (since := max(last.since, gap.since)) <= recent:
-                joined[-1] = Gap(last.start, gap.end, since, last.keys + gap.keys)
+                joined[-1] = Gap(last.start, gap.end, since, last.key_count + gap.key_count)
             else:
                 joined.append(gap)
-        self._gaps[:] = sorted(sorted(joined, key=attrgetter("keys"), reverse=True)[: GAPS_MAX * 3 // 4])
+        self._gaps[:] = sorted(sorted(joined, key=attrgetter("key_count"), reverse=True)[:kept_count])
 
 
 class GapFinder:
     """Follows a scan from the key `start` on, and adds the gaps that it passes."""
 
-    __slots__ = ("_gaps", "_since", "keys", "start")
+    __slots__ = ("_gaps", "_since", "key_count", "start")
 
     def __init__(self, gaps: Gaps, start: bytes) -> None:
         self._gaps = gaps
         self._since = 0
-        self.keys = 0
+        self.key_count = 0
         self.start: bytes | None = start
         """Where the present gap begins; None after a key that has a value."""
 
@@ -129,18 +131,18 @@ class GapFinder:
         """Extend the present gap by a key that has had no value from that stamp on, or begin one."""
         if self.start is None:
             self.start = key
-        self.keys = self.keys + 1
+        self.key_count += 1
         self._since = max(self._since, since)
 
     def end_at_value(self, key: bytes) -> None:
-        if self.keys:
-            self.cut(key)
+        if self.key_count:
+            self.end_gap(key)
         self.start = None
 
-    def cut(self, end: bytes) -> None:
+    def end_gap(self, end: bytes) -> None:
         """Add the present gap, if any, up to before `end`. The next one begins there."""
         if self.start is not None:
-            self._gaps.add(Gap(self.start, end, self._since, self.keys))
+            self._gaps.add(Gap(self.start, end, self._since, self.key_count))
             self.start = end
-            self.keys = 0
+            self.key_count = 0
             self._since = 0

@@ -24,14 +24,17 @@ class History:
         self.seconds = seconds
         self.start = start
 
-    def after(self, altered: AlteredSettings | None) -> "History":
-        """Return the history of a partition that began with this one."""
+    def with_settings(self, altered: AlteredSettings | None) -> "History":
+        """Return the limits that `keyspace alter` has set; these ones if the keyspace was never altered."""
         if altered is None:
             return self
         return History(altered.history_versions, altered.history_seconds, altered.history_from)
 
     def complete_from(self, stamp: int, versions: int) -> int:
-        """Return from when on every replica has that many versions of each key, if the settings change at `stamp`."""
+        """Return the `start` for new settings that take effect at `stamp`, and keep this many `versions`.
+
+        What is kept already satisfies them, unless they ask for more versions.
+        """
         return self.horizon(stamp) if self.is_kept and versions <= self.versions else stamp
 
     @property

@@ -101,7 +101,7 @@ class PartitionRows:
         self.altered = self.meta.altered
         """The settings that the log has set; None while the partition has those of its creation."""
         self.value_bytes_max = value_bytes_max if self.altered is None else self.altered.value_bytes_max
-        self.history = self.flushed_history = history.after(self.meta.altered)
+        self.history = self.flushed_history = history.with_settings(self.meta.altered)
         """The history as of the applied entry, and as of the rows on disk, from which a restart applies entries."""
         self.applied = self.meta.applied
         self.stamp = self.meta.stamp
@@ -144,7 +144,7 @@ class PartitionRows:
         """Sort the new keys of the memory table for scans and for its flush, if there are enough for a run."""
         if len(self.dirty.keys) - self.dirty.sorted_writes >= RUN_WRITES:
             self.dirty.sort_keys()
-            self._gaps.follow(self.dirty)
+            self._gaps.apply_puts(self.dirty)
 
     def alter(self, stamp: int, change: AlterPartition) -> None:
         """Change the settings by an entry with this stamp."""
@@ -152,7 +152,7 @@ class PartitionRows:
         self.altered = AlteredSettings(
             change.revision, change.history_versions, change.history_seconds, change.value_bytes_max, history_from
         )
-        self.history = self.history.after(self.altered)
+        self.history = self.history.with_settings(self.altered)
         self.value_bytes_max = change.value_bytes_max
 
     def freeze(self) -> Flush:
@@ -163,7 +163,7 @@ class PartitionRows:
         )
         keys = table.sort_keys().merged()
         self._expiries.freeze()
-        self._gaps.leave(table)
+        self._gaps.end_table(table)
         self._large_stamps.clear()
         self.flushing = table
         self.dirty = MemoryTable()
@@ -174,7 +174,7 @@ class PartitionRows:
         """Handle that the frozen table is on disk, with this meta row."""
         self.meta = meta
         self.flushing = NO_WRITES
-        self.flushed_history = self.flushed_history.after(meta.altered)
+        self.flushed_history = self.flushed_history.with_settings(meta.altered)
         self._expiries.end_flush()
 
     # ── the present ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -297,7 +297,7 @@ class PartitionRows:
         gaps = self._gaps
         pause_at = self.unused_bytes + skipped_max
         time, latest = (wall_of(Stamp(as_of)), as_of) if as_of else (now, STAMP_MAX)
-        gaps.follow(self.dirty)
+        gaps.apply_puts(self.dirty)
         for first, last in gaps.outside(start, end, as_of or last_stamp_at(Millis(now))):
             finder = GapFinder(gaps if self.is_consistent else Gaps(), first)
             key = first
@@ -315,13 +315,13 @@ class PartitionRows:
                     continue
                 self.unused_bytes += ROW_EFFORT + len(value or b"")
                 if self.unused_bytes >= pause_at and (not end or key + b"\0" < end):
-                    finder.cut(key + b"\0")
+                    finder.end_gap(key + b"\0")
                     pause_at = self.unused_bytes + skipped_max
                     yield key + b"\0"
             if last != end:  # a known gap begins there
-                finder.cut(last)
-            elif finder.keys:
-                finder.cut(key + b"\0")
+                finder.end_gap(last)
+            elif finder.key_count:
+                finder.end_gap(key + b"\0")
 
     @property
     def is_consistent(self) -> bool:

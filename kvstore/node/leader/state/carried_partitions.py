@@ -123,9 +123,9 @@ class CarriedPartitions:
             alone=self._is_single_replica,
             value_bytes_max=settings.value_bytes_max,
             offset=row.offset,
+            uses_fast_paths=self.uses_fast_paths,
+            deferred_free=self.deferred_free,
         )
-        state.uses_fast_paths = self.uses_fast_paths
-        state.flusher.deferred_free = self.deferred_free
         state.advance_flushed(self.flushed)
         return state
 

@@ -32,6 +32,7 @@ class PartitionFlusher:
         transactions: OpenTransactions,
         reclaimer: Reclaimer,
         stored_seal: Seal | None,
+        deferred_free: DeferredFree,
     ) -> None:
         self._rows = rows
         self._client_table = client_table
@@ -50,7 +51,7 @@ class PartitionFlusher:
         """
         self._collect_from = b""
         """Up to where history was examined since a slice was last on disk."""
-        self.deferred_free = DeferredFree()
+        self.deferred_free = deferred_free
         """Memory tables that are on disk, and can be freed."""
 
     @property

@@ -26,6 +26,7 @@ from kvstore.node.leader.rows.reclaimer import Reclaimer
 from kvstore.node.leader.state.edit_replies import EditReplies, KeptReply
 from kvstore.node.leader.state.open_transactions import OpenTransactions
 from kvstore.node.leader.state.partition_flusher import PartitionFlusher
+from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.storage.engine import DiskBatch, Engine
@@ -37,7 +38,7 @@ class PartitionState:
 
     `alone`: there is no other replica to repair it. Reads of a damaged row fail all the same, but a write that depends
     on it takes it for an unknown version: the key can be deleted and overwritten. `is_shared`: its group carries many
-    partitions, so its rows may need format level 2.
+    partitions, so its rows may need format level 2. These share one `deferred_free`, which frees flushed memory.
     """
 
     def __init__(
@@ -50,6 +51,8 @@ class PartitionState:
         value_bytes_max: int,
         offset: int = 0,
         is_shared: bool = True,
+        uses_fast_paths: bool = True,
+        deferred_free: DeferredFree | None = None,
     ) -> None:
         self.data_id = data_id
         self.offset = offset
@@ -62,10 +65,12 @@ class PartitionState:
         self.replies = EditReplies(engine, data_id)
         self.open = OpenTransactions(engine, data_id)
         self.reclaimer = Reclaimer(engine, self.rows, self.open.locks, records_removals=is_shared)
+        if deferred_free is None:
+            deferred_free = DeferredFree()
         self.flusher = PartitionFlusher(
-            self.rows, self.client_table, self.replies, self.open, self.reclaimer, self.seal
+            self.rows, self.client_table, self.replies, self.open, self.reclaimer, self.seal, deferred_free
         )
-        self.uses_fast_paths = True
+        self.uses_fast_paths = uses_fast_paths
         self.is_redoing = False
         """Whether the rows may already have what is being applied, because a crash has interrupted their flush."""
         self.last_change = self.applied.index

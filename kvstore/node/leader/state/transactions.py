@@ -9,12 +9,20 @@ transaction. A *stamp* is a timestamp of the hybrid clock; each write of a parti
     DecisionQuery      answer with the anchor's decision; a transaction without one is aborted permanently
     DecisionForgotten  delete decisions that every participant has
 
-The result of a transaction is recorded like that of any write (`client_table.py`): (status, stamp, own stamp). So a
-share that is logged twice, because its client or coordinator lost the answer, gets the first answer and is not
-validated again.
+`share.anchor` is set only if *another* partition decides. The anchor's own share has `participants` instead, and that
+of a single partition has neither. Each function gets the first `stamp` of its batch. A validated write has its place in
+the share as its `sequence`, and is stored at `stamp + sequence`.
 
-After a restart, entries are applied again (*redone*, `flush.py`): results are recorded already, and the writes may be
-in the rows. A write is repeated if the row is older.
+Answers are recorded in the client table, like those of all writes. So a share that is logged twice, because its answer
+was lost, gets the first answer and is not validated again. An answer ends with the stamp at which it was decided:
+
+    (WRITTEN, stamp)             the share was written or prepared
+    (WRITTEN, committed, stamp)  the transaction took effect at the stamp `committed`, in all its partitions
+    (ABORTED, 0, stamp)          it was aborted
+    (status, place, stamp)       validation has failed at the check or command with that number
+
+After a crash during a flush, entries are applied again (*redone*): their answers are recorded already, and the writes
+may be in the rows. A write is repeated if the row is older.
 """
 
 from kvstore.core.commands import Command, Status
@@ -34,16 +42,16 @@ def apply_prepare(state: PartitionState, share: PrepareRequest, stamp: int) -> A
 
     Only transactions of a single partition wait.
     """
-    holds = state.open.locks
-    prepared = holds.prepared.get(TransactionId(share.client, share.sequence))
+    locks = state.open.locks
+    prepared = locks.prepared.get(TransactionId(share.client, share.sequence))
     if prepared is not None:  # even if an interrupted flush has recorded a later answer
         return (_WRITTEN, prepared.stamp)
     known = state.client_table.known_answer(share.client, share.sequence, stamp)
     if known is not None:
         return known
-    if share.is_single_partition and holds and holds.conflicts_with(share):
+    if share.is_single_partition and locks and locks.conflicts_with(share):
         return None
-    answer = _validate(state, share, stamp)
+    answer = _validate_and_accept(state, share, stamp)
     state.client_table.window(share.client).record_answer(share.sequence, answer)
     return answer
 
@@ -56,7 +64,7 @@ def validated_writes(state: PartitionState, share: PrepareRequest, stamp: int) -
     return writes_of(share, state.rows, stamp, range(len(share.commands)))
 
 
-def _validate(state: PartitionState, share: PrepareRequest, stamp: int) -> Answer:
+def _validate_and_accept(state: PartitionState, share: PrepareRequest, stamp: int) -> Answer:
     writes = validated_writes(state, share, stamp)
     if isinstance(writes, ValidationFailure):
         return (writes.status, writes.place, stamp)
@@ -65,6 +73,7 @@ def _validate(state: PartitionState, share: PrepareRequest, stamp: int) -> Answe
 
 
 def _accept(state: PartitionState, share: PrepareRequest, writes: list[Command], stamp: int) -> None:
+    """Lock the keys of a valid share if another partition decides. Otherwise commit it."""
     transaction = TransactionId(share.client, share.sequence)
     if share.anchor:
         changed = {command.key for command in writes}
@@ -73,7 +82,7 @@ def _accept(state: PartitionState, share: PrepareRequest, writes: list[Command],
         state.open.locks.add(Prepared(*transaction, share.anchor, stamp, reads, ranges, writes))
         return
     write_commands(state, writes, stamp, stamp)
-    if share.participants:
+    if share.participants:  # this is the anchor, which keeps the decision until they all have it
         state.open.decided[transaction] = Decided(*transaction, stamp, share.participants)
 
 
@@ -85,7 +94,7 @@ def write_commands(state: PartitionState, writes: list[Command], stamp: int, com
 def redo_prepare(state: PartitionState, share: PrepareRequest, stamp: int) -> Answer | None:
     """Repeat what `apply_prepare` did when it was first applied, as far as the rows do not have it."""
     answer = state.client_table.recorded(share.client, share.sequence, stamp)
-    if answer == (_WRITTEN, stamp) or _has_later_decision(state, share, answer, stamp):
+    if answer == (_WRITTEN, stamp) or _was_aborted_later(state, share, answer, stamp):
         _accept(state, share, missing_writes(state, share, stamp), stamp)
     return answer
 
@@ -99,12 +108,12 @@ def missing_writes(state: PartitionState, share: PrepareRequest, stamp: int) -> 
     return [write for writes in made if not isinstance(writes, ValidationFailure) for write in writes]
 
 
-def _has_later_decision(state: PartitionState, share: PrepareRequest, answer: Answer | None, stamp: int) -> bool:
-    """Return whether this was prepared, and the recorded answer is of a later decision, which may not be redone."""
-    is_later = answer is not None and answer[STATUS] == _ABORTED and answer[DECIDED] > stamp
-    return (
-        is_later and bool(share.anchor) and TransactionId(share.client, share.sequence) not in state.open.locks.prepared
-    )
+def _was_aborted_later(state: PartitionState, share: PrepareRequest, answer: Answer | None, stamp: int) -> bool:
+    """Return whether the share has to be prepared again, although a later abort has replaced its recorded answer."""
+    if not share.anchor or answer is None:
+        return False
+    is_aborted_later = answer[STATUS] == _ABORTED and answer[DECIDED] > stamp
+    return is_aborted_later and TransactionId(share.client, share.sequence) not in state.open.locks.prepared
 
 
 def apply_decision(state: PartitionState, decision: Decision, stamp: int) -> Answer:
@@ -143,7 +152,10 @@ def apply_decision_query(state: PartitionState, query: DecisionQuery, stamp: int
 
 
 def apply_decision_forgotten(state: PartitionState, forgotten: DecisionForgotten, stamp: int) -> Answer:
-    """Delete decisions. An entry without any is a query: ABORTED has the stamp of the oldest one that is left."""
+    """Delete decisions.
+
+    An entry that names none asks whether any are left. If so, it gets ABORTED with the commit stamp of the oldest.
+    """
     if not forgotten.transactions and state.open.decided:
         return (_ABORTED, min(each.committed for each in state.open.decided.values()), stamp)
     for transaction in forgotten.transactions:
