@@ -25,12 +25,12 @@ Method, so that the figures can be compared:
 
 - Closed loop. `outstanding` operations are always in progress; the next starts when one ends. The latency is that of
   the caller, from passing the request on to reading the response. `--rate`, `spike`, `stress` and `plan` use an open
-  loop instead (`arrivals.py`).
+  loop instead (`harness/arrivals.py`).
 - One store at a time. A fresh cluster of real processes in a temporary folder, all keys loaded, a warm-up that is not
   counted, then the window. Then everything stops and the next store starts.
 - The load generator is a separate process, and its CPU per operation is printed beside that of the nodes: if both share
   the cores of a machine, an expensive generator slows down the store that it measures.
-- All stores get the same keys, values, schedule, clock and percentiles from `workload.py` and `histogram.py`; only the
+- All stores get the same keys, values, schedule, clock and percentiles from the modules in `harness/`; only the
   last step, sending an operation, is written for each store.
 - Every write is on disk before it is counted: on a majority, or on as many replicas as the mode and W require. fsync is
   never turned off; PouchDB does not use it.

@@ -13,7 +13,8 @@
 Layers of the codebase. A package imports only itself and packages of lower layers: never another package of its own
 layer, never a higher layer. Layers 0 to 3 and `kvstore.sim` do no I/O: they import no asyncio, sockets, threads,
 clocks, random numbers, grpc or lmdb. I/O is done behind four interfaces: `kvstore/storage/lmdb_engine/`,
-`kvstore/tls/`, `kvstore/server/` and `kvstore/client/`. Within layer 5, `kvstore.local` is below the others.
+`kvstore/tls/`, `kvstore/server/` and `kvstore/client/`. Three layers have an inner order: `kvstore.wire` is above
+`kvstore.node`, `kvstore.local` is below the rest of layer 5, and `cluster` is above `chaos`.
 Those that do I/O find the differences between operating systems in `kvstore.system`, which imports only layer 0.
 
     7  chaos · bench · cluster                          fault-injection tests · benchmarks · scripts, example clusters

@@ -22,7 +22,7 @@ def whole(answer: Answer) -> Whole:
 
 
 class PartitionModel:
-    """`apply` matches `PartitionState.apply`; all other state is public."""
+    """`apply` matches `SinglePartitionState.apply`; all other state is public."""
 
     def __init__(self) -> None:
         self.versions: dict[bytes, list[Version]] = {}

@@ -14,7 +14,6 @@ edit_replies.py         their replies, for retries
 transactions.py         the steps of a transaction
 open_transactions.py    those that are not finished
 joint_transactions.py   transactions over several partitions in one entry
-answers.py              the fields of a command's result
 fast_paths.py           shortcuts for plain puts
 put_buffer.py           puts that are scattered over partitions
 """

@@ -53,7 +53,7 @@ def apply_batch(state: PartitionState, batch: WriteBatch, stamp: int) -> Answers
 
 
 def redo_batch(state: PartitionState, batch: WriteBatch, stamp: int) -> list[Answer] | None:
-    """Repeat what an interrupted flush may have written already: see `flush.py`.
+    """Repeat what an interrupted flush may have written already: see `rows/flush.py`.
 
     If a prepared transaction delayed the batch, it has no answer, or that of a later attempt.
     """
