@@ -285,7 +285,7 @@ COMMANDS = (
             Option("data", kind=ArgumentType.FOLDER, metavar="DIR", help="data directory"),
             Option("peers", metavar="HOSTS", help="bootstrap or join a cluster with these: [NAME=]HOST[:PORT],..."),
             Option("id", metavar="NAME", help="name of this node (default: the host name)"),
-            Option("address", metavar="HOST[:PORT]", help="where others reach this node, if --peers does not imply it"),
+            Option("address", metavar="HOST", help="HOST or HOST:PORT of this node, if --peers does not imply it"),
             Option("join", metavar="HOST:PORT", help="join the cluster of the node with this client address"),
             Option("nodes", kind=ArgumentType.NUMBER, help="run this many nodes, to use more cores of this server"),
         ),
