@@ -28,7 +28,8 @@ def grpc_refusal(certificates: Certificates, host: str) -> str:
         with without_fork_handlers():
             channel = grpc.secure_channel(address, credentials_of(certificates), options)
         with channel:
-            call = channel.unary_unary("/handshake").future(b"", timeout=HANDSHAKE_S_MAX)
+            method: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/handshake")
+            call = method.future(b"", timeout=HANDSHAKE_S_MAX)
             while not call.done():
                 if _receives_data(listener, certificates):
                     return ""
