@@ -18,7 +18,7 @@ from kvstore.client.sync.client import Client
 from kvstore.testing import SimCluster
 
 ROUND_TRIPS_MS = (80, 220, 160)
-WARM_UP_CALLS = 40
+WARM_UP_ROUNDS = 20
 LEADER_ZONE = "z0"
 """The zone of the first simulated node."""
 SETTLE_S = 15
@@ -63,7 +63,8 @@ def measure(mode: ReplicationMode, round_trips_ms: Sequence[int], calls: int, se
         cluster.sleep(SETTLE_S)
         for node in cluster.nodes:
             db = cluster.client(near=node, zone=None)
-            for _ in range(WARM_UP_CALLS):
+            for number in range(WARM_UP_ROUNDS):
+                db.put(f"warm-up/{node}/{number}", b"value")
                 db.get("warm-up", consistency="follower" if mode == "leader" else None)
             for operation in OPERATIONS[mode]:
                 times_ms = [_time_ms(cluster, db, operation, f"{node}/{number}") for number in range(calls)]
