@@ -264,7 +264,7 @@ class _PartitionedTransport(GrpcTransport):
             super().open(hello, self)
 
     def _on_welcome_timeout(self) -> None:
-        self.on_lost(NotConnected(f"{self.address} did not respond within {WELCOME_TIMEOUT_S:g} s"))
+        self.on_lost(NotConnected(f"{self.address} did not respond within {WELCOME_TIMEOUT_S:g} s", timed_out=1))
 
     def send(self, request: pb.SessionRequest) -> None:
         self._is_sending = True

@@ -238,7 +238,7 @@ class SimTransport(InProcessAdmin):
         self._welcome_timer = self._loop.call_later(_WELCOME_S_MAX, self._on_welcome_timeout)
 
     def _on_welcome_timeout(self) -> None:
-        self._fail(NotConnected(f"{self._node} did not respond within {_WELCOME_S_MAX:g} s"))
+        self._fail(NotConnected(f"{self._node} did not respond within {_WELCOME_S_MAX:g} s", timed_out=1))
 
     def send(self, request: pb.SessionRequest) -> None:
         self._to_node.send(request, request.ByteSize)

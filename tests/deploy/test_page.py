@@ -14,7 +14,6 @@ from tests.support.cluster.examples import ExampleRunner, examples_of
 from tests.support.private_system import run_in_private_system
 
 PAGE = Path(__file__).parents[2] / "docs/operate/deploy.md"
-STATUS = "kvstore -c shop status"
 SSH = """#!/bin/sh
 export HOME="$HOME/hosts/$3"
 cd "$HOME" && exec sh -c "$4"
@@ -41,8 +40,6 @@ def test_the_page_sets_up_four_hosts(tmp_path):
         programs = tmp_path / f"hosts/127.0.1.{number}/kvstore-node/venv/bin"
         programs.mkdir(parents=True)
         (programs / "kvstore").symlink_to(tmp_path / "bin/kvstore")
-    # on a busy machine, the first check of a password can outlast the client's wait for a connection
-    script = script.replace(STATUS, f"{STATUS} || {STATUS} || {STATUS}")
     shell.environment["KVSTORE_TIMEOUT"] = "60s"
     script += AFTERWARDS.replace("db", "127.0.1.")
     user = ["unshare", "--map-user=12000", "--map-group=12000", "bash", "-ec", script]

@@ -146,8 +146,8 @@ class AsyncClient(AsyncSpace[bytes]):
         return ClientRuntime(endpoints, link)
 
     async def connect(self, *, timeout: float | str | None = None) -> Self:
-        """Connect now. Raises NotConnected (exit code 8) as soon as every endpoint has failed, without waiting for
-        the timeout.
+        """Connect now. Raises NotConnected (exit code 8) as soon as every endpoint has failed. One that does not
+        respond is tried until the timeout.
         """
         await self._runtime.ready(self._deadline(timeout), keeps_trying=False)
         return self

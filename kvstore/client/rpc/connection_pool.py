@@ -239,6 +239,13 @@ class ConnectionPool:
         """Whether every endpoint was tried and failed."""
         return all(seed.state is ConnectionState.DOWN or seed.failures for seed in self._seeds)
 
+    @property
+    def may_be_slow(self) -> bool:
+        """Whether an endpoint has timed out, and none has refused the client. A busy node takes long for a login."""
+        if any(seed.is_refused for seed in self._seeds):
+            return False
+        return any(seed.error is not None and "timed_out" in seed.error.facts for seed in self._seeds)
+
     def on_connection_lost(self, connection: NodeConnection) -> None:
         """Set the time of the next attempt to connect; the delay grows with every failure."""
         error = connection.error
@@ -337,7 +344,7 @@ class RingUpdater:
         """Wait until the ring is known. Raises NotConnected at the deadline, or the refusal if all endpoints refused
         the client.
 
-        With `keeps_trying=False` it raises as soon as every endpoint has failed once.
+        With `keeps_trying=False` it raises as soon as every endpoint has failed once, unless one may only be slow.
         """
         while not self._cluster_map.is_known:
             change: Future[None] = self._loop.create_future()
@@ -356,7 +363,8 @@ class RingUpdater:
         if self._cluster_map.is_known:
             return
         error = self._pool.unreachable_error()
-        gives_up = self._pool.all_failed and not (keeps_trying and error.retryable)
+        is_patient = keeps_trying or self._pool.may_be_slow
+        gives_up = self._pool.all_failed and not (is_patient and error.retryable)
         if gives_up or self._clock() >= deadline:
             raise error
 

@@ -141,7 +141,7 @@ class GrpcTransport:
                 reply = await stream.read()
             error: KvError = NotConnected(f"{self.address} ended the session")
         except TimeoutError:
-            error = NotConnected(f"{self.address} did not respond within {self._welcome_timeout_s:g} s")
+            error = NotConnected(f"{self.address} did not respond within {self._welcome_timeout_s:g} s", timed_out=1)
         except grpc.aio.AioRpcError as broken:
             cause = await find_tls_error(broken, self.address, self._certificates) if reply is None else None
             error = cause or session_error(broken, self.address)

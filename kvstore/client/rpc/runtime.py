@@ -204,7 +204,7 @@ class ClientRuntime:
     async def ready(self, deadline: float, keeps_trying: bool = True) -> None:
         """Wait until the ring is known, connecting if necessary. Raises ClientClosed, NotConnected or a node's refusal.
 
-        With `keeps_trying=False` it fails as soon as every endpoint has failed once, otherwise only at the deadline.
+        With `keeps_trying=False` it fails as soon as every endpoint has failed once, unless one may only be slow.
         """
         if self.closed:
             raise ClientClosed()

@@ -31,8 +31,8 @@ class BaseClient(Space[bytes]):
     _inner: AsyncClient
 
     def connect(self, *, timeout: float | str | None = None) -> Self:
-        """Connect now. Raises NotConnected (exit code 8) as soon as every endpoint has failed, without waiting for
-        the timeout.
+        """Connect now. Raises NotConnected (exit code 8) as soon as every endpoint has failed. One that does not
+        respond is tried until the timeout.
         """
         self._thread.run(self._inner.connect(timeout=timeout))
         return self

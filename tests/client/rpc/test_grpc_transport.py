@@ -141,6 +141,21 @@ async def test_the_welcome_may_take_longer_after_failures(monkeypatch: pytest.Mo
         assert "did not respond within 0.2 s" in str(await received.lost)
 
 
+async def test_connect_waits_for_a_slow_node_until_its_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(grpc_transport, "WELCOME_TIMEOUT_S", 0.05)
+    cluster = FakeCluster(nodes=1)
+    cluster.nodes["n1"].paused = True
+    async with serving(cluster):
+        db = AsyncClient(f"kv://{cluster.addresses[0]}")
+        try:
+            with pytest.raises(NotConnected):
+                await db.connect(timeout=0.2)
+            asyncio.get_running_loop().call_later(0.5, setattr, cluster.nodes["n1"], "paused", False)
+            await db.connect(timeout=30)
+        finally:
+            await db.close()
+
+
 async def test_a_server_that_goes_away() -> None:
     cluster = FakeCluster(nodes=1)
     async with serving(cluster):
