@@ -57,6 +57,7 @@ class BackgroundService:
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
         self._record = layout.settings / "process.json"
+        self._lock_file = layout.settings / "start.lock"
         self.log = layout.state / "node.log"
 
     @property
@@ -72,7 +73,7 @@ class BackgroundService:
 
     def start(self) -> None:
         """Return when the node has opened its ports, which it reports as it would to systemd."""
-        with self._layout.config_file.open() as lock, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
+        with self._lock_file.open("a") as lock, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
             fcntl.flock(lock, fcntl.LOCK_EX)  # a concurrent start would overwrite the record
             if self.is_running:
                 return
