@@ -17,9 +17,11 @@ from kvstore.deploy.host_folder import (
     CA_FILE,
     CERTIFICATE_FILE,
     CONFIG_FILE,
+    ENVIRONMENT_FILE,
     PASSWORD_FILE,
     UNIT_FILE,
     HostFolder,
+    Settings,
     config_text,
     member_for,
 )
@@ -56,7 +58,7 @@ class ClusterFolder:
             create_file(self.admin / PASSWORD_FILE, password, 0o600)
             create_file(self.admin / PROFILE_FILE, profile.encode(), 0o644)
             for founder in founders:
-                folder = self._write_host(founder, cluster, shared_hosts)
+                folder = self._write_host(founder, cluster, shared_hosts, inherited={})
                 create_file(folder.path / PASSWORD_FILE, password, 0o600)
             add_profile(name, profile)
 
@@ -71,17 +73,38 @@ class ClusterFolder:
         chosen = [folder for folder in folders if not names or folder.member.id in names or folder.host in names]
         return sorted(chosen, key=lambda folder: not folder.is_founder)
 
-    def add_host(self, host: str) -> HostFolder:
-        """Write the folder of a node that joins the others."""
+    def add_host(self, host: str, node_id: str | None = None) -> HostFolder:
+        """Write the folder of a node that joins the others. It gets the settings and variables that they all have."""
         others = self.hosts()
         model = others[0]
-        member = member_for(host, model.port, {ADMIN_FOLDER, *(other.member.id for other in others)})
+        address = member_for(host, model.port, ()).client
+        for other in others:
+            if other.member.client == address:
+                raise ConfigError(
+                    f"{host!r}: the host is in use in this cluster. `kvstore cluster install` installs it again; "
+                    f"if its node was removed, delete {other.path} and add the host with a new --id"
+                )
+        member = member_for(host, model.port, {ADMIN_FOLDER, *(other.member.id for other in others)}, node_id)
         addresses = tuple(other.member.client for other in others)
-        if member.client in addresses:
-            raise ConfigError(f"{host!r}: the host is in use in this cluster")
         cluster = ClusterConfig(id=model.config.cluster.id, nodes=(member,), join=addresses)
         shared_hosts = [name for name in read_hosts(model.path / CERTIFICATE_FILE) if name != model.host]
-        return self._write_host(member, cluster, shared_hosts)
+        differences = self.differences()
+        inherited = {name: value for name, value in model.general_settings().items() if name not in differences}
+        folder = self._write_host(member, cluster, shared_hosts, inherited)
+        if model.environment() and ENVIRONMENT_FILE not in differences:
+            create_file(folder.path / ENVIRONMENT_FILE, model.environment().encode(), 0o600)
+        return folder
+
+    def differences(self) -> list[str]:
+        """Name the general settings in which the hosts differ, and the file of variables if they differ in that."""
+        hosts = [{**folder.general_settings(), ENVIRONMENT_FILE: folder.environment()} for folder in self.hosts()]
+        names = {name for host in hosts for name in host}
+        return sorted(name for name in names if any(host.get(name) != hosts[0].get(name) for host in hosts))
+
+    def lone_founder(self) -> HostFolder | None:
+        """Return the host that would bootstrap a cluster without the others if its disk were empty."""
+        first, *others = self.hosts()
+        return first if others and first.is_founder and not first.config.peers else None
 
     def renew(self, further_hosts: Sequence[str]) -> None:
         """Give every host a new key, a certificate with the names of the former one, and the present CA file."""
@@ -93,7 +116,9 @@ class ClusterFolder:
         for path, pair in pairs.items():
             self._write_certificates(path, pair)
 
-    def _write_host(self, member: MemberConfig, cluster: ClusterConfig, shared_hosts: Sequence[str]) -> HostFolder:
+    def _write_host(
+        self, member: MemberConfig, cluster: ClusterConfig, shared_hosts: Sequence[str], inherited: Settings
+    ) -> HostFolder:
         authority = read_authority(self.admin)
         host, _ = split_address(member.client)
         hosts = [host, *shared_hosts, *authority.loopback_hosts]
@@ -101,7 +126,7 @@ class ClusterFolder:
         with _new_folder(path):
             self._write_certificates(path, make_node_certificate(authority, member.id, hosts, CERTIFICATE_DAYS))
             create_file(path / UNIT_FILE, Path(__file__).with_name(UNIT_FILE).read_bytes(), 0o644)
-            create_file(path / CONFIG_FILE, config_text(member, cluster, shared_hosts).encode(), 0o644)
+            create_file(path / CONFIG_FILE, config_text(member, cluster, shared_hosts, inherited).encode(), 0o644)
             folder = HostFolder(path)
             if problem := NodeCertificates.load(folder.config).grpc_problem:  # the CA may be a company's
                 raise ConfigError(problem)

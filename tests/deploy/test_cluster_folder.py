@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cli.verbs import deploy
 from kvstore.client.config import config_path, configured_target
 from kvstore.deploy.host_folder import HostFolder
 from kvstore.server.tls.node_certificates import NodeCertificates
@@ -69,6 +70,50 @@ def test_added_and_renewed_hosts_keep_shared_names(cluster):
     assert sorted(file.name for file, _ in files().items() - before.items()) == ["node.key"] * 2 + ["node.pem"] * 2
     names = {name for kind, name in certificates("db2").verify_own()["subjectAltName"] if kind == "DNS"}
     assert names == {"db2", "lb.example", "new.example", "localhost"}
+
+
+def test_an_added_host_gets_the_settings_that_all_others_have(cluster):
+    cluster("init shop db1 db2")
+    for node, level in (("db1", "debug"), ("db2", "error")):
+        file = Path("shop", node, "node.toml")
+        text = file.read_text().replace('"data"', '"/srv/volume"')
+        text += f'[raft]\nlease_reads = false\n[replacement]\nafter_s = 900\n[log]\nlevel = "{level}"\n'
+        file.write_text(text, encoding="utf-8-sig", newline="\r\n")
+        file.with_name("environment").write_text("SECRET=1\n")
+    assert "differ: log.level\n" in cluster("add-host shop db3").err
+    added = HostFolder(Path("shop/db3"))
+    assert not added.config.raft.lease_reads
+    assert added.config.replacement.after_s == 900
+    assert added.config.node.data == "/srv/volume"
+    assert added.config.log.level == "info"
+    assert not added.config.auth.root_password_file
+    assert added.environment() == "SECRET=1\n"
+    assert Path("shop/db3/environment").stat().st_mode & 0o777 == 0o600
+
+
+def test_the_host_of_a_removed_node_returns_under_a_new_id(cluster):
+    cluster("init shop db1 db2")
+    assert "--id" in cluster("add-host shop db2").err
+    shutil.rmtree("shop/db2")
+    for mistake in ("../x", "admin", "db1"):
+        assert cluster("add-host shop db2 --id", mistake).code == 2
+    cluster("add-host shop db2 --id db2b")
+    assert HostFolder(Path("shop/db2b")).member.client == "db2:7401"
+
+
+def test_a_lone_founder_stops_bootstrapping_once_another_node_is_ready(cluster, monkeypatch):
+    installed = []
+
+    def install(context, parsed, cluster, folders, starts):
+        installed.extend((each.host, HostFolder(each.path).config.cluster.join) for each in folders)
+
+    monkeypatch.setattr(deploy, "_install_over_ssh", install)
+    monkeypatch.setattr(deploy, "_wait_until_ready", lambda folder, deadline: None)
+    cluster("init shop db1")
+    cluster("add-host shop db2")
+    cluster("install shop db1")
+    cluster("install shop db2")
+    assert installed == [("db1", ()), ("db2", ("db1:7401",)), ("db1", ("db2:7401",))]
 
 
 def test_an_intermediate_signs_the_names_that_it_may(cluster, tmp_path):

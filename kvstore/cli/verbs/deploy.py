@@ -103,14 +103,13 @@ def install_hosts(context: Context, parsed: Parsed) -> CliResult:
 
 def add_host(context: Context, parsed: Parsed) -> CliResult:
     cluster = _cluster_folder(parsed.word("dir"))
-    folder = cluster.add_host(str(parsed.word("host")))
-    for other in cluster.hosts():
-        if other.is_founder and not other.config.peers:
-            context.warn(
-                f"{other.member.id} began alone, so its file needs cluster.join now: see docs/operate/resize.md"
-            )
+    differences = cluster.differences()
+    folder = cluster.add_host(str(parsed.word("host")), parsed.text("id"))
+    if differences:
+        context.warn(f"not copied to {folder.path}, because the other hosts differ: {', '.join(differences)}")
     if parsed.flag("install"):
         return _start_hosts(context, parsed, cluster, [folder])
+    _warn_of_lone_founder(context, cluster)
     node = folder.member.id
     return _report(f"Wrote {folder.path}. Next: {_install_command(cluster, node)} [--sudo]", nodes=[node])
 
@@ -134,12 +133,26 @@ def _start_hosts(
     wait_s = parsed.seconds("wait")
     may_lack_founders = any(peer.id not in nodes for folder in folders for peer in folder.config.peers)
     if not wait_s or may_lack_founders:
+        _warn_of_lone_founder(context, cluster)
         return _report(f"OK  started: {', '.join(nodes)}", nodes=nodes, ready=False)
     context.note("waiting until the nodes are ready ...")
     deadline = time.monotonic() + wait_s
     for folder in folders:
         _wait_until_ready(folder, deadline)
+    joined = [folder.member.client for folder in folders if not folder.is_founder]
+    if joined and (founder := cluster.lone_founder()):  # any earlier, it might not have bootstrapped yet
+        context.note(f"{founder.member.id} gets cluster.join, so that it forms no second cluster if it loses its disk")
+        founder.add_join(joined)
+        _install_over_ssh(context, parsed, cluster, [founder], starts=False)
     return _report(f"OK  ready: {', '.join(nodes)}", nodes=nodes, ready=True)
+
+
+def _warn_of_lone_founder(context: Context, cluster: "ClusterFolder") -> None:
+    if founder := cluster.lone_founder():
+        context.warn(
+            f"{founder.member.id} began alone, so its file needs cluster.join once another node is ready. "
+            "`cluster install` adds that; without SSH, see docs/operate/resize.md"
+        )
 
 
 def _install_over_ssh(
@@ -277,8 +290,17 @@ _COMMANDS = (
         add_host,
         SECTION,
         arguments=(_FOLDER, Argument("host", help="a host name or an IP address; or HOST=ZONE")),
-        options=(_INSTALL, *_SSH_OPTIONS, _WAIT),
-        examples=(Example("cluster add-host shop db4 --install --sudo"),),
+        options=(
+            Option("id", metavar="NAME", help="the id of its node (default: the host name)"),
+            _INSTALL,
+            *_SSH_OPTIONS,
+            _WAIT,
+        ),
+        examples=(
+            Example("cluster add-host shop db4 --install --sudo"),
+            Example("cluster add-host shop db2 --id db2b", "the node db2 was removed"),
+        ),
+        about="The host gets the settings and the file `environment` that all other hosts have in common.",
     ),
     CliCommand(
         ("cluster", "renew"),
