@@ -119,7 +119,7 @@ def _check_machine(config: NodeConfig, *, is_new: bool) -> Iterator[str]:
                 return
             if is_new or error.errno == errno.EACCES:  # otherwise the node itself may have the port
                 yield problem
-    _check_writable(Path(config.node.data))
+    check_writable(Path(config.node.data))
 
 
 def _try_port(host: str, port: int) -> None:
@@ -140,7 +140,8 @@ def _try_port(host: str, port: int) -> None:
     raise errors[0]
 
 
-def _check_writable(data: Path) -> None:
+def check_writable(data: Path) -> None:
+    """Raise ConfigError if this account can neither use the data directory nor create it."""
     nearest = next(folder for folder in (data, *data.parents) if folder.exists())
     for path in (nearest, *_data_files(data)):
         if not os.access(path, os.W_OK):

@@ -27,6 +27,7 @@ from kvstore.server.discovery.own_names import resolves, wait_for_listen_hosts
 from kvstore.server.exposure import check_new_node
 from kvstore.server.monitoring.metrics import Metrics
 from kvstore.server.peers.name_resolver import NameResolver
+from kvstore.server.preflight import check_writable
 from kvstore.server.process.systemd import notify_service_manager
 from kvstore.server.tls.listener import ProtocolFactory, close_server, port_error
 from kvstore.server.tls.node_tls import NodeTls
@@ -48,6 +49,7 @@ async def find_cluster(config: NodeConfig, listen: ListenConfig) -> NodeConfig:
     if resumed := resumed_config(config):
         return resumed
     check_new_node(config)
+    check_writable(Path(config.node.data))  # or the others would bootstrap with a node that cannot start
     decision = await ClusterSearch(config, listen).run()
     store_decision(Path(config.node.data), decision)
     if isinstance(decision, Bootstrap):

@@ -48,6 +48,12 @@ async def wipe(cluster, name):
     shutil.rmtree(cluster.folder / name)
 
 
+async def test_a_node_that_cannot_write_its_data_does_not_wait_for_peers(cluster, monkeypatch):
+    monkeypatch.setattr("os.access", lambda path, mode: False)  # root could write anywhere
+    with pytest.raises(ConfigError, match="cannot write"):
+        await start(cluster, "n1", 3)
+
+
 async def test_the_list_may_grow(cluster):
     await start(cluster, "n1 n2 n3", 3)
     await cluster.ready()
