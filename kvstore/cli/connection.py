@@ -196,7 +196,8 @@ def connect(settings: GlobalOptions, *, may_prompt: bool = True) -> Connection:
         return Connection(connected, target.endpoints, tls=tls, note=note, login=login.metadata())
     except NotConnected as error:
         if settings.cluster is None and target.local is None and str(target).startswith(URL_DEFAULT):
-            raise NotConnected(f"no cluster is running (nothing answers at {URL_DEFAULT})") from error
+            hint = config.profiles_hint(config.config_path())
+            raise NotConnected(f"no cluster is running (nothing answers at {URL_DEFAULT}){hint}") from error
         raise
 
 

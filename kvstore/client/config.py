@@ -235,7 +235,7 @@ def configured_target(
         name = profile_url
     chosen = _profile(wanted, config_path(environment))
     bound = None if name else _cluster_of_url(environment)
-    found = bound or _resolve_name(name or environment.get("KVSTORE_URL") or chosen.url)
+    found = bound or _resolve_name(name or environment.get("KVSTORE_URL") or chosen.url, config_path(environment))
     url, local = (found, None) if isinstance(found, str) else (found.url, found)
     try:
         target = parse_url(url, chosen.apply_to(Options()))
@@ -293,7 +293,13 @@ def _cluster_of_url(environment: Mapping[str, str]) -> RunningCluster | None:
     return None
 
 
-def _resolve_name(name: str) -> str | RunningCluster:
+def profiles_hint(path: Path) -> str:
+    """Return the end of a message about a missing cluster: the profiles that name one, if there are any."""
+    names = sorted(name for name, profile in read_config_file(path).profiles.items() if profile.url)
+    return f"; you can give the name of a profile: {', '.join(names)}" if names else ""
+
+
+def _resolve_name(name: str, path: Path) -> str | RunningCluster:
     """Return the given URL or the local cluster of that name; without a name the newest local cluster.
 
     Running clusters are preferred to stopped ones. A stopped one is still returned: the client cannot reach it, and its
@@ -312,4 +318,5 @@ def _resolve_name(name: str) -> str | RunningCluster:
     names = ", ".join(cluster.name for cluster in known if is_alive(cluster.pid)) or "none"
     raise ConfigError(
         f"no cluster called {name!r} runs on this machine (running: {names}); to give an address, write kv://HOST:PORT"
+        f"{profiles_hint(path)}"
     )

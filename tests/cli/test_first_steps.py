@@ -131,7 +131,7 @@ def test_without_any_cluster_the_error_names_no_part_of_grpc(monkeypatch: pytest
 
     monkeypatch.setattr(client, "connect", refuse)
     monkeypatch.setattr(config, "configured_target", lambda name: Target(("127.0.0.1:7401",)))
-    with pytest.raises(NotConnected, match=r"^no cluster is running \(nothing answers at kv://127.0.0.1:7401\)$"):
+    with pytest.raises(NotConnected, match=r"^no cluster is running \(nothing answers at kv://127.0.0.1:7401\)"):
         connect(GlobalOptions())
     with pytest.raises(NotConnected, match="Connection refused"):
         connect(GlobalOptions(cluster="kv://127.0.0.1:7401"))

@@ -7,6 +7,7 @@ import pytest
 
 from kvstore.cli.verbs import deploy
 from kvstore.client.config import config_path, configured_target
+from kvstore.core.errors import ConfigError
 from kvstore.deploy.host_folder import HostFolder
 from kvstore.server.tls.node_certificates import NodeCertificates
 from tests.support.certificate_files import CompanyPki
@@ -60,6 +61,8 @@ def test_the_profile_is_selected_by_name_and_leaves_others_alone(cluster):
     assert shop.credentials.password_file == str(folder / "admin/root-password")
     assert str(configured_target()) == "kv://w:7401/k"
     assert not configured_target("kvs://other").credentials.has_secret
+    with pytest.raises(ConfigError, match=r"profile: shop\.eu, work"):
+        configured_target("shpo")
 
 
 def test_added_and_renewed_hosts_keep_shared_names(cluster):
