@@ -76,7 +76,7 @@ COMMANDS = (
         examples=(
             Example("node compact", "all nodes, one after the other"),
             Example("node compact n2"),
-            Example("node compact --data /var/lib/kvstore"),
+            Example("node compact --data /var/lib/kvstore/data"),
         ),
         about="A node copies its data to a new file, and needs that much free space. It serves reads meanwhile, but\n"
         "its writes may stall. No key, version or log entry is removed. The command ends at the first error.",
