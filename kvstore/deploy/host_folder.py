@@ -65,7 +65,7 @@ class HostFolder:
 
     def general_settings(self) -> Settings:
         """Return the settings in the file that would suit another host, too."""
-        settings = {}
+        settings: dict[str, object] = {}
         for name, content in tomllib.loads(read_text(self.path / CONFIG_FILE)).items():
             if isinstance(content, dict):
                 settings |= {f"{name}.{key}": value for key, value in content.items()}
