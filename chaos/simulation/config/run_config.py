@@ -457,12 +457,13 @@ def with_suspensions(config: "RunConfig") -> "RunConfig":
 
 
 def with_deferred_appends(config: "RunConfig") -> "RunConfig":
-    """Draw how long leaders defer appends, from a separate random stream. Simulated clients write seldom, so most
-    delays are far above the default.
+    """Draw how long appends and commits are deferred, from a separate random stream. Simulated clients write
+    seldom, so most delays are far above the default.
     """
     delay_ms = Random(f"{config.seed}/deferred appends").choice((0, 10, 50, 200))
     raft = replace(config.cluster.raft, defer_appends_ms=delay_ms)
-    return replace(config, cluster=replace(config.cluster, raft=raft))
+    multileader = replace(config.cluster.multileader, defer_commits_ms=delay_ms // 2)
+    return replace(config, cluster=replace(config.cluster, raft=raft, multileader=multileader))
 
 
 def with_rollbacks(config: "RunConfig") -> "RunConfig":

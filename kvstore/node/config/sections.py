@@ -396,6 +396,12 @@ class MultileaderConfig(Section):
     """Writes that a leader lacks for this time without any progress are sent again, by any leader that has them."""
     log_bytes_max: Annotated[int, Meta(ge=KIB, le=16 * GIB)] = 16 * MIB
     """Log that each partition keeps for leaders that are away. A leader that lacks more gets the state instead."""
+    defer_commits_ms: Annotated[int, Meta(ge=0, le=100)] = 10
+    """A busy leader collects writes for up to this time before it sends them to the other leaders; 0: never.
+
+    It is busy when writes of several clients queue up. Writes for which a quorum or a session waits are sent at once.
+    Other writes stay on one disk for this much longer, and reads and watches at other leaders see them that late.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -66,10 +66,11 @@ from kvstore.placement.keyspace_table import Place
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.replication.attempts import Attempt
-from kvstore.replication.events import PeerDown, Received
+from kvstore.replication.events import PeerDown, Received, TimePassed
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
 from kvstore.replication.multileader.effects import (
     Answer,
+    CommitsAwaited,
     Effects,
     Event,
     PageDone,
@@ -240,7 +241,11 @@ class MultileaderPartition(CausalPartition):
         super().on_persisted(out, end)
 
     def on_stopping(self, out: StepOutput) -> None:
-        """Leave a stop mark, with which the next process can keep the actor although a peer is down."""
+        """Ship the deferred commits. Leave a stop mark, with which the next process can keep the actor although a
+        peer is down.
+        """
+        self.replica.deferred_commits.disable()
+        self.step_replica(out, TimePassed())
         if len(self.voters) <= 1:
             return
         may_lack_writes = self._is_starting and not self._have_all_peers_confirmed()
@@ -374,8 +379,7 @@ class MultileaderPartition(CausalPartition):
             return False
         times_out_at = Millis(out.now.monotonic + self.replica.settings.context_timeout_ms)
         self.session_waits.add(handle, after, min(deadline, times_out_at), serve)
-        if self.wake_at is None or times_out_at < self.wake_at:
-            self.wake_at = times_out_at
+        self.step_replica(out, CommitsAwaited())
         return True
 
     def _convert_answer(self, out: StepOutput, answer: Answer, now: Millis) -> NodeAnswer:

@@ -242,6 +242,7 @@ class ReplicaFactory:
                 hub=place.keyspace.settings.hub,
                 retry_ms=Millis(config.retry_ms),
                 stuck_ms=Millis(config.stuck_ms),
+                defer_ms=config.defer_commits_ms,
                 log_bytes_max=config.log_bytes_max,
                 throttle=self._copy_throttle.charge,
             ).for_one_of(len(place.keyspace.partitions), is_offline_leader=place.keyspace.home is not None),

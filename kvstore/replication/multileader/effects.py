@@ -62,7 +62,11 @@ class PageRequested(NamedTuple):
     bytes_max: int
 
 
-Request = WritesRequested | ReadRequested | PageRequested
+class CommitsAwaited(NamedTuple):
+    """A request waits in the node until this leader has applied writes of other leaders."""
+
+
+Request = CommitsAwaited | WritesRequested | ReadRequested | PageRequested
 
 
 class HomeRefused(NamedTuple):

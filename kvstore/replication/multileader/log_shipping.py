@@ -245,6 +245,7 @@ class Link:
             self._answered_id, self._stuck, self._forwarded_actors = self._sent_id, {}, set()
             self._restart(replica, out)
         if message.wants_reply:
+            replica.deferred_commits.expire()
             out.send_after_fsync.append((self.peer, self._vector_message(replica)))
         self.send(replica, out)
 
@@ -281,7 +282,11 @@ class Link:
             self._restart(replica, out)
             if self._is_truncated:
                 return
-        settings, log, upto = replica.settings, replica.log, self._may_send_upto(replica)
+        upto = replica.deferred_commits.last_to_send(self._may_send_upto(replica))
+        if self._position >= upto:
+            return
+        settings = replica.settings
+        log = replica.log
         actors = replica.vector if self._sends_all else self._actors(replica)
         relation = self.offline_relation
         ends = None if relation is None or relation.can_forward else replica.own_writes

@@ -12,14 +12,17 @@ from typing import assert_never
 from kvstore.core.causality import Context, decode_context, descends, encode_context, joined, most_siblings
 from kvstore.core.errors import Corruption, KvError, NotReady, QuorumUnreachable
 from kvstore.core.hybrid_clock import HybridClock
-from kvstore.core.ids import Index, Instant, Millis, NodeId
+from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.placement.hashing import key_hash
+from kvstore.placement.keyspaces import ALL_TO_ALL
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.multileader.actors import draw_actor
 from kvstore.replication.multileader.causal_buffer import COMMITS_PER_STEP, CausalBuffer
 from kvstore.replication.multileader.change_sets import RecordTable, decode_commit, is_ready
+from kvstore.replication.multileader.deferred_commits import DeferredCommits
 from kvstore.replication.multileader.effects import (
+    CommitsAwaited,
     Effects,
     Event,
     HomeRefused,
@@ -97,6 +100,9 @@ class MultileaderReplica:
         self.counter = self.vector.get(self.actor, 0)
         """Number of this leader's latest write, including this step."""
         self.log_shipper = LogShipper()
+        self.deferred_commits = DeferredCommits(settings.defer_ms)
+        self._requested_with: Context | None = None
+        """This leader's vector when it last asked for the deferred commits of the others."""
         self.causal_buffer, self._applies_left = CausalBuffer(settings.inbox_bytes_max), COMMITS_PER_STEP
         self.writes, self.reads, self.row_repair = OpenWrites(), LocalReads(), RowRepair()
         self.is_recovering = recovering and any(link.is_source for link in self.links.values())
@@ -288,6 +294,8 @@ class MultileaderReplica:
                 elif sender == self.me and isinstance(message, Commits):  # of a log that was put aside
                     self._accept(message)
             case WritesRequested(writes=writes):
+                if self._may_defer_commits:
+                    self.deferred_commits.before_writes(now, {write.client for write in writes}, self.log.last)
                 for request in writes:
                     self.writes.on_write_requested(self, now, request, out)
             case ReadRequested():
@@ -306,6 +314,8 @@ class MultileaderReplica:
                     self.down.add(peer)
                     self.links[peer].on_down(now.monotonic)
                 self.writes.on_replicated(self, out)
+            case CommitsAwaited():
+                self.request_deferred_commits(out)
             case HomeRefused():
                 self._is_refused = True
             case RowDamaged(key=key):
@@ -324,13 +334,35 @@ class MultileaderReplica:
         if self.membership.step is not None:
             self._restrict(out)
         self.log_shipper.update_shares(self, out)
+        self._ship_due_commits(now, out)
         self.step_log.end_step(self, out)
         out.damaged, self._damage = self._damage, []
         if self.state_transfer is not None:
             self.state_transfer.keep_tree(self)
         self._set_alarm(now)
         out.wake_at = self.wake_at
+        if self.deferred_commits.due_at < (NEVER if self.wake_at is None else self.wake_at):
+            out.wake_at = self.deferred_commits.due_at
         return out
+
+    @property
+    def _may_defer_commits(self) -> bool:
+        """In a ring or a star, a leader forwards the writes of others, and cannot know whether their clients wait."""
+        return self.settings.topology == ALL_TO_ALL and self.membership.step is None
+
+    def _ship_due_commits(self, now: Instant, out: Effects) -> None:
+        if self.writes.has_unreplicated:
+            self.deferred_commits.expire()
+        if self.deferred_commits.release_if_due(now.monotonic):
+            for link in self.links.values():
+                link.send(self, out)
+
+    def request_deferred_commits(self, out: Effects) -> None:
+        """Ask the other leaders for what they defer, unless nothing was applied here since they were last asked."""
+        if self.settings.defer_ms and self.vector != self._requested_with:
+            self._requested_with = self.vector
+            for peer in self.up:
+                self.links[peer].request_vector(self, out)
 
     def _restrict(self, out: Effects) -> None:
         """End the step of a leader that arrives or leaves.

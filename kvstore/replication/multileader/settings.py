@@ -52,6 +52,8 @@ class MultileaderSettings(NamedTuple):
     """Bytes of another leader's state that are kept in memory before they are merged."""
     throttle: Callable[[Millis, int], float] = lambda now, size_bytes: now
     """Counts a page that an arriving leader has fetched, and returns when it may request the next one."""
+    defer_ms: int = 0
+    """How long a busy leader may keep commits from the others (`deferred_commits.py`)."""
 
     def for_one_of(self, partitions: int, *, is_offline_leader: bool) -> "MultileaderSettings":
         """Return the settings for one partition of a keyspace. All of them catch up together after an outage, so they

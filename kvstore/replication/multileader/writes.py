@@ -118,9 +118,6 @@ def row_after(record: bytes, change: Change) -> bytes | None:
     return encode_single(sibling)
 
 
-if TYPE_CHECKING:
-    from kvstore.replication.multileader.replica import MultileaderReplica
-
 Result = tuple[int, int, int, bytes]
 
 _DELETE = int(Kind.DELETE)
@@ -176,6 +173,11 @@ class OpenWrites:
         return bool(self._unpersisted)
 
     @property
+    def has_unreplicated(self) -> bool:
+        """Whether some writes wait only for the disks of other leaders."""
+        return bool(self._unreplicated)
+
+    @property
     def has_timeouts(self) -> bool:
         """Whether there are requests that may end by a timeout."""
         return bool(self._early or self._unreplicated)
@@ -213,6 +215,7 @@ class OpenWrites:
                 _check_waits_as_whole(replica, request, contexts)
                 times_out_at = Millis(now.monotonic + replica.settings.context_timeout_ms)
                 self._early.append(DeferredWrite(request, min(times_out_at, request.deadline)))
+                replica.request_deferred_commits(out)
         except KvError as error:
             out.replies.append((request.handle, Refused(error)))
 

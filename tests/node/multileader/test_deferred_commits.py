@@ -1,0 +1,89 @@
+"""Busy leaders in whole nodes send what no client waits for in batches, and everything else at once."""
+
+from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.node.effects import ClientRequest, Stopping
+from kvstore.node.requests.messages import Acks, CreateKeyspaceRequest, Found, ReadRequest, WriteRequest
+from kvstore.placement.keyspaces import RING, Settings
+from tests.support.node.three_nodes import SteppedCluster
+
+ALL = {"n1", "n2", "n3"}
+
+
+class Writers(SteppedCluster):
+    """Clients that write through n1. Time passes only in `run`."""
+
+    def __init__(self, **settings):
+        super().__init__()
+        self.run(3_000)
+        self.answer("n1", CreateKeyspaceRequest(Settings("notes", "multileader", 3, 1, **settings)))
+        self.run(500)
+        self.partition = self.group_of(b"", "notes")
+        self.write(b"first", clients=[1])
+
+    def write(self, key, clients=(1, 2), value=b"v", **options):
+        """Let each client put the key, in one step. Return the last one's answer, if it has come."""
+        events = []
+        for client in clients:
+            self.sequence += 1
+            self.handles += 1
+            batch = batch_of(client, 0, [Command(self.sequence, Kind.PUT.value, key, value)])
+            request = WriteRequest(self.partition, encode(batch), **options)
+            events.append(ClientRequest(self.handles, request, self.now + 5_000))
+        self.step("n1", events)
+        self.settle()
+        return self.answers.get(self.handles)
+
+    def replica(self, name):
+        return self.nodes[name].replicas.partition(self.partition)
+
+    def holders(self, key):
+        return {name for name in self.nodes if self.replica(name).state.record(key)}
+
+
+def test_other_leaders_get_several_writes_as_one_entry():
+    cluster = Writers()
+    entries = cluster.replica("n3").state.applied.index
+    for key in (b"a", b"b", b"c"):
+        assert cluster.write(key).receipt.on_disk == 1
+        assert cluster.holders(key) == {"n1"}
+    cluster.run(10)
+    assert cluster.holders(b"a") == cluster.holders(b"c") == ALL
+    assert cluster.replica("n3").state.applied.index == entries + 1
+
+
+def test_a_single_client_is_not_deferred_once_the_others_have_left():
+    cluster = Writers()
+    cluster.write(b"busy")
+    cluster.run(100)
+    for key in (b"a", b"b"):
+        cluster.write(key, clients=[1, 1])
+        assert cluster.holders(key) == ALL
+
+
+def test_a_write_to_all_replicas_does_not_wait_and_takes_the_deferred_ones_along():
+    cluster = Writers()
+    cluster.write(b"a")
+    assert cluster.write(b"b", acks=Acks.ALL).receipt.on_disk == 3
+    assert cluster.holders(b"a") == ALL
+
+
+def test_a_node_that_stops_sends_what_it_has_deferred():
+    cluster = Writers()
+    cluster.write(b"a")
+    cluster.step("n1", [Stopping()])
+    cluster.settle()
+    assert cluster.holders(b"a") == ALL
+
+
+def test_a_session_at_another_leader_does_not_wait_for_the_interval():
+    cluster = Writers()
+    for key in (b"a", b"b"):
+        position = cluster.write(key).receipt.position
+        assert isinstance(cluster.answer("n3", ReadRequest(cluster.partition, [key], after=position), ms=0), Found)
+        assert "n3" in cluster.holders(key)
+
+
+def test_leaders_in_a_ring_defer_nothing():
+    cluster = Writers(topology=RING)
+    cluster.write(b"a")
+    assert cluster.holders(b"a") == ALL
