@@ -17,7 +17,7 @@ from kvstore.local.process import wait_until
 from kvstore.storage.lmdb_engine.engine import LmdbEngine
 from kvstore.system.processes import facts_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 ROOT = Path(__file__).parents[2]
 TOPOLOGY = """
 ports = {client = 0, http = 0, peer = 0, redis = 0}

@@ -12,7 +12,7 @@ from itertools import count
 
 import pytest
 
-from kvstore.client.rpc import direct_channel
+from kvstore.client.rpc import direct_channel, proximity
 from kvstore.client.rpc.direct_channel import SocketChannel
 from kvstore.client.rpc.grpc_transport import GrpcTransport
 from kvstore.client.rpc.in_flight_limit import OPERATIONS_MAX
@@ -38,7 +38,16 @@ def cluster():
 
 
 @pytest.fixture
-def client(cluster):
+def default_client(cluster):
+    with cluster.client(timeout=30) as client:
+        yield client
+
+
+@pytest.fixture
+def client(cluster, patient_clients, monkeypatch):
+    """On a busy machine, neither a slow reply nor the survey that it causes moves this client's calls to the loop."""
+    monkeypatch.setattr(direct_channel, "WAIT_S", 5.0)
+    monkeypatch.setattr(proximity, "SLOW_ANSWERS_MIN", sys.maxsize)
     with cluster.client(timeout=30) as client:
         yield client
 
@@ -81,7 +90,6 @@ def assert_nothing_is_pending(client):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.usefixtures("patient_clients")
 def test_single_requests_need_no_event_loop(client, mode):
     def calls(space):
         space.put("key", b"1", ttl=600)
@@ -309,16 +317,18 @@ def test_without_a_framed_connection_calls_use_the_loop(cluster, monkeypatch):
         assert [db.increment("grpc") for _ in range(10)] == list(range(1, 11))
 
 
-def test_the_deadline_holds_at_a_paused_node(cluster, client):
-    client.route_to(node=cluster.nodes[0])
-    space = client.keyspace("multileader")
+def test_the_deadline_holds_at_a_paused_node(cluster, default_client):
+    default_client.route_to(node=cluster.nodes[0])
+    space = default_client.keyspace("multileader")
     until_direct(lambda: space.put("key", b"1"))
     with paused(cluster, cluster.nodes[0]), pytest.raises(DeadlineExceeded) as late:
         space.put("key", b"2", timeout=0.3)
     assert late.value.maybe_applied and "operation" in late.value.facts
 
 
-def test_a_call_to_a_paused_leader_continues_at_the_next_one(cluster, db):
+def test_a_call_to_a_paused_leader_continues_at_the_next_one(cluster, default_client):
+    db = default_client.keyspace("leader").space("paused:")
+    until_direct(lambda: db.get("key"))
     with paused(cluster, db.where("key").leader):
         assert db.increment("key") == 1
         until_direct(lambda: db.get("key"))

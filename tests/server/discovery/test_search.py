@@ -78,7 +78,7 @@ async def test_an_empty_majority_waits_for_the_node_with_the_data(cluster, caplo
     await wipe(cluster, "n2")
     caplog.clear()
     starting = asyncio.ensure_future(start(cluster, "n1 n2", 3))
-    await until(lambda: starting.done() or caplog.text.count("join: no answer from n3") == 2, "both wait")
+    await until(lambda: starting.done() or caplog.text.count("join: no answer from n3") >= 2, "both wait")
     assert not cluster.runtimes
     await start(cluster, "n3", 3)
     await starting

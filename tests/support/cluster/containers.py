@@ -111,10 +111,7 @@ class Engine:
         return subprocess.CompletedProcess(command, process.returncode, output, errors)
 
     def kvstore(self, spec, line, exit_code=0):
-        for _ in range(5):  # a login can time out on a busy machine
-            done = self.execute(spec, ["kvstore", *line.split(), "-o", "json"])
-            if "no node could be reached" not in done.stdout + done.stderr:
-                break
+        done = self.execute(spec, ["kvstore", *line.split(), "--timeout", f"{TIMEOUT_S}s", "-o", "json"])
         assert done.returncode == exit_code, done.stdout + done.stderr
         return json.loads(done.stdout)
 

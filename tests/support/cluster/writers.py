@@ -5,11 +5,10 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from itertools import count
 
 import kvstore
-from kvstore.core.errors import KvError, NotConnected
+from kvstore.core.errors import KvError
 
 MODES = ("leader", "multileader", "leaderless")
 PAUSE_S = 0.2
@@ -37,17 +36,9 @@ def write_and_check(space, stop):
     return {"acknowledged": len(acknowledged), "failed": failed, "missing": missing}
 
 
-def connect():
-    """On a busy machine, the check of the password can take longer than a client waits for a node."""
-    for _ in range(10):
-        with suppress(NotConnected):
-            return kvstore.connect(timeout=30)
-    raise SystemExit("no node could be reached")
-
-
 def main():
     stop = threading.Event()
-    with connect() as db, ThreadPoolExecutor() as threads:
+    with kvstore.connect(timeout=30) as db, ThreadPoolExecutor() as threads:
         for mode in MODES:
             db.create_keyspace(mode, mode=mode)
         results = {mode: threads.submit(write_and_check, db.keyspace(mode), stop) for mode in MODES}

@@ -14,7 +14,9 @@ def wait_until(condition):
         time.sleep(0.05)
 
 
+@pytest.mark.cluster
 @pytest.mark.heavy
+@pytest.mark.timeout(600)
 def test_leaders_move_to_their_zone_and_clients_to_the_near_replica():
     with LocalCluster(settings={"raft": {"leader_zone": "z3"}}) as cluster:
         db = cluster.client(timeout=30)

@@ -12,7 +12,7 @@ from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 
-pytestmark = [pytest.mark.cluster]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 TIMEOUT_S = 120.0
 
@@ -49,7 +49,7 @@ def test_a_lost_node_is_replaced_once_there_is_a_spare(tmp_path):
         write_one_more(spaces, rows)
         cluster.kill("n3")
         reason = "n3 will not be replaced automatically: too few nodes would remain"
-        assert wait_until(lambda: reason in cluster.logs("n1") + cluster.logs("n2"), TIMEOUT_S)
+        assert wait_until(lambda: reason in cluster.logs("n1", 0) + cluster.logs("n2", 0), TIMEOUT_S)
         assert wait_until(lambda: metric(cluster, "kvstore_replacements_blocked", ["n1", "n2"]) == 1, TIMEOUT_S)
         cluster.add_node(zone="z3")
         for plan in db.cluster.progress(timeout=TIMEOUT_S):
