@@ -41,7 +41,7 @@ def test_the_node_keeps_its_replicas_and_serves_again(table: bytes, count: int) 
     assert isinstance(cluster.answer(name, cluster.put(b"k", b"w")), Written)
     cluster.crash(name)
     cluster.start(name)
-    assert all(each.groups.metadata == cluster.nodes[name].replicas.metadata for each in cluster.nodes.values())
+    assert all(each.replicas.metadata == cluster.nodes[name].replicas.metadata for each in cluster.nodes.values())
 
 
 @pytest.mark.detects("metadata-never-goes-back")
