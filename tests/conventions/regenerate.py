@@ -13,6 +13,7 @@ from pathlib import Path
 from grpc_tools import protoc
 
 ROOT = Path(__file__).parents[2]
+PYPROJECT = ROOT / "pyproject.toml"
 sys.path.insert(0, str(ROOT))  # for a start as a script
 
 from tests.conventions import sync_client  # noqa: E402
@@ -47,7 +48,7 @@ def for_oldest_protobuf(code: str) -> str:
 
     Installing that compiler would hold all tests at that protobuf. `tests/pythons.sh --lowest` compares with it.
     """
-    (version,) = re.findall(r'"protobuf>=([\d.]+)', (ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    (version,) = re.findall(r'"protobuf>=([\d.]+)', PYPROJECT.read_text(encoding="utf-8"))
     code = re.sub(r"(?<=# Protobuf Python Version: ).*", version, code)
     return re.sub(r"(?<=Domain.PUBLIC,\n)( +\d+,\n){3}", "".join(f"    {part},\n" for part in version.split(".")), code)
 
