@@ -89,27 +89,25 @@ def test_a_shell_script_loads_no_prompt() -> None:
     assert loaded(GET.format(words=words)) & HEAVY == set()
 
 
-def test_a_node_chooses_grpcs_loop_before_it_loads_grpc() -> None:
+def test_a_node_chooses_grpcs_loop_before_it_loads_grpc(tmp_path) -> None:
     script = """
 import os, sys
 from kvstore.cli import main
 
 class Witness:
-    seen = []
     def find_spec(self, name, *_):
         if name == "grpc":
-            self.seen.append(os.environ.get("GRPC_EXPERIMENTS"))
+            print(os.environ.get("GRPC_EXPERIMENTS"), flush=True)
+            os._exit(0)
 
 sys.meta_path.insert(0, Witness())
-assert main(["node", "run", "--config", "nowhere.toml"]) != 0
-import kvstore.server.main  # as with a file that exists
-print(*Witness.seen)
+main(["node", "run", "--data", sys.argv[1], "--id", "a", "--peers", "a=127.0.0.1"])
 """
     environment = {name: value for name, value in os.environ.items() if name != "GRPC_EXPERIMENTS"}
     ours = GRPC_EXPERIMENTS.get(version("grpcio").rpartition(".")[0], "None")
     for given, expected in (({}, ours), ({"GRPC_EXPERIMENTS": "ours"}, "ours")):
         run = subprocess.run(
-            [sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=False,
+            [sys.executable, "-c", script, tmp_path], cwd=ROOT, capture_output=True, text=True, check=False,
             env=environment | given,
         )  # fmt: skip
         assert run.stdout.split() == [expected], run.stderr

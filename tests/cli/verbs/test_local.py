@@ -147,8 +147,8 @@ def test_up_counts_the_nodes_of_an_existing_cluster(kvstore: CommandLine, cluste
 
 
 def test_zero_nodes_is_not_the_default_of_three(kvstore: CommandLine, cluster: Cluster) -> None:
-    kvstore("local", "up", "-n", "0")
-    assert cluster.done == ["up 0 None False"]  # and clusters.up says how many there may be
+    assert "got 0" in kvstore("local", "up", "-n", "0").err
+    assert cluster.done == []
 
 
 def test_up_connects_a_shell_that_has_no_connection(cluster: Cluster) -> None:
