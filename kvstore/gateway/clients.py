@@ -108,7 +108,7 @@ class LocalTransport(InProcessAdmin):
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         self._listener = listener
         share = Share(self._runtime.gate.scheduler, self._caller.name)
-        self._session = ServerSession(self._runtime, _LocalStream(self), None, self._caller, share)
+        self._session = ServerSession(self._runtime, _LocalStream(self), None, self._caller, share, is_gateway=True)
         self._runtime.loop.call_soon(self._session.receive, pb.SessionRequest(hello=hello))
 
     def send(self, request: pb.SessionRequest) -> None:

@@ -102,8 +102,17 @@ class ServerSession:
     """Submits the calls of a client to the node, and queues the replies until its stream can take them."""
 
     def __init__(
-        self, runtime: "NodeRuntime", stream: SessionStream, offers: FramedOffers | None, caller: Caller, share: Share
+        self,
+        runtime: "NodeRuntime",
+        stream: SessionStream,
+        offers: FramedOffers | None,
+        caller: Caller,
+        share: Share,
+        *,
+        is_gateway: bool = False,
     ) -> None:
+        self._is_gateway = is_gateway
+        """A gateway gets each ring at once: its next caller may have just replaced a keyspace through this node."""
         self._runtime, self._offers, self._caller, self._share = runtime, offers, caller, share
         self._calls: deque[tuple[pb.Call, float]] = deque()
         """Calls that wait for the session's next turn (`access/fairness.py`), with the time of their arrival."""
@@ -293,7 +302,7 @@ class ServerSession:
         extra_intervals = keyspaces // KEYSPACES_PER_INTERVAL
         self._must_send_ring |= not extra_intervals  # it goes with the next reply
         if self._ring_timer is None:
-            delay_s = RING_INTERVAL_S * (1 + extra_intervals)
+            delay_s = 0 if self._is_gateway else RING_INTERVAL_S * (1 + extra_intervals)
             self._ring_timer = self._runtime.loop.call_later(delay_s, self._on_ring_timer, bool(extra_intervals))
 
     def _on_ring_timer(self, was_held_back: bool) -> None:

@@ -61,7 +61,8 @@ async def test_invalid_keys_are_refused(cluster, mode):
         assert refused.value.code() == grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_a_keyspace_that_is_created_again_has_its_new_values(cluster):
+async def test_a_keyspace_that_is_created_again_has_its_new_values(cluster, monkeypatch):
+    monkeypatch.setattr("kvstore.server.sessions.session.RING_INTERVAL_S", 60)
     for mode in ("leader", "leaderless"):
         await create(cluster, mode, mode.encode())
         for _ in range(2):
