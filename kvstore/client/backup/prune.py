@@ -86,8 +86,12 @@ class Prune:
 
     def has_found_damage(self, name: str) -> bool:
         """Return whether a data file of this backup or of an ancestor has failed the verification."""
-        chain = self._catalog.chain(self._catalog.get(name))
-        return any(self._backups[manifest.name].state is State.DAMAGED for manifest in chain)
+        unvisited = dict(self._backups)  # another prune may have removed the backup, or some of its ancestors
+        while (backup := unvisited.pop(name, None)) is not None:
+            if backup.state is State.DAMAGED:
+                return True
+            name = backup.parent
+        return False
 
     def _describe(self, name: str) -> Stored:
         began_ms = began_ms_of(name)
