@@ -3,6 +3,7 @@
 import os
 import signal
 import socket
+import subprocess
 import sys
 import threading
 import time
@@ -294,7 +295,13 @@ def test_a_second_thread_of_a_session_waits_only_until_the_call_is_on_the_loop(d
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-def test_a_child_can_use_a_session_that_another_thread_used_during_the_fork(db, monkeypatch):
+def test_a_child_can_use_a_session_that_another_thread_used_during_the_fork(request, monkeypatch):
+    if "IN_FRESH_INTERPRETER" not in os.environ:  # tests that use grpcio directly enable its fork handlers for good
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+        command = [sys.executable, "-m", "pytest", "-q", f"{__file__}::{request.node.originalname}"]
+        subprocess.run(command, env=environment | {"IN_FRESH_INTERPRETER": "1"}, check=True)
+        return
+    db = request.getfixturevalue("db")
     session, is_forked = db.session(), threading.Event()
     sockets = in_next_wait(monkeypatch, lambda _: is_forked.wait(30))
     with ThreadPoolExecutor(1) as thread:
