@@ -244,8 +244,21 @@ def test_close_from_another_thread_ends_the_call(client, db, monkeypatch, writes
     assert sockets[0].socket.fileno() == -1
 
 
+def ran_in_fresh_interpreter(request):
+    """Run this test there, unless this is that run. Tests that use grpcio directly enable its fork handlers."""
+    if "IN_FRESH_INTERPRETER" in os.environ:
+        return False
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    command = [sys.executable, "-m", "pytest", "-q", f"{__file__}::{request.node.originalname}"]
+    subprocess.run(command, env=environment | {"IN_FRESH_INTERPRETER": "1"}, check=True)
+    return True
+
+
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-def test_a_forked_child_has_a_channel_of_its_own(db):
+def test_a_forked_child_has_a_channel_of_its_own(request):
+    if ran_in_fresh_interpreter(request):
+        return
+    db = request.getfixturevalue("db")
     if not (child := os.fork()):
         try:
             until_direct(lambda: db.put("child", b"1"))
@@ -296,10 +309,7 @@ def test_a_second_thread_of_a_session_waits_only_until_the_call_is_on_the_loop(d
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_child_can_use_a_session_that_another_thread_used_during_the_fork(request, monkeypatch):
-    if "IN_FRESH_INTERPRETER" not in os.environ:  # tests that use grpcio directly enable its fork handlers for good
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-        command = [sys.executable, "-m", "pytest", "-q", f"{__file__}::{request.node.originalname}"]
-        subprocess.run(command, env=environment | {"IN_FRESH_INTERPRETER": "1"}, check=True)
+    if ran_in_fresh_interpreter(request):
         return
     db = request.getfixturevalue("db")
     session, is_forked = db.session(), threading.Event()
