@@ -12,7 +12,7 @@ from enum import Enum
 from kvstore.core.errors import NotYetAvailable, VersionSkew
 
 FIRST_LEVEL = 1
-NEWEST_LEVEL = 2
+NEWEST_LEVEL = 3
 """The newest level that this version reads, and to which it raises a cluster. Read it as an attribute of this module:
 tests replace it.
 
@@ -31,12 +31,14 @@ class Feature(Enum):
     )
     BACKUPS = (2, "backups need format level 2: `kvstore cluster level` shows what it waits for")
     EXPIRY_EVENTS = (2, "expirations need format level 2: upgrade all nodes, and do not hold the level back")
+    HASH_TAGS = (3, "hash tags need format level 3: `kvstore cluster level` shows what it waits for")
     JOINING = (2, "a node can join from format level 2 on: `kvstore cluster level` shows what the cluster waits for")
     KEYSPACE_LIMITS = (2, "a ttl or a quota needs format level 2: `kvstore cluster level` shows what it waits for")
     MEMBER_CHANGES = (2, "changes of members need format level 2: `kvstore cluster level` shows what it waits for")
     PLANS = (2, "a cluster can change from format level 2 on: see `cluster level`")
     RECOVERY = (2, "a recovery needs format level 2: restore a copy of the lost data directories, or a backup")
     REPLICA_CHANGES = (2, "replicas can change from format level 2 on: see `cluster level`")
+    SPLITS = (3, "more partitions need format level 3: `kvstore cluster level` shows what it waits for")
     USERS = (2, "users and roles need format level 2: `kvstore cluster level` shows what it waits for")
 
     def __init__(self, level: int, refusal: str) -> None:

@@ -84,6 +84,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     quota_bytes: int = 0
     is_dropping: bool = False
     is_incomplete: bool = False
+    hash_tags: bool = False
 
     @property
     def r(self) -> int:
@@ -142,6 +143,16 @@ class Partition(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     """The shared group that carries it (`ring_plan.py`). Without one, it has replicas of its own."""
 
 
+class Ancestor(msgspec.Struct, frozen=True, array_like=True):
+    """What a keyspace was before a split (`split.py`). Clients may still hold versions and cursors of that time."""
+
+    id: KeyspaceId
+    first_partition: GroupId
+    partitions: int
+    split: int = 0
+    """The number of the split that replaced it. Clients do not know it."""
+
+
 class Keyspace(msgspec.Struct, frozen=True, array_like=True):
     """A keyspace's settings and the current table of its partitions."""
 
@@ -156,6 +167,8 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
     """How often its settings were changed (`alteration.py`)."""
     created: Settings | None = None
     """Its first settings, if they were changed."""
+    ancestors: tuple[Ancestor, ...] = ()
+    """What it was before each of its splits, the oldest first."""
 
     @property
     def name(self) -> str:

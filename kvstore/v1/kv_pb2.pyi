@@ -590,20 +590,22 @@ class SessionRequest(_message.Message):
     def __init__(self, hello: _Optional[_Union[SessionHello, _Mapping]] = ..., calls: _Optional[_Iterable[_Union[Call, _Mapping]]] = ..., moves: _Optional[bool] = ...) -> None: ...
 
 class SessionHello(_message.Message):
-    __slots__ = ("client", "cluster", "timeline", "software", "wants_framed", "wants_ring_deltas")
+    __slots__ = ("client", "cluster", "timeline", "software", "wants_framed", "wants_ring_deltas", "level")
     CLIENT_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
     WANTS_FRAMED_FIELD_NUMBER: _ClassVar[int]
     WANTS_RING_DELTAS_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     client: int
     cluster: str
     timeline: int
     software: str
     wants_framed: bool
     wants_ring_deltas: bool
-    def __init__(self, client: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., software: _Optional[str] = ..., wants_framed: _Optional[bool] = ..., wants_ring_deltas: _Optional[bool] = ...) -> None: ...
+    level: int
+    def __init__(self, client: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., software: _Optional[str] = ..., wants_framed: _Optional[bool] = ..., wants_ring_deltas: _Optional[bool] = ..., level: _Optional[int] = ...) -> None: ...
 
 class SessionReply(_message.Message):
     __slots__ = ("welcome", "ring", "replies", "refused", "clock_ms")

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
 from kvstore.placement.keyspace_table import KeyspacePage
-from kvstore.placement.keyspaces import STRATEGIES, Keyspace, Partition, Settings
+from kvstore.placement.keyspaces import STRATEGIES, Ancestor, Keyspace, Partition, Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
@@ -167,6 +167,11 @@ def _encode_settings(keyspace: Keyspace) -> pb.RingKeyspace:
         ttl_ms=settings.ttl_ms,
         quota_bytes=settings.quota_bytes,
         is_incomplete=settings.is_incomplete,
+        hash_tags=settings.hash_tags,
+        ancestors=[
+            pb.RingAncestor(id=each.id, first_partition=each.first_partition, partitions=each.partitions)
+            for each in keyspace.ancestors
+        ],
     )
 
 
@@ -202,9 +207,15 @@ def decode_keyspace(keyspace: pb.RingKeyspace) -> Keyspace:
             transactions=keyspace.transactions or STRATEGIES[0],
             ttl_ms=keyspace.ttl_ms,
             quota_bytes=keyspace.quota_bytes,
+            hash_tags=keyspace.hash_tags,
         ),
         partitions=tuple(
             Partition(GroupId(part.group), tuple(NodeId(node) for node in part.replicas))
             for part in keyspace.partitions
         ),
+        ancestors=tuple(map(decode_ancestor, keyspace.ancestors)),
     )
+
+
+def decode_ancestor(ancestor: pb.RingAncestor) -> Ancestor:
+    return Ancestor(KeyspaceId(ancestor.id), GroupId(ancestor.first_partition), ancestor.partitions)

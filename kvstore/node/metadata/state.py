@@ -18,6 +18,7 @@ from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.replica_change import Lineage, ReplicaChange
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import CarrierGroup
+from kvstore.placement.split import Split
 from kvstore.placement.spreading import SpreadTrial
 
 DEFAULT_KEYSPACE = "default"
@@ -61,6 +62,9 @@ class Metadata(msgspec.Struct, frozen=True):
     """The changes of the cluster that operators have staged or committed."""
     access: Access = Access()
     """Users, roles and tokens. The ring does not have them."""
+    split: Split | None = None
+    """The split of a keyspace's partitions that is in progress."""
+    next_split: int = 1
 
     def view(self) -> MetadataView:
         """Return the part that Raft groups need to take and release partitions."""
