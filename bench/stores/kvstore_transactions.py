@@ -71,10 +71,10 @@ async def commit(
 def two_keys(workload: OperationSource, partitions: int, *, apart: bool) -> tuple[bytes, bytes]:
     """Return two different keys: of one partition, or of two."""
     one = workload.key()
-    home = partition_of(one, partitions)
+    home = partition_of(one, partitions, hash_tags=False)
     while True:
         other = workload.key()
-        if other != one and (partition_of(other, partitions) != home) == apart:
+        if other != one and (partition_of(other, partitions, hash_tags=False) != home) == apart:
             return one, other
 
 

@@ -119,7 +119,7 @@ class Chain:
             least = 0
         scopes: dict[object, set[bytes]] = {}
         for key in sorted({each.key for each in self.operations} | set(found)):
-            scope: object = partition_of(key, PARTITIONS) if skew_s or not has_all else None
+            scope: object = partition_of(key, PARTITIONS, hash_tags=False) if skew_s or not has_all else None
             scopes.setdefault(key if self.mode == "leaderless" and scope is not None else scope, set()).add(key)
         for keys in scopes.values():
             restored = {key: numbers[key] for key in keys if key in numbers}

@@ -100,7 +100,7 @@ class Registers(Workload):
         return one, next(other for other in others if self._partition_of(other) == self._partition_of(one))
 
     def _partition_of(self, key: str) -> int:
-        return partition_of(key.encode(), self.partitions)
+        return partition_of(key.encode(), self.partitions, hash_tags=False)
 
     async def turn(self, me: RecordingClient) -> None:
         self._turns += 1

@@ -106,7 +106,7 @@ def context_of(route: Route, key: bytes, token: Token) -> bytes:
             f"{route.info.mode}: read the key there"
         )
     hashed = key_hash(key)
-    group = route.groups[hashed >> route.shift]
+    group = route.group_of(key) if route.info.hash_tags else route.groups[hashed >> route.shift]
     if version.key_hash != hashed or version.group != group or version.timeline != route.timeline:
         version.check(route.timeline)
         version.check_key(hashed, key)

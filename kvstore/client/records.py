@@ -299,6 +299,8 @@ class KeyspaceInfo:
     """The size at which only deletes are accepted; 0: none."""
     is_incomplete: bool = False
     """Whether it may lack keys, because its restore is running or was interrupted."""
+    hash_tags: bool = False
+    """Whether keys with the same text in braces, such as `{ann}:cart` and `{ann}:orders`, share a partition."""
 
     @property
     def is_leaderless(self) -> bool:
@@ -329,6 +331,7 @@ class KeyspaceInfo:
             ttl_ms=keyspace.ttl_ms,
             quota_bytes=keyspace.quota_bytes,
             is_incomplete=keyspace.is_incomplete,
+            hash_tags=keyspace.hash_tags,
             **_leaderless_settings(keyspace),
         )
 

@@ -3,6 +3,9 @@
 The hash is MurmurHash3 x64 128 (Austin Appleby, public domain) with seed 0; its first 64 bits, unsigned, are the key's
 hash, and the top bits of that are the partition. Data on disk and clients of any language depend on it: it can never
 change for an existing cluster.
+
+In a keyspace with *hash tags*, the partition of `{user:1}:cart` is that of `user:1`. Only placement looks at tags.
+Versions, sessions and Merkle trees identify a key by the hash of all of it.
 """
 
 from collections.abc import Iterable, Sequence
@@ -68,20 +71,42 @@ def partition_of_hash(hashed: int, partitions: int) -> PartitionId:
     return PartitionId(hashed >> (HASH_BITS + 1 - partitions.bit_length()))
 
 
-def partition_of(key: bytes, partitions: int) -> PartitionId:
+def hash_tag(key: bytes) -> bytes:
+    """Return what stands between the first `{` of a key and the next `}`, as in Redis Cluster. Empty: it has no tag.
+
+    >>> hash_tag(b"cart:{ann}:{2}"), hash_tag(b"{{ann}}"), hash_tag(b"{}{ann}"), hash_tag(b"}{ann")
+    (b'ann', b'{ann', b'', b'')
+    """
+    tag, closing, _ = key.partition(b"{")[2].partition(b"}")
+    return tag if closing else b""
+
+
+def hashed_part(key: bytes) -> bytes:
+    """Return what determines the partition of a key in a keyspace with hash tags: its tag, or else all of it."""
+    return hash_tag(key) or key
+
+
+def placement_hash(key: bytes, hash_tags: bool) -> int:
+    """Return the hash whose top bits are the partition of a key."""
+    return mmh3_x64_128_utupledigest(hashed_part(key) if hash_tags else key)[0]
+
+
+def partition_of(key: bytes, partitions: int, hash_tags: bool) -> PartitionId:
     """Return the partition that holds a key. `partitions` must be a power of two (see `check_partitions`)."""
-    return PartitionId(mmh3_x64_128_utupledigest(key)[0] >> (HASH_BITS + 1 - partitions.bit_length()))
+    hashed = mmh3_x64_128_utupledigest(hashed_part(key) if hash_tags else key)[0]
+    return PartitionId(hashed >> (HASH_BITS + 1 - partitions.bit_length()))
 
 
-def partitions_of(keys: Iterable[bytes], partitions: int) -> list[int]:
+def partitions_of(keys: Iterable[bytes], partitions: int, hash_tags: bool) -> list[int]:
     """Return the partition of each key."""
     shift = HASH_BITS + 1 - partitions.bit_length()
-    return [hashed >> shift for hashed, _ in map(mmh3_x64_128_utupledigest, keys)]
+    parts = map(hashed_part, keys) if hash_tags else keys
+    return [hashed >> shift for hashed, _ in map(mmh3_x64_128_utupledigest, parts)]
 
 
-def first_key_outside(keys: Sequence[bytes], partition: int, partitions: int) -> bytes | None:
+def first_key_outside(keys: Sequence[bytes], partition: int, partitions: int, hash_tags: bool) -> bytes | None:
     """Return the first key that another partition holds; None if this one holds all."""
-    found = partitions_of(keys, partitions)
+    found = partitions_of(keys, partitions, hash_tags)
     if found.count(partition) == len(keys):
         return None
     return next(key for key, number in zip(keys, found, strict=True) if number != partition)

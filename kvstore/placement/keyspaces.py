@@ -1,6 +1,7 @@
 """Keyspaces: name, mode, limits, and the table of their partitions."""
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -10,7 +11,7 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, TTL_MS_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
 from kvstore.core.merge_functions.functions import IDENTITY
-from kvstore.placement.hashing import check_partitions, partition_of
+from kvstore.placement.hashing import check_partitions, partition_of, partitions_of
 from kvstore.placement.nodes import HomeCluster, OfflineLeader
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
@@ -42,7 +43,8 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
 
     All modes: `replicas` is the number of nodes that hold each partition, `value_bytes_max` the longest value in bytes.
     Puts without a ttl get `ttl_ms`. While the rows of the current values take `quota_bytes`, only deletes are accepted.
-    For both, 0 is none, and other values need format level 2.
+    For both, 0 is none, and other values need format level 2. With `hash_tags` (level 3), keys that have the same text
+    in braces share a partition (`hashing.py`).
 
     Leader mode: superseded versions are kept for snapshot reads while they are among the newest `history_versions` of
     their key and were superseded less than `history_seconds` ago. `acks` is how many replicas a write waits for by
@@ -191,7 +193,11 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
 
     def partition_of(self, key: bytes) -> PartitionId:
         """Return the number of the partition that holds a key."""
-        return partition_of(key, len(self.partitions))
+        return partition_of(key, len(self.partitions), self.settings.hash_tags)
+
+    def partitions_of(self, keys: Iterable[bytes]) -> list[int]:
+        """Return the number of the partition of each key."""
+        return partitions_of(keys, len(self.partitions), self.settings.hash_tags)
 
     def rows(self) -> tuple[tuple[NodeId, ...], ...]:
         """Return the table as the planner reads and writes it: a row of replicas per partition."""

@@ -10,7 +10,7 @@ from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, KeyspaceId, NodeId, PartitionId, TimelineId
 from kvstore.core.text_format import format_names, quoted
-from kvstore.placement.hashing import key_hash, partition_of_hash
+from kvstore.placement.hashing import partition_of_hash, placement_hash
 from kvstore.placement.keyspace_table import KeyspaceTable, Place
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.nodes import NodeInfo
@@ -25,6 +25,7 @@ class KeyLocation:
     keyspace: str
     key: bytes
     hashed: int
+    """The hash of the key, or of its hash tag."""
     partition: PartitionId
     group: GroupId
     replicas: tuple[NodeInfo, ...]
@@ -142,7 +143,7 @@ class Ring:
     def where(self, keyspace: str, key: bytes, leaders: Mapping[GroupId, NodeId] | None = None) -> KeyLocation:
         """Return every step from a key to its nodes. `leaders` are the leaders that the caller knows."""
         found = self.keyspace(keyspace)
-        hashed = key_hash(key)
+        hashed = placement_hash(key, found.settings.hash_tags)
         number = partition_of_hash(hashed, len(found.partitions))
         group, replicas = found.partitions[number].group, found.partitions[number].replicas
         return KeyLocation(

@@ -52,13 +52,13 @@ def test_the_library_is_the_reference_function() -> None:
 @given(st.binary(max_size=480), POWERS)
 def test_a_partition_is_the_top_bits_of_the_hash(key: bytes, partitions: int) -> None:
     by_bits = int(f"{key_hash(key):064b}"[: partitions.bit_length() - 1] or "0", 2)
-    assert partition_of(key, partitions) == by_bits
+    assert partition_of(key, partitions, hash_tags=False) == by_bits
     assert 0 <= by_bits < partitions
 
 
 @given(st.binary(max_size=480))
 def test_twice_the_partitions_split_each_in_two(key: bytes) -> None:
-    assert partition_of(key, 16) == partition_of(key, 32) // 2
+    assert partition_of(key, 16, hash_tags=False) == partition_of(key, 32, hash_tags=False) // 2
 
 
 def test_the_ends_of_the_hash_range() -> None:
@@ -72,7 +72,7 @@ def test_the_ends_of_the_hash_range() -> None:
 def test_keys_spread_evenly() -> None:
     held = [0] * 8
     for number in range(8_000):
-        held[partition_of(f"user:{number}".encode(), 8)] += 1
+        held[partition_of(f"user:{number}".encode(), 8, hash_tags=False)] += 1
     assert min(held) > 900
     assert max(held) < 1_100
 

@@ -21,6 +21,7 @@ from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route, RouteVersion
 from kvstore.client.rpc.write_requests import SingleWrites, writes_may_span
 from kvstore.core.ids import GroupId
+from kvstore.placement.hashing import hashed_part
 from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ class Batcher:
         "_direct",
         "_full",
         "_groups",
+        "_hash_tags",
         "_may_span",
         "_open_batches",
         "_runtime",
@@ -57,6 +59,7 @@ class Batcher:
     def __init__(self, runtime: "ClientRuntime", route: Route, full: bool, may_span: bool) -> None:
         self._runtime, self._create_future = runtime, runtime.loop.create_future
         self.route, self.version, self._shift = route, route.version, route.shift
+        self._hash_tags = route.info.hash_tags
         self._groups = route.targets_for(may_span)
         self._full, self._may_span = full, may_span
         self._open_batches: dict[GroupId, Any] = {}
@@ -145,7 +148,7 @@ class WriteBatcher(Batcher, Generic[R]):
         The future gets a Version, or None if there was nothing to delete; with `full` it gets Written. The batch
         takes no more writes if it now has `operations_max`.
         """
-        partition = mmh3_x64_128_utupledigest(key)[0] >> self._shift
+        partition = mmh3_x64_128_utupledigest(hashed_part(key) if self._hash_tags else key)[0] >> self._shift
         group = self._groups[partition]
         batch: SingleWrites | None = self._open_batches.get(group)
         if batch is None:
@@ -199,7 +202,7 @@ class ReadBatcher(Batcher, Generic[R]):
 
         The future gets a row, or None if the key does not exist; with `full` it gets a FullRow.
         """
-        partition = mmh3_x64_128_utupledigest(key)[0] >> self._shift
+        partition = mmh3_x64_128_utupledigest(hashed_part(key) if self._hash_tags else key)[0] >> self._shift
         group = self._groups[partition]
         batch: SingleReads | None = self._open_batches.get(group)
         if batch is None:

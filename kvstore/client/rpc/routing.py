@@ -20,7 +20,7 @@ from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.text_format import format_names, quoted
 from kvstore.core.vector_clocks import NO_NAMES, ActorNames
-from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, partitions_of
+from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, partitions_of, placement_hash
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import KeyLocation
 from kvstore.v1 import ring_pb2
@@ -75,7 +75,7 @@ class Route:
         self._together = self.groups
         self._may_span = False
         self.shift = HASH_BITS + 1 - len(self.groups).bit_length()
-        """A key's hash, shifted right by this, is its partition."""
+        """A key's `placement_hash`, shifted right by this, is its partition."""
         self.timeline = TimelineId(timeline)
         self.actor_names = NO_NAMES
         """The nodes of the cluster, for the clocks of versions."""
@@ -109,10 +109,10 @@ class Route:
         return acks or WRITE_ACKS.get(self.info.acks, acks)
 
     def partition_of(self, key: bytes) -> int:
-        return key_hash(key) >> self.shift
+        return placement_hash(key, self.info.hash_tags) >> self.shift
 
     def partitions_of(self, keys: Iterable[bytes]) -> list[int]:
-        return partitions_of(keys, len(self.groups))
+        return partitions_of(keys, len(self.groups), self.info.hash_tags)
 
     def find_shared_groups(self, keyspace: ring_pb2.RingKeyspace) -> None:
         """Let calls span the partitions of each Raft group. In the full form, these have the same replicas."""
@@ -146,7 +146,7 @@ class Route:
         return self._targets if may_span else self.groups
 
     def group_of(self, key: bytes) -> GroupId:
-        return self.groups[key_hash(key) >> self.shift]
+        return self.groups[placement_hash(key, self.info.hash_tags) >> self.shift]
 
     def __repr__(self) -> str:
         return f"<Route {self.info}{'' if self.is_valid else ' (dropped)'}>"
@@ -481,7 +481,7 @@ class ClusterMap:
     def where(self, name: str, key: bytes) -> KeyLocation:
         """Return the hash, partition, group and nodes of a key. Raises UnknownKeyspace."""
         route = self.route(name)
-        hashed = key_hash(key)
+        hashed = placement_hash(key, route.info.hash_tags)
         number = partition_of_hash(hashed, len(route.groups))
         group = self._groups[route.groups[number]]
         return KeyLocation(

@@ -34,18 +34,20 @@ RESERVE_S: Final = 1.0
 
 
 @lru_cache(maxsize=1024)
-def _turn_key(name: bytes, partitions: int) -> bytes:
+def _turn_key(name: bytes, partitions: int, hash_tags: bool) -> bytes:
     """Return a key with the rights and the partition of a lock: another one may be down while the lock is available."""
-    home = partition_of(name, partitions)
+    home = partition_of(name, partitions, hash_tags)
     keys = (b"%b\xffturn%x" % (name, number) for number in count())
-    return next(key for key in keys if partition_of(key, partitions) == home)
+    return next(key for key in keys if partition_of(key, partitions, hash_tags) == home)
 
 
 class LockTurn:
     """The place of one acquisition in the queue of a lock."""
 
     def __init__(self, runtime: ClientRuntime, route: Route, stored_name: bytes, ttl_s: float) -> None:
-        self._runtime, self._route, self._key = runtime, route, _turn_key(stored_name, len(route.groups))
+        self._runtime = runtime
+        self._route = route
+        self._key = _turn_key(stored_name, len(route.groups), route.info.hash_tags)
         self._lease_s = min(ttl_s, LEASE_S_MAX)
         self._operation: OperationId | None = None
         self._started = 0

@@ -37,7 +37,7 @@ from kvstore.node.requests.messages import (
     ReadRequest,
     WriteRequest,
 )
-from kvstore.placement.hashing import first_key_outside, partitions_of
+from kvstore.placement.hashing import first_key_outside
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Settings
 
@@ -141,7 +141,7 @@ def check_partition(keys: list[bytes], place: Place) -> None:
     number = place.number
     if count == 1:
         return
-    key = first_key_outside(keys, number, count)
+    key = first_key_outside(keys, number, count, place.keyspace.settings.hash_tags)
     if key is not None:
         raise WrongPartition(f"key {quoted(key)} does not belong to partition {number}", key=key)
 
@@ -152,7 +152,7 @@ def _check_shares(batch: CommitBatch, place: Place) -> None:
     partitions = place.keyspace.partitions
     named = [(partition, check.key) for partition, share in shares for check in share.checks]
     named += [(partition, command.key) for partition, share in shares for command in share.commands]
-    for (group, key), number in zip(named, partitions_of([key for _, key in named], len(partitions)), strict=True):
+    for (group, key), number in zip(named, place.keyspace.partitions_of([key for _, key in named]), strict=True):
         if partitions[number].group != group:
             raise WrongPartition(f"key {quoted(key)} does not belong to the partition of its share", key=key)
 

@@ -38,7 +38,6 @@ from kvstore.node.requests.messages import (
     WhyNotGc,
     WhyNotGcRequest,
 )
-from kvstore.placement.hashing import partition_of
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.ring import Ring
 from kvstore.v1 import admin_pb2 as pb
@@ -180,7 +179,7 @@ async def why_not_gc(handle: NodeHandle, ring: Ring, request: pb.WhyNotGcRequest
             f"{keyspace.name} is in {keyspace.settings.mode} mode: deleted keys are removed together with their history"
         )
     check_key(request.key)
-    partition = keyspace.partitions[partition_of(request.key, len(keyspace.partitions))]
+    partition = keyspace.partitions[keyspace.partition_of(request.key)]
     collectors = partition.replicas if keyspace.settings.mode == "multileader" else partition.replicas[:1]
     for collector in collectors:
         answer = await handle.request(WhyNotGcRequest(partition.group, collector, request.key), deadline_ms)
@@ -201,9 +200,9 @@ async def read_replica(
     handle: NodeHandle, ring: Ring, request: pb.ReadReplicaRequest, deadline_ms: int
 ) -> pb.ReadReplicaReply:
     """Ask a node for its own copy of a key. Raises UnknownKeyspace, or the error of that node."""
-    partitions = ring.keyspace(request.keyspace).partitions
+    keyspace = ring.keyspace(request.keyspace)
     check_key(request.key)
-    group = partitions[partition_of(request.key, len(partitions))].group
+    group = keyspace.partitions[keyspace.partition_of(request.key)].group
     answer = await handle.request(KeyCopyRequest(group, request.node, request.key), deadline_ms)
     if isinstance(answer, Failure):
         raise answer.error()

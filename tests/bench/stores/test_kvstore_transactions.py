@@ -75,7 +75,7 @@ def test_two_keys_of_one_partition_or_of_two(apart: bool) -> None:
     for _ in range(200):
         one, other = two_keys(workload, 8, apart=apart)
         assert one != other
-        assert (partition_of(one, 8) != partition_of(other, 8)) == apart
+        assert (partition_of(one, 8, hash_tags=False) != partition_of(other, 8, hash_tags=False)) == apart
 
 
 @pytest.mark.parametrize("op", TRANSACTIONS)

@@ -31,8 +31,8 @@ def test_keys_go_where_the_cluster_puts_them(key: bytes, partitions: int) -> Non
         keyspace.partitions.add(group=number + 10)
     directory = ClusterMap()
     directory.update(ring_pb2.Ring(epoch=1, cluster="c", timeline=1, keyspaces=[keyspace]))
-    assert directory.route("k").partition_of(key) == partition_of(key, partitions)
-    assert directory.route("k").group_of(key) == partition_of(key, partitions) + 10
+    assert directory.route("k").partition_of(key) == partition_of(key, partitions, hash_tags=False)
+    assert directory.route("k").group_of(key) == partition_of(key, partitions, hash_tags=False) + 10
 
 
 def test_the_order_is_leader_then_replicas_then_other_nodes() -> None:

@@ -50,8 +50,8 @@ GROUP, NOW, LATER = GroupId(4), Millis(1_000), Millis(2_000)
 SETTINGS = Settings("k", replicas=1, partitions=2, value_bytes_max=100)
 PARTITIONS = tuple(Partition(GroupId(3 + i), (NodeId("n1"),)) for i in range(2))
 PLACE = Place(Keyspace(KeyspaceId(1), SETTINGS, PARTITIONS), PartitionId(1), PARTITIONS[1])
-MINE = next(b"%d" % i for i in range(100) if partition_of(b"%d" % i, 2) == 1)
-NOT_MINE = next(b"%d" % i for i in range(100) if partition_of(b"%d" % i, 2) == 0)
+MINE = next(b"%d" % i for i in range(100) if partition_of(b"%d" % i, 2, hash_tags=False) == 1)
+NOT_MINE = next(b"%d" % i for i in range(100) if partition_of(b"%d" % i, 2, hash_tags=False) == 0)
 MIB = 1 << 20
 
 

@@ -46,7 +46,6 @@ from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.leader.state.write_batches import check_rows
 from kvstore.node.requests.messages import PageFound, PageRequest, ReadLevel, ReadRequest, Receipt
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.hashing import partitions_of
 from kvstore.placement.keyspaces import Keyspace
 
 if TYPE_CHECKING:
@@ -75,7 +74,7 @@ def _states_of(group: "PartitionGroup", partitions: Iterable[GroupId]) -> dict[G
 def partition_ids_of(keyspace: Keyspace, keys: list[bytes]) -> list[GroupId]:
     """Return the number by which clients address the partition of each key."""
     partitions = keyspace.partitions
-    return [partitions[number].group for number in partitions_of(keys, len(partitions))]
+    return [partitions[number].group for number in keyspace.partitions_of(keys)]
 
 
 def runs_of(keyspace: Keyspace, keys: list[bytes]) -> tuple[Run, ...]:
