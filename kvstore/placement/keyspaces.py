@@ -154,6 +154,17 @@ class Ancestor(msgspec.Struct, frozen=True, array_like=True):
     split: int = 0
     """The number of the split that replaced it. Clients do not know it."""
 
+    @property
+    def groups(self) -> range:
+        return range(self.first_partition, self.first_partition + self.partitions)
+
+    def group_of(self, number: int, partitions: int) -> GroupId:
+        """Return its partition that had the keys of partition `number` of the present `partitions`.
+
+        Hash tags make no difference, because they can be turned on only while there is one partition.
+        """
+        return GroupId(self.first_partition + number * self.partitions // partitions)
+
 
 class Keyspace(msgspec.Struct, frozen=True, array_like=True):
     """A keyspace's settings and the current table of its partitions."""

@@ -403,6 +403,8 @@ class RingUpdater:
         self.on_change()
         for route in change.dropped:
             route.invalidate()
+        if change.has_split:
+            self._runtime.dispatcher.on_split()
         self._runtime.dispatcher.on_new_leaders(change.new_leaders)
 
     def refresh(self) -> None:

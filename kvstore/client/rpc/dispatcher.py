@@ -125,6 +125,9 @@ class RequestDispatcher:
         if batch.maybe_applied and self._clock() - batch.first_sent > OPERATION_ID_S:
             self._loop.call_soon(self.fail, batch, OperationExpired(TOO_OLD))
             return
+        if batch.route.successor is not None:
+            self._loop.call_soon(self._follow_split, batch)
+            return
         connection = self._pool.find(batch)
         if connection is None:
             self._loop.call_soon(self.on_failure, batch, self._pool.unreachable_error())
@@ -321,6 +324,20 @@ class RequestDispatcher:
         self.on_failure(
             batch, interrupted_error(batch.is_write, f"the connection to {batch.node} broke: {error}", batch.node)
         )
+
+    # --- splits -------------------------------------------------------------------------------------------------------
+
+    def on_split(self) -> None:
+        """Let the batches for former partitions continue at once. Writes that were sent wait for their answers."""
+        for batch in [batch for batch in self.pending if batch.route.successor is not None]:
+            if not (batch.is_write and batch.state is SENT):
+                _withdraw(batch)
+                self._follow_split(batch)
+
+    def _follow_split(self, batch: RequestBatch) -> None:
+        """End a batch for a former partition."""
+        error = WrongPartition(f"keyspace {batch.route.info.name!r} was split into more partitions")
+        self.fail(batch, as_unknown_outcome(error, batch.maybe_applied))
 
     # --- deadlines ----------------------------------------------------------------------------------------------------
 

@@ -6,6 +6,9 @@ The latest hint counts; a wrong one costs one redirection.
 
 A cluster may have thousands of keyspaces. Those that come in the compact form (ring.proto) stay encoded until their
 first use, and a delta costs time only for the keyspaces in it.
+
+A split gives a keyspace a new id and more partitions (`placement/split.py`), and so a new route. The former route stays
+valid and names its `successor`, so calls that have begun with it need not know: the dispatcher divides their batches.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -24,7 +27,7 @@ from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, pa
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import KeyLocation
 from kvstore.v1 import ring_pb2
-from kvstore.wire.rings import decode_node
+from kvstore.wire.rings import decode_ancestor, decode_node
 
 VALUE_BYTES_DEFAULT: Final = 256 << 10
 """Assumed size of values in bytes until some were read, so that the first reads of a client are small."""
@@ -51,14 +54,17 @@ class Route:
     __slots__ = (
         "_has_estimate",
         "_may_span",
+        "_predecessor",
         "_targets",
         "_together",
         "actor_names",
+        "ancestors",
         "groups",
         "info",
         "is_causal",
         "is_valid",
         "shift",
+        "successor",
         "timeline",
         "value_bytes",
         "version",
@@ -70,6 +76,11 @@ class Route:
         self.is_causal = self.info.is_leaderless
         """Whether replies contain siblings and contexts (`core.causality`), and any replica accepts requests."""
         self.groups = _numbers_of(keyspace)
+        self.ancestors = tuple(map(decode_ancestor, keyspace.ancestors))
+        """What the keyspace was before each of its splits, the oldest first."""
+        self.successor: Route | None = None
+        """The route that has replaced this one after a split. The client may have missed splits in between."""
+        self._predecessor: Route | None = None
         self._targets = list(self.groups)
         """For each partition, the one that is named by calls which may span partitions. Changed in place."""
         self._together = self.groups
@@ -89,6 +100,28 @@ class Route:
     def invalidate(self) -> None:
         """Handle that the keyspace was dropped, or that the client has ended."""
         self.is_valid = self.version.is_current = False
+        if self._predecessor is not None:
+            self._predecessor.invalidate()
+
+    def succeed(self, former: "Route") -> None:
+        """Take the place of the keyspace's route from before a split."""
+        self.value_bytes = former.value_bytes
+        self._predecessor = former
+        former.successor = self
+        former.version.is_current = False
+
+    @property
+    def latest(self) -> "Route":
+        """The present route of the keyspace: this one, unless it was split."""
+        return self if self.successor is None else self.successor.latest
+
+    def former_groups(self, group: int) -> list[GroupId]:
+        """Return the partitions that had the keys of this one before each split, the oldest first."""
+        return [each.group_of(group - self.groups[0], len(self.groups)) for each in self.ancestors]
+
+    def descendants_of(self, group: int) -> tuple[GroupId, ...]:
+        """Return the partitions that have the keys of a former one; none if the keyspace never had it."""
+        return tuple(each for each in self.groups if group in self.former_groups(each))
 
     def update_settings(self, keyspace: ring_pb2.RingKeyspace) -> None:
         info = KeyspaceInfo.of(keyspace)
@@ -181,6 +214,8 @@ class ClusterMapChange:
     new_leaders: list[int] = field(default_factory=list)
     """Groups with a new leader, or whose leader was unknown until now."""
     dropped: list[Route] = field(default_factory=list)
+    has_split: bool = False
+    """Whether a route has got a successor."""
 
 
 class ClusterMap:
@@ -296,11 +331,27 @@ class ClusterMap:
             for route in self.used_routes.values():
                 route.actor_names = self._actor_names
         mirrors_ring = self.restriction is None and (self._mirrors_ring or not ring.base_epoch)
+        for keyspace in ring.keyspaces:
+            if keyspace.ancestors and self._follow_split(keyspace):
+                change.has_split = True
         dropped = ring.dropped if ring.base_epoch else self._names.keys() - {each.id for each in ring.keyspaces}
         gone = [self.remove_keyspace(self._names[each]) for each in dropped if each in self._names]
         gone += map(self._put_keyspace, ring.keyspaces)
         change.dropped += filter(None, gone)
         self._mirrors_ring = mirrors_ring
+
+    def _follow_split(self, keyspace: ring_pb2.RingKeyspace) -> bool:
+        """Replace the route of one of the keyspace's ancestors. Return whether there was one."""
+        former = self.used_routes.get(keyspace.name)
+        if former is None or all(each.id != former.info.id for each in keyspace.ancestors):
+            return False
+        self._ids[keyspace.name] = keyspace.id
+        self._names[keyspace.id] = self._names.pop(former.info.id)
+        self.used_routes[keyspace.name] = Route(keyspace, self.timeline)
+        self._use(keyspace).succeed(former)
+        for number in former.groups:
+            del self._groups[number]
+        return True
 
     def _put_keyspace(self, keyspace: ring_pb2.RingKeyspace) -> Route | None:
         """Add a keyspace, or a new version of one. Return the route of another one that had its name."""
@@ -366,9 +417,10 @@ class ClusterMap:
     def add_keyspace(self, keyspace: ring_pb2.RingKeyspace) -> None:
         """Add a keyspace that was just created, so that it can be used before the next ring arrives.
 
-        A ring that has arrived may show that it was dropped again, and no delta would repeat that.
+        A ring that has arrived may show that it was dropped again, and no delta would repeat that. One that was split
+        is not new, and rings from before its split may still arrive.
         """
-        if keyspace.id >= self._next_keyspace:
+        if keyspace.id >= self._next_keyspace and not keyspace.ancestors:
             self._mirrors_ring = False
             if (replaced := self._put_keyspace(keyspace)) is not None:
                 replaced.invalidate()
