@@ -64,6 +64,7 @@ from kvstore.node.requests.answers import Answers
 from kvstore.node.requests.epoch_waiters import EpochWaiters
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import Failure, Request
+from kvstore.node.requests.older_clients import OlderClients
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.read_router import ReadRouter
 from kvstore.node.requests.redirects import Redirects
@@ -326,6 +327,7 @@ class Node:
             self.feeds.oldest_cursors,
         )
         self.lifecycle = ReplicaLifecycle(self.config, self.me, self.engine, self.replicas, self.usage)
+        self.older_clients = OlderClients(lambda: self.replicas.metadata.keyspaces)
         self._alarms = Alarms(self.replicas, self.config.raft.heartbeat_ms)
 
     def _build_storage(self, now: Instant) -> None:

@@ -20,6 +20,7 @@ from kvstore.core.ids import NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import Answer, Failure, Request
+from kvstore.node.requests.older_clients import OlderClient, OlderSession, is_older
 from kvstore.server.admin.api import AdminApi, InProcessAdmin
 from kvstore.server.sessions.session import check_hello
 from kvstore.sim.cluster import Simulator
@@ -43,8 +44,10 @@ class SimSession:
     connection.
     """
 
-    def __init__(self, cluster: Simulator, machine: Machine, send: SendReply) -> None:
+    def __init__(self, cluster: Simulator, machine: Machine, send: SendReply, client: str) -> None:
         self._cluster, self._machine, self._send = cluster, machine, send
+        self._client = client
+        self._older: OlderSession | None = None
         self._is_open = False
         self._is_closed = False
         self._rings = RingFeed(wants_deltas=False)
@@ -62,6 +65,8 @@ class SimSession:
                 decoded = decode_request(call)
                 if not call.deadline_ms:
                     raise InvalidRequest("a call needs a deadline (deadline_ms)")
+                if self._older is not None:
+                    self._older.admit(decoded.group)
             except KvError as error:
                 self._send_response(call.id, Failure.of(error))
                 continue
@@ -80,6 +85,8 @@ class SimSession:
             return
         self._is_open = True
         self._rings.wants_deltas = request.hello.wants_ring_deltas and isinstance(node, Node)  # not of older versions
+        if is_older(request.hello.level) and isinstance(node, Node):
+            self._older = node.older_clients.connect(OlderClient(self._client, request.hello.software))
         self._machine.connections[self] = None
         self._send(pb.SessionReply(welcome=welcome))
         self._send_ring()
@@ -110,6 +117,7 @@ class SimSession:
 
     def ended(self) -> None:
         """Handle the end of the process."""
+        self._older = None
         self._end(NotConnected(f"{self._machine.name} closed the connection"))
 
     def _end(self, error: KvError) -> None:
@@ -120,6 +128,9 @@ class SimSession:
         """Handle the end of the client."""
         self._is_closed = True
         self._machine.connections.pop(self, None)
+        if self._older is not None and self._machine.node is not None:
+            self._machine.node.older_clients.disconnect(self._older, self._machine.clock.monotonic(self._machine.now))
+            self._older = None
 
 
 class SimHost:
@@ -207,7 +218,7 @@ class SimTransport(InProcessAdmin):
         self._from_node = _OrderedChannel(
             cluster, rng, home, self._node, back, self._is_cut_from_node, self._on_message, self._on_break
         )
-        self._session = SimSession(cluster, self._machine, self._send_reply)
+        self._session = SimSession(cluster, self._machine, self._send_reply, name)
         self._to_node = _OrderedChannel(
             cluster, rng, home, self._node, there, self._is_cut_to_node, self._session.on_request, self._on_break
         )

@@ -2,6 +2,7 @@
 
 messages.py          the requests and answers; `cluster_requests.py` has those that change a cluster
 handles.py           the numbers of open requests
+older_clients.py     refuses and remembers clients that know neither hash tags nor splits
 request_router.py    the entrance, for clients, peers and the node itself
 open_requests.py     admission, limits and deadlines
 write_router.py      writes and commits; `default_ttl.py` adds the keyspace's expiry

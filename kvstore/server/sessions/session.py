@@ -33,7 +33,9 @@ from kvstore.core.rights import NO_RIGHTS
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import RequestsAbandoned
 from kvstore.node.requests.messages import Answer, Failure, FeedFound, Found, PageFound, ReadRequest
+from kvstore.node.requests.older_clients import OlderClient, OlderSession, is_older
 from kvstore.placement.ring import Ring
+from kvstore.server.access.audit import client_address
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
 from kvstore.server.access.views import restrict_ring, visible_keyspaces
@@ -55,6 +57,7 @@ UNREAD_BYTES_PAUSE = 16 << 20
 """Above these limits of unread replies, no further message of the client is read."""
 UNREAD_BYTES_MAX = 64 << 20
 """Above this limit of unread replies, reads of the client are answered with Overloaded."""
+SOFTWARE_CHARACTERS_MAX = 40
 PING = "ping"
 """The kind of a call without a body. Clients measure the round trip by its refusal, so that counts as no error."""
 RING_INTERVAL_S = 0.05
@@ -125,6 +128,9 @@ class ServerSession:
         self._offer: pb.FramedOffer | None = None
         self._direct: ServerSession | None = None
         """Serves the direct connection."""
+        self._address = client_address.get()
+        self._older: OlderSession | None = None
+        """Set if the client is of an older version. The direct connection shares it."""
         self._wants_to_move = False
         self._replies: deque[tuple[int, int, Answer]] = deque()
         """Replies that wait to be written: size in bytes, id of the call, and response."""
@@ -197,6 +203,8 @@ class ServerSession:
                 decoded, deadline_ms = decode_request(call), call.deadline_ms
                 if not deadline_ms:
                     raise InvalidRequest("a call needs a deadline (deadline_ms)")
+                if self._older is not None:
+                    self._older.admit(decoded.group)
                 reply = share.track(decoded, reply)
                 handle = guard.submit(self._caller, decoded, deadline_ms - int((now - arrived) * 1000), reply)
                 if type(decoded) is ReadRequest and decoded.lock:
@@ -233,6 +241,9 @@ class ServerSession:
         if offer is not None:
             welcome.framed.CopyFrom(offer)
             self._offer = offer
+        if is_older(request.hello.level):
+            client = OlderClient(self._address, request.hello.software[:SOFTWARE_CHARACTERS_MAX], self._caller.name)
+            self._older = self._runtime.node.older_clients.connect(client, self._caller.sees)
         self._rings.wants_deltas = request.hello.wants_ring_deltas
         self._is_welcomed, self._welcome, self._must_send_ring = True, welcome, True
         self.flush()
@@ -261,6 +272,7 @@ class ServerSession:
         self._runtime.metrics.direct_connections.inc()
         self._direct = direct = self._similar_session(stream)
         direct._is_direct = direct._is_welcomed = True
+        direct._older = self._older
         return direct
 
     def _similar_session(self, stream: SessionStream) -> "ServerSession":
@@ -385,6 +397,8 @@ class ServerSession:
             self._offers.withdraw(self._offer)
         if self._direct is not None:
             self._direct.close(broken)
+        if self._older is not None and not self._is_direct:
+            self._runtime.node.older_clients.disconnect(self._older, self._runtime.clock.monotonic())
         self._count_unread(-self._unread_bytes)
         self._replies.clear()
         for stream in self._streams:

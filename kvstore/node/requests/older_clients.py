@@ -1,0 +1,118 @@
+"""Clients from before format level 3, which know neither hash tags nor splits.
+
+Such a client hashes whole keys. In a keyspace with hash tags it would ask the wrong partition, and a watch would
+silently miss its events. So the node refuses it there.
+
+It also takes a split keyspace for one that was dropped and created again. So each node remembers which keyspaces its
+older clients use, and a split does not go on while there are any. One that first uses a keyspace after its split works.
+
+Only sessions count. For single gRPC calls, HTTP and Redis, the node itself finds the partitions.
+"""
+
+from collections.abc import Callable
+from math import ceil
+from typing import Final, NamedTuple
+
+from kvstore.core.errors import VersionSkew
+from kvstore.core.format_levels import Feature
+from kvstore.core.ids import GroupId, KeyspaceId, Millis
+from kvstore.core.text_format import format_names, quoted
+from kvstore.placement.keyspace_table import KeyspaceTable
+from kvstore.placement.keyspaces import Keyspace
+
+REMEMBERED_MINUTES: Final = 15
+"""For this long after the end of its connection, a client may be about to connect again."""
+DISCONNECTED_MAX: Final = 8
+"""How many disconnected clients are remembered for each keyspace. The latest one determines how long a split waits."""
+_MINUTE_MS: Final = 60_000
+
+
+def is_older(level: int) -> bool:
+    """Return whether a client that announces this level is an older one. Released clients announce none, which is 0."""
+    return level < Feature.HASH_TAGS.level
+
+
+def refuse_hash_tags(keyspace: Keyspace) -> None:
+    """Raise VersionSkew if an older client cannot use the keyspace. Released clients do not retry this error."""
+    if keyspace.settings.hash_tags:
+        raise VersionSkew(
+            f"keyspace {quoted(keyspace.name)} has hash tags, which this client does not know: upgrade its kvstore "
+            "package; nothing was done"
+        )
+
+
+class OlderClient(NamedTuple):
+    """What an operator needs in order to find a client."""
+
+    address: str
+    software: str
+    user: str = ""
+
+    def __str__(self) -> str:
+        user = f" as user {quoted(self.user)}" if self.user else ""
+        return f"{quoted(self.software)} at {self.address}{user}"
+
+
+class OlderSession:
+    """The open session of an older client, with the keyspaces that it has used."""
+
+    def __init__(
+        self, client: OlderClient, keyspaces: Callable[[], KeyspaceTable], sees: Callable[[str], bool]
+    ) -> None:
+        self.client = client
+        self.used: set[KeyspaceId] = set()
+        self._keyspaces = keyspaces
+        self._sees = sees
+
+    def admit(self, partition: GroupId) -> None:
+        """Record a call to a partition. Raises VersionSkew if its keyspace has hash tags."""
+        keyspaces = self._keyspaces()
+        place = keyspaces.place_of(partition)
+        if place is None or not self._sees(place.keyspace.name):
+            return  # the call fails for that reason
+        refuse_hash_tags(place.keyspace)
+        self.used.add(place.keyspace.id)
+        if len(self.used) > 2 * len(keyspaces):
+            self.used = set(filter(keyspaces.by_id, self.used))
+
+
+class OlderClients:
+    """The older clients of one node since its start. All times are those of its monotonic clock."""
+
+    def __init__(self, keyspaces: Callable[[], KeyspaceTable]) -> None:
+        self._keyspaces = keyspaces
+        self._sessions: dict[OlderSession, None] = {}
+        self._disconnected: dict[KeyspaceId, dict[OlderClient, Millis]] = {}
+        """When each client is forgotten, the earliest first."""
+
+    def connect(self, client: OlderClient, sees: Callable[[str], bool] = lambda _: True) -> OlderSession:
+        """Begin a session. `sees` says whether its user has any right in a keyspace."""
+        session = OlderSession(client, self._keyspaces, sees)
+        self._sessions[session] = None
+        return session
+
+    def disconnect(self, session: OlderSession, now: Millis) -> None:
+        del self._sessions[session]
+        for keyspace in session.used:
+            clients = self._disconnected.setdefault(keyspace, {})
+            clients.pop(session.client, None)
+            clients[session.client] = Millis(now + REMEMBERED_MINUTES * _MINUTE_MS)
+            if len(clients) > DISCONNECTED_MAX:
+                del clients[next(iter(clients))]
+        keyspaces = self._keyspaces()
+        if len(self._disconnected) > 2 * len(keyspaces):
+            self._disconnected = {each: left for each, left in self._disconnected.items() if keyspaces.by_id(each)}
+
+    def obstacle(self, keyspace: KeyspaceId, now: Millis) -> str:
+        """Name the older clients that use or have lately used a keyspace, and say what to do. Empty without any."""
+        connected = [str(session.client) for session in self._sessions if keyspace in session.used]
+        if connected:
+            return f"clients of an older version use the keyspace: {format_names(connected)}; upgrade them first"
+        recent = {str(client): until for client, until in self._disconnected.get(keyspace, {}).items() if until > now}
+        if not recent:
+            return ""
+        minutes = ceil((max(recent.values()) - now) / _MINUTE_MS)
+        return (
+            f"clients of an older version have used the keyspace and may connect again: {format_names(recent)}; "
+            f"upgrade them, and try again in {minutes} min"
+        )
