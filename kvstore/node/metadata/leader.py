@@ -22,11 +22,12 @@ from kvstore.node.requests.cluster_requests import (
     NodeReport,
     PlanRequest,
     RecoverRequest,
+    SplitReport,
 )
 from kvstore.node.requests.messages import AdminResult, ChangeRequest, HandOverReport, HandOverRequest, UsageReport
 from kvstore.node.step_output import StepOutput
 
-Report = AddressReport | ChangeReport | HandOverReport | NodeReport | UsageReport
+Report = AddressReport | ChangeReport | HandOverReport | NodeReport | SplitReport | UsageReport
 """What nodes send again and again, without waiting for an answer."""
 LeaderRequest = (
     Report | ChangeRequest | ChangeReplicasRequest | HandOverRequest | JoinRequest | PlanRequest | RecoverRequest

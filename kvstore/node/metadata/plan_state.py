@@ -46,6 +46,12 @@ class PlanState(msgspec.Struct, frozen=True, omit_defaults=True):
     is_paused: bool = False
     is_balancing: bool = True
     """Whether the cluster balances its nodes without being asked to."""
+    has_new_partitions: bool = False
+    """Whether a split has left its partitions on the nodes of their parents."""
+
+    @property
+    def awaits_balancing(self) -> bool:
+        return bool(self.newcomers) or self.has_new_partitions
 
     def with_staged(self, staged: tuple[StagedChange, ...]) -> "PlanState":
         return self if staged == self.staged else replace(self, staged=staged, version=self.version + 1)

@@ -18,7 +18,7 @@ from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.replica_change import Lineage, ReplicaChange
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import CarrierGroup
-from kvstore.placement.split import Split
+from kvstore.placement.split import EndedSplit, Split
 from kvstore.placement.spreading import SpreadTrial
 
 DEFAULT_KEYSPACE = "default"
@@ -65,6 +65,7 @@ class Metadata(msgspec.Struct, frozen=True):
     split: Split | None = None
     """The split of a keyspace's partitions that is in progress."""
     next_split: int = 1
+    last_split: EndedSplit | None = None
 
     def view(self) -> MetadataView:
         """Return the part that Raft groups need to take and release partitions."""
@@ -102,5 +103,5 @@ def is_changing(metadata: Metadata) -> bool:
     """Return whether moves are planned or staged, or a node joins, leaves or is drained."""
     plan = metadata.plan
     settled = (MembershipState.UP, MembershipState.GONE)
-    is_planned = plan.activity or plan.staged or (plan.newcomers and plan.is_balancing)
+    is_planned = plan.activity or plan.staged or (plan.awaits_balancing and plan.is_balancing)
     return bool(is_planned) or any(node.drained or node.standing not in settled for node in metadata.nodes)

@@ -1,9 +1,9 @@
-"""Requests that change a running cluster or copy its data: members, moves, plans, recovery, backups.
+"""Requests that change a running cluster or copy its data: members, moves, plans, splits, recovery, backups.
 
-They need format level 2; `messages.py` has all other requests, and the answers. Nodes forward them under their class
-names, so these must not change. `group` is the partition or Raft group to which a request is routed, mostly the
-metadata group (group 0). The *epoch* is the version of the metadata, and of the *ring*, its part that says where
-partitions are. A *report* is repeated by its sender, which does not wait for an answer.
+They need format level 2, and splits level 3; `messages.py` has all other requests, and the answers. Nodes forward them
+under their class names, so these must not change. `group` is the partition or Raft group to which a request is routed,
+mostly the metadata group (group 0). The *epoch* is the version of the metadata, and of the *ring*, its part that says
+where partitions are. A *report* is repeated by its sender, which does not wait for an answer.
 """
 
 import msgspec
@@ -17,6 +17,7 @@ from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.recovery_plan import Inventory
 from kvstore.placement.replica_change import Progress
+from kvstore.placement.split import NodeCheck, ParentReport, SplitStage
 
 
 class AlterKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
@@ -53,6 +54,64 @@ class ChangeReport(msgspec.Struct, frozen=True, gc=False):
     change: int
     step: int
     progress: Progress
+    group: GroupId = METADATA_GROUP
+
+
+class SplitRequest(msgspec.Struct, frozen=True):
+    """Begin to split the partitions of a keyspace. The answer is JSON, a `SplitView`, and does not wait for the end.
+
+    Nothing begins if the keyspace has this many partitions, or if the same split runs already.
+    """
+
+    name: str
+    partitions: int
+    hash_tags: bool | None = None
+    """None keeps the setting."""
+    is_dry_run: bool = False
+    """Only answer with the plan. It lists the refusals that are otherwise raised as InvalidRequest."""
+    force: bool = False
+    request_id: int = 0
+    """A random number. A retry with the same one does not begin a split again that was cancelled meanwhile."""
+    checks: dict[NodeId, NodeCheck] = {}
+    """The answers to `SplitCheckRequest`. Without them, a node's obstacle cancels the split after it has begun."""
+    group: GroupId = METADATA_GROUP
+
+
+class SplitCheckRequest(msgspec.Struct, frozen=True, gc=False):
+    """Ask `node` whether it can take part in a split of a keyspace. The answer is JSON, a `NodeCheck`."""
+
+    node: str
+    name: str
+    force: bool = False
+    group: GroupId = METADATA_GROUP
+
+
+class CancelSplitRequest(msgspec.Struct, frozen=True, gc=False):
+    """Cancel the split with this number, unless it has ended. The answer is JSON, a `SplitView`."""
+
+    number: int
+    group: GroupId = METADATA_GROUP
+
+
+class ShowSplitRequest(msgspec.Struct, frozen=True, gc=False):
+    """Show the present split and the last one. The answer is JSON, a `SplitView`."""
+
+    group: GroupId = METADATA_GROUP
+
+
+class SplitReport(msgspec.Struct, frozen=True):
+    """The progress of `node` in a stage of a split. Every member reports, also one without replicas."""
+
+    node: str
+    incarnation: Incarnation
+    boot: int
+    split: int
+    attempt: int
+    stage: SplitStage
+    parents: tuple[ParentReport, ...] = ()
+    has_hints: bool = False
+    obstacle: str = ""
+    """Cancels the split. It names the node, the reason, and what to do."""
     group: GroupId = METADATA_GROUP
 
 

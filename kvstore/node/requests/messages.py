@@ -27,6 +27,7 @@ from kvstore.node.requests.cluster_requests import (
     BackupMarkRequest,
     BackupPageRequest,
     BackupRequest,
+    CancelSplitRequest,
     ChangeReplicasRequest,
     ChangeReport,
     FeedCopyPage,
@@ -40,6 +41,10 @@ from kvstore.node.requests.cluster_requests import (
     PlanRequest,
     RecoverRequest,
     RestorePageRequest,
+    ShowSplitRequest,
+    SplitCheckRequest,
+    SplitReport,
+    SplitRequest,
 )
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import HomeCluster, OfflineLeader
@@ -389,6 +394,11 @@ AdminRequest = (
     | HandOverReport
     | ChangeReplicasRequest
     | ChangeReport
+    | SplitRequest
+    | SplitCheckRequest
+    | CancelSplitRequest
+    | ShowSplitRequest
+    | SplitReport
     | InventoryRequest
     | AcknowledgeLossRequest
     | RecoverRequest
@@ -431,6 +441,7 @@ NodeRequest = (
     | InventoryRequest
     | AcknowledgeLossRequest
     | ForceVoterRequest
+    | SplitCheckRequest
 )
 """Requests whose field `node` names the node that has to answer; if it is empty, any node may."""
 

@@ -20,6 +20,7 @@ from kvstore.placement.member_list import ListedNode, MemberList
 from kvstore.placement.nodes import HomeCluster, NodeInfo
 from kvstore.placement.recovery_plan import Inventory, ReplicaState
 from kvstore.placement.replica_change import Progress
+from kvstore.placement.split import NodeCheck, ParentReport, SplitStage
 from kvstore.placement.spreading import NodeUsage
 from kvstore.replication.leaderless import messages as leaderless
 from kvstore.replication.multileader import messages as multileader
@@ -109,6 +110,11 @@ ADMIN_REQUESTS = st.one_of(
     st.just(cluster_requests.ChangeReplicasRequest(7, ("n1", "n4"))),
     st.just(cluster_requests.ChangeReport("n1", 3, 1, Progress(False, "it copies", 1 << 40, b"\xff"))),
     st.just(cluster_requests.NodeReport("n1", {1: 7}, {1: 0.5}, leads=2)),
+    st.just(cluster_requests.SplitRequest("carts", 8, True, checks={"n1": NodeCheck(7, ("n1 is full",))})),
+    st.just(cluster_requests.SplitReport("n1", 5, 6, 1, 2, SplitStage.FENCED, (ParentReport(9, True, 1, 2, b"\xff"),))),
+    drawn(cluster_requests.SplitCheckRequest),
+    drawn(cluster_requests.CancelSplitRequest),
+    drawn(cluster_requests.ShowSplitRequest),
     drawn(cluster_requests.InventoryRequest),
     drawn(cluster_requests.AcknowledgeLossRequest),
     st.just(cluster_requests.ForceVoterRequest("n1", 0, 0, 7, LogPosition(7, 99))),

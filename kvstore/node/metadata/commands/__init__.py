@@ -6,6 +6,7 @@
     offline_leaders.py  embedded databases that synchronize a multileader keyspace
     hand_overs.py       moving a partition to another Raft group
     replicas.py         moving replicas to other nodes
+    splits.py           giving a keyspace more partitions
     plans.py            staged and committed changes of the cluster
     recovery.py         continuing after the loss of a quorum
     access.py           users, roles and tokens

@@ -59,6 +59,7 @@ from kvstore.node.metadata.commands.replicas import (
     with_next_step,
     with_replicas,
 )
+from kvstore.node.metadata.commands.splits import SplitChange, after_split_change, cancelled_split, guard_split
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.member_list import updated_list
 
@@ -81,7 +82,15 @@ GroupChange = (
 )
 """Changes that need format level 2."""
 Change = (
-    FormCluster | CreateKeyspace | DropKeyspace | AdmitLeader | ForgetLeader | ChangeHome | RaiseLevel | GroupChange
+    FormCluster
+    | CreateKeyspace
+    | DropKeyspace
+    | AdmitLeader
+    | ForgetLeader
+    | ChangeHome
+    | RaiseLevel
+    | GroupChange
+    | SplitChange
 )
 _ENCODER = msgspec.msgpack.Encoder()
 _CHANGES: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
@@ -89,6 +98,8 @@ _CHANGES: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
 
 def encode_change(change: Change) -> bytes:
     body = _ENCODER.encode(change)
+    if isinstance(change, SplitChange):
+        return format_levels.mark(format_levels.Feature.SPLITS.level, body)
     if isinstance(change, GroupChange):
         return format_levels.mark(GROUPS_LEVEL, body)
     if isinstance(change, RaiseLevel):
@@ -107,7 +118,7 @@ def decode_change(payload: bytes) -> Change:
 
 def apply_change(state: Metadata, change: Change) -> Metadata:
     """Return the state after a change. Raises KvError if the change is invalid; then no node changes its state."""
-    after = _after_change(state, change)
+    after = guard_split(state, _after_change(state, change))
     if after.nodes is state.nodes or not state.epoch:
         return after
     # The nodes have changed, so the member list, which is derived from them, follows.
@@ -152,7 +163,7 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
         case ChangeAccess():
             return with_access(state, change)
         case Recover():
-            state = recovered(state, change)
+            state = recovered(cancelled_split(state, "the cluster was recovered from a disaster"), change)
             for group, replicas in change.replicas.items():
                 state = with_replicas(state, group, replicas)
             return state
@@ -166,3 +177,5 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
             return with_home(state, change)
         case RaiseLevel(level=level):
             return with_level(state, level)
+        case _:
+            return after_split_change(state, change)

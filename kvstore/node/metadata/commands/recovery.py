@@ -62,6 +62,7 @@ def recovered(state: Metadata, command: Recover) -> Metadata:
         next_group=state.next_group + gap,
         next_keyspace=state.next_keyspace + gap,
         next_hand_over=state.next_hand_over + gap,
+        next_split=state.next_split + gap,
         next_change=number + 1,
         changes=tuple(change for change in state.changes if change.group not in command.replicas),
         lineages=lineages,

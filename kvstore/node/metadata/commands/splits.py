@@ -1,0 +1,164 @@
+"""The metadata commands that begin, advance and end a split, which gives a keyspace more partitions.
+
+Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+version) is higher if anything has changed. `placement/split.py` describes the stages.
+
+`guard_split` sees the result of every command. So no command can change a keyspace under its split, even one that
+knows nothing of splits.
+"""
+
+import msgspec
+from msgspec.structs import replace
+
+from kvstore.core.errors import Unavailable, UnknownKeyspace
+from kvstore.core.ids import GroupId, KeyspaceId
+from kvstore.core.text_format import format_names
+from kvstore.node.metadata.state import Metadata
+from kvstore.placement.keyspaces import Ancestor, Keyspace, Partition
+from kvstore.placement.nodes import MembershipState
+from kvstore.placement.split import EndedSplit, Split, SplitStage
+
+
+class BeginSplit(msgspec.Struct, frozen=True, tag="split"):
+    """Begin a split. It must have the next number."""
+
+    split: Split
+
+
+class AdvanceSplit(msgspec.Struct, frozen=True, tag="advance split"):
+    """End a stage; the end of the last one is the switch. It has no effect in another stage, attempt or split."""
+
+    split: Split
+    pause_ms: int = 0
+
+
+class RetrySplit(msgspec.Struct, frozen=True, tag="retry split"):
+    """Lift the fence, and return to COPYING in a new attempt. It has no effect in another stage, attempt or split."""
+
+    split: Split
+
+
+class CancelSplit(msgspec.Struct, frozen=True, tag="cancel split"):
+    """Cancel a split, unless it has ended."""
+
+    number: int
+    reason: str
+
+
+SplitChange = BeginSplit | AdvanceSplit | RetrySplit | CancelSplit
+"""Changes that need format level 3."""
+
+
+def after_split_change(state: Metadata, change: SplitChange) -> Metadata:
+    match change:
+        case BeginSplit(split):
+            return _begun(state, split)
+        case AdvanceSplit(split) if split == state.split and split.stage is SplitStage.SEALING:
+            return _switched(state, split, change.pause_ms)
+        case AdvanceSplit(split) if split == state.split:
+            return replace(state, epoch=state.epoch + 1, split=replace(split, stage=SplitStage(split.stage + 1)))
+        case RetrySplit(split) if split == state.split:
+            return _retried(state, split)
+        case CancelSplit(number) if state.split is not None and state.split.number == number:
+            return cancelled_split(state, change.reason)
+        case _:
+            return state
+
+
+def keyspace_of(state: Metadata, split: Split) -> Keyspace:
+    """Return the keyspace of the split in progress."""
+    keyspace = state.keyspaces.by_id(split.keyspace)
+    assert keyspace is not None, "a drop ends the split of its keyspace"
+    return keyspace
+
+
+def is_moving(state: Metadata, keyspace: Keyspace) -> bool:
+    """Return whether replicas of a keyspace move to other nodes, or their number is being changed."""
+    groups = {partition.group for partition in keyspace.partitions}
+    return keyspace.id in state.plan.resizes or any(change.group in groups for change in state.changes)
+
+
+def check_not_splitting(state: Metadata, keyspace: Keyspace) -> None:
+    """Raise Unavailable during a split of the keyspace."""
+    if state.split is not None and state.split.keyspace == keyspace.id:
+        raise Unavailable(
+            f"keyspace {keyspace.name} is being split into {state.split.partitions} partitions, and cannot change "
+            "meanwhile: try again when the split has ended, or cancel it"
+        )
+
+
+def guard_split(before: Metadata, after: Metadata) -> Metadata:
+    """Return the state after any command, with its consequences for a split. Raises Unavailable if it has to wait.
+
+    A drop and the loss of a node are more urgent than the split, and cancel it. Other changes of the keyspace wait:
+    its settings, its replicas and its offline leaders. A node that joins ends a pause, because it must catch up before
+    it can report.
+    """
+    split = after.split
+    if split is None or before.split is None:
+        return after
+    keyspace = keyspace_of(before, split)
+    present = after.keyspaces.by_id(split.keyspace)
+    if present is None:
+        return _ended(after, EndedSplit(split, keyspace.name, "the keyspace was dropped"))
+    if dead := [node.id for node in after.nodes if node.standing is MembershipState.DEAD]:
+        return cancelled_split(after, f"{format_names(dead)} was declared dead: try again when it has been replaced")
+    if present != keyspace or is_moving(after, keyspace):
+        check_not_splitting(before, keyspace)
+    if len(after.nodes) > len(before.nodes) and split.is_pausing:
+        return _retried(after, split)
+    return after
+
+
+def cancelled_split(state: Metadata, reason: str) -> Metadata:
+    """Return the state without a split in progress."""
+    if state.split is None:
+        return state
+    return _ended(state, EndedSplit(state.split, keyspace_of(state, state.split).name, reason))
+
+
+def _begun(state: Metadata, split: Split) -> Metadata:
+    keyspace = state.keyspaces.by_id(split.keyspace)
+    if keyspace is None:
+        raise UnknownKeyspace("the keyspace was dropped or split meanwhile")
+    is_next = state.split is None and split.number == state.next_split
+    if not is_next or is_moving(state, keyspace) or keyspace.offline_leaders:
+        raise Unavailable("another change of the cluster came first: try again")
+    return replace(state, epoch=state.epoch + 1, split=split, next_split=split.number + 1)
+
+
+def _retried(state: Metadata, split: Split) -> Metadata:
+    again = replace(split, stage=SplitStage.COPYING, attempt=split.attempt + 1)
+    return replace(state, epoch=state.epoch + 1, split=again)
+
+
+def _ended(state: Metadata, ending: EndedSplit) -> Metadata:
+    return replace(state, epoch=state.epoch + 1, split=None, last_split=ending)
+
+
+def _switched(state: Metadata, split: Split, pause_ms: int) -> Metadata:
+    """Replace the keyspace by its successor. The children have no lineages, because none of them has moved yet."""
+    keyspace = keyspace_of(state, split)
+    parents = {partition.group for partition in keyspace.partitions}
+    return replace(
+        _ended(state, EndedSplit(split, keyspace.name, pause_ms=pause_ms)),
+        keyspaces=state.keyspaces.without(keyspace).with_keyspace(_successor(state, keyspace, split)),
+        next_keyspace=state.next_keyspace + 1,
+        next_group=state.next_group + split.partitions,
+        lineages={group: each for group, each in state.lineages.items() if group not in parents},
+        plan=replace(state.plan, has_new_partitions=True),
+    )
+
+
+def _successor(state: Metadata, keyspace: Keyspace, split: Split) -> Keyspace:
+    """Return the keyspace after a split. It keeps its revision, which tells that its quorums may have been others."""
+    children_each = split.partitions // len(keyspace.partitions)
+    rows = [row for row in keyspace.rows() for _ in range(children_each)]
+    ancestor = Ancestor(keyspace.id, keyspace.first_partition, len(keyspace.partitions), split.number)
+    return replace(
+        keyspace,
+        id=KeyspaceId(state.next_keyspace),
+        settings=replace(keyspace.settings, partitions=split.partitions, hash_tags=split.hash_tags),
+        partitions=tuple(Partition(GroupId(number), row) for number, row in enumerate(rows, state.next_group)),
+        ancestors=(*keyspace.ancestors, ancestor),
+    )
