@@ -44,6 +44,7 @@ from kvstore.server.storage.data_directory import is_unused, make_unused
 from kvstore.server.tls.grpc_relay import GrpcRelay
 from kvstore.server.tls.listener import port_error
 from kvstore.system.processes import raise_file_limit
+from kvstore.tls.fork_handlers import without_fork_handlers
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, sync_pb2, sync_pb2_grpc
 from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 
@@ -227,7 +228,8 @@ class Listeners:
         self.framed = FramedEndpoint(runtime.gate.connections)
         self._relay = GrpcRelay(runtime.tls, strangers) if runtime.tls.is_enabled else None
         self.fault_injector = _create_fault_injector(runtime)
-        self._grpc = grpc.aio.server(
+        create_server = without_fork_handlers()(grpc.aio.server)
+        self._grpc = create_server(
             interceptors=[
                 *([self._relay] if self._relay is not None else []),
                 self._calls,

@@ -14,7 +14,7 @@ none of these objects. It keeps them until the process ends, and each client con
 gRPC's core cannot be restarted. Its fork support excludes the asyncio API: its fork handlers abort some children, and
 with GRPC_ENABLE_FORK_SUPPORT=1 they end every child whose parent has such a channel open. So the core is started
 without these handlers, and children use another channel (`pure_python_channel`). A process with that setting uses it,
-too, because it is expected to fork.
+too, because it is expected to fork. So does a program that has started the core with the handlers.
 """
 
 import ctypes
@@ -49,7 +49,7 @@ from kvstore.client.rpc.write_requests import OperationIdAllocator
 from kvstore.core.errors import ClientClosed, InvalidRequest
 from kvstore.core.ids import ClientId
 from kvstore.system.processes import call_in_forked_child
-from kvstore.tls.fork_handlers import SETTING
+from kvstore.tls.fork_handlers import SETTING, has_fork_handlers
 
 
 class ForkAware(Protocol):
@@ -75,11 +75,11 @@ def never_finalize(value: object) -> None:
 
 
 def core_is_unusable() -> bool:
-    """Return whether gRPC's core may have been started by the parent, or must not be started because this process will
-    fork or has green threads.
+    """Return whether gRPC's core may have been started by the parent, runs with its fork handlers, or must not be
+    started because this process will fork or has green threads.
     """
     will_fork = os.environ.get(SETTING, "").lower() in ("1", "true", "yes")
-    return _inherited_grpc or will_fork or green_library() is not None
+    return _inherited_grpc or will_fork or has_fork_handlers() or green_library() is not None
 
 
 def _in_child() -> None:

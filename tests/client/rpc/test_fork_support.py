@@ -170,3 +170,21 @@ def test_every_channel_starts_grpc_without_its_fork_handlers(monkeypatch) -> Non
     monkeypatch.setattr("grpc.aio.insecure_channel", lambda *_, **__: os.environ.get(SETTING))
     assert open_channel("unused", None, ()) == "0"
     assert SETTING not in os.environ
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems do not show the threads of gRPC")
+def test_children_survive_in_a_program_that_started_grpc_by_itself() -> None:
+    """With an asyncio channel of gRPC's core in the parent, about every fourth child crashes during the fork."""
+    program = """
+        import grpc
+        own = grpc.insecure_channel(sys.argv[1].removeprefix("kv://").split(",")[0])
+        db = kvstore.Client(sys.argv[1], timeout=30)
+        for _ in range(20):
+            db.put("parent", b"1")
+            if not (child := os.fork()):
+                db.put("child", b"1")
+                os._exit(0)
+            print(os.waitpid(child, 0)[1], flush=True)
+    """
+    with served(FakeCluster()) as cluster:
+        assert output(program, cluster.url, GRPC_VERBOSITY="ERROR") == ["0"] * 20
