@@ -336,14 +336,15 @@ class KeyspaceInfo:
         )
 
     def __str__(self) -> str:
+        partitions = f"partitions={self.partitions}{' hash_tags' if self.hash_tags else ''}"
         if self.is_leaderless:
             return (
                 f"{self.name} mode={self.mode} n={self.replicas} r={self.read_quorum} w={self.write_quorum}"
                 f"{' sloppy' if self.sloppy else ''} conflicts={self.conflicts}"
                 f"{f' topology={self.topology}' if self.topology else ''}{f' hub={self.hub}' if self.hub else ''}"
-                f" partitions={self.partitions}"
+                f" {partitions}"
             )
-        return f"{self.name} mode={self.mode} n={self.replicas} partitions={self.partitions} acks={self.acks}"
+        return f"{self.name} mode={self.mode} n={self.replicas} {partitions} acks={self.acks}"
 
 
 def _leaderless_settings(keyspace: ring_pb2.RingKeyspace) -> dict[str, Any]:

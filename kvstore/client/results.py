@@ -189,6 +189,7 @@ def settings_of(info: KeyspaceInfo) -> Settings:
         info.transactions,
         info.ttl_ms,
         info.quota_bytes,
+        hash_tags=info.hash_tags,
     )
 
 

@@ -40,6 +40,12 @@ def check_alteration(keyspace: Keyspace, after: Settings, nodes: Collection[str]
             raise InvalidRequest(f"the {name} of keyspace {keyspace.name} cannot change: {reason}")
     if before.replicas != after.replicas:
         raise InvalidRequest("another number of replicas moves data: stage that change and commit the plan")
+    if before.hash_tags != after.hash_tags and before.partitions > 1:
+        raise InvalidRequest(
+            f"hash tags can be turned on or off only while a keyspace has one partition, and {keyspace.name} has "
+            f"{before.partitions}: keys with braces would belong to other partitions; export the keys and import them "
+            "into a new keyspace"
+        )
     if keyspace.home is not None:
         raise InvalidRequest(f"keyspace {keyspace.name} belongs to the cluster that this database has joined")
     check_settings(after)

@@ -17,7 +17,7 @@ class GetRingRequest(_message.Message):
     def __init__(self, latest: _Optional[bool] = ..., compact: _Optional[bool] = ...) -> None: ...
 
 class CreateKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "mode", "replicas", "partitions", "value_bytes_max", "history_versions", "history_seconds", "acks", "if_absent", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "ttl_ms", "quota_bytes", "is_incomplete")
+    __slots__ = ("name", "mode", "replicas", "partitions", "value_bytes_max", "history_versions", "history_seconds", "acks", "if_absent", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "ttl_ms", "quota_bytes", "is_incomplete", "hash_tags")
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
@@ -37,6 +37,7 @@ class CreateKeyspaceRequest(_message.Message):
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
     IS_INCOMPLETE_FIELD_NUMBER: _ClassVar[int]
+    HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
     name: str
     mode: str
     replicas: int
@@ -56,10 +57,11 @@ class CreateKeyspaceRequest(_message.Message):
     ttl_ms: int
     quota_bytes: int
     is_incomplete: bool
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[str] = ..., replicas: _Optional[int] = ..., partitions: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., if_absent: _Optional[bool] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., is_incomplete: _Optional[bool] = ...) -> None: ...
+    hash_tags: bool
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[str] = ..., replicas: _Optional[int] = ..., partitions: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., if_absent: _Optional[bool] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., is_incomplete: _Optional[bool] = ..., hash_tags: _Optional[bool] = ...) -> None: ...
 
 class AlterKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "value_bytes_max", "history_versions", "history_seconds", "acks", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "force", "ttl_ms", "quota_bytes", "id")
+    __slots__ = ("name", "value_bytes_max", "history_versions", "history_seconds", "acks", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "force", "ttl_ms", "quota_bytes", "id", "hash_tags")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     HISTORY_VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -76,6 +78,7 @@ class AlterKeyspaceRequest(_message.Message):
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
+    HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
     name: str
     value_bytes_max: int
     history_versions: int
@@ -92,7 +95,8 @@ class AlterKeyspaceRequest(_message.Message):
     ttl_ms: int
     quota_bytes: int
     id: int
-    def __init__(self, name: _Optional[str] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., force: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., id: _Optional[int] = ...) -> None: ...
+    hash_tags: bool
+    def __init__(self, name: _Optional[str] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., force: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., id: _Optional[int] = ..., hash_tags: _Optional[bool] = ...) -> None: ...
 
 class AcceptKeyspaceRequest(_message.Message):
     __slots__ = ("name", "id")

@@ -23,6 +23,7 @@ HELP = {
     "mode": "cannot change",
     "partitions": "cannot change",
     "n": "replicas of each partition; this moves data, by a plan as in cluster leave",
+    "hash_tags": "keys with the same text in braces share a partition; can change while there is one partition",
     "value_bytes_max": "maximum size of new values; stored ones stay",
     "read_quorum": "leaderless: replicas that answer a read",
     "write_quorum": "leaderless, multileader: replicas that must have a write",
@@ -31,6 +32,11 @@ HELP = {
     "transactions": "leader: default strategy of transactions",
 }
 """Options of `keyspace create` that have another description here."""
+OPPOSITES = {
+    "hints_count": Option("strict", kind=ArgumentType.FLAG, group="sloppy", help="leaderless: hints do not count"),
+    "hash_tags": Option("no_hash_tags", kind=ArgumentType.FLAG, group="hash_tags", help="turn hash tags off"),
+}
+"""For each flag of `keyspace create`, the option that turns it off."""
 
 
 def alter(context: Context, parsed: Parsed) -> CliResult:
@@ -68,6 +74,8 @@ def _settings(context: Context, parsed: Parsed) -> dict[str, Any]:
         "quota_bytes": parsed.number("quota"),
         **{name: parsed.text(name) for name in ("conflicts", "topology", "hub", "transactions")},
     }
+    if parsed.flag("hash_tags") or parsed.flag("no_hash_tags"):
+        settings["hash_tags"] = parsed.flag("hash_tags")
     return {name: value for name, value in settings.items() if value is not None}
 
 
@@ -118,16 +126,17 @@ def _set_replicas(context: Context, parsed: Parsed, name: str) -> CliResult:
 def _options() -> tuple[Option, ...]:
     """Return the options of `keyspace create`, those that cannot change last."""
     created = [each for each in keyspaces.COMMANDS[0].options if each.name != "if_absent"]
-    options = [
-        replace(each, help=HELP.get(each.name, each.help), group="sloppy" if each.name == "hints_count" else "")
-        for each in sorted(created, key=lambda each: each.name in FIXED)
-    ]
-    strict = Option("strict", kind=ArgumentType.FLAG, group="sloppy", help="leaderless: hints do not count")
+    options = []
+    for each in sorted(created, key=lambda each: each.name in FIXED):
+        option = replace(each, help=HELP.get(each.name, each.help))
+        if opposite := OPPOSITES.get(each.name):
+            options += [replace(option, group=opposite.group), opposite]
+        else:
+            options.append(option)
     force = "accept that leaderless reads may miss acknowledged writes; with -n, what the plan lists"
     planned = (
         replace(each, help=force if each.name == "force" else f"-n: {each.help}") for each in members.PLAN_OPTIONS
     )
-    options.insert(1 + next(at for at, each in enumerate(options) if each.group), strict)
     return (*options[: -len(FIXED)], *planned, *options[-len(FIXED) :])
 
 

@@ -56,6 +56,7 @@ COLUMNS = (
     Column("transactions", format_for_display=False),
     Column("ttl_ms", Shape.MILLIS, format_for_display=False),
     Column("quota_bytes", Shape.SIZE, title="quota", is_optional=True),
+    Column("hash_tags", title="hash tags", is_optional=True),
 )
 
 
@@ -72,6 +73,7 @@ def create(context: Context, parsed: Parsed) -> CliResult:
             mode=mode,
             replicas=replicas,
             partitions=parsed.number("partitions") or 0,
+            hash_tags=parsed.flag("hash_tags"),
             value_bytes_max=parsed.number("value_bytes_max") or 0,
             history_versions=parsed.number("history_versions"),
             history_seconds=whole_seconds(context, parsed.seconds("history")),
@@ -87,6 +89,8 @@ def create(context: Context, parsed: Parsed) -> CliResult:
     levels = f" r={made.read_quorum} w={made.write_quorum}" if made.is_leaderless else ""
     partitions = format_count(made.partitions, "partition")
     message = f"OK  keyspace {made.name}: {made.mode} mode, n={made.replicas}{levels}, {partitions}"
+    if made.hash_tags:
+        message += ", hash tags"
     return DoneResult(message=message, facts=facts_of(made), raw=made.name, notes=warnings_of(made))
 
 
@@ -131,7 +135,7 @@ def _row(info: Any) -> tuple[Any, ...]:
         led = (None, info.read_quorum, info.write_quorum, info.conflicts)
         history = (None, None, info.sloppy)
     sent = (info.topology or None, info.hub or None, None if info.is_leaderless else info.transactions)
-    last = (info.id, *sent, info.ttl_ms or None, info.quota_bytes or None)
+    last = (info.id, *sent, info.ttl_ms or None, info.quota_bytes or None, info.hash_tags)
     return (info.name, info.mode, info.replicas, info.partitions, *led, info.value_bytes_max, *history, *last)
 
 
@@ -157,6 +161,7 @@ def describe(context: Context, parsed: Parsed) -> CliResult:
         "mode": info.mode,
         "replicas": f"{info.replicas} of each partition",
         "partitions": str(info.partitions),
+        **({"hash tags": "keys with the same text in braces share a partition"} if info.hash_tags else {}),
         **(_leaderless_facts(info) if info.is_leaderless else _leader_mode_facts(info)),
         "values": f"up to {size(info.value_bytes_max)}",
         **({"ttl": f"{span(info.ttl_ms / 1000)}   (of puts that have none)"} if info.ttl_ms else {}),
@@ -364,6 +369,11 @@ COMMANDS = (
                 "partitions",
                 kind=ArgumentType.NUMBER,
                 help="number of partitions, a power of two (default 8; without a leader 1 if every node has a replica)",
+            ),
+            Option(
+                "hash_tags",
+                kind=ArgumentType.FLAG,
+                help="keys with the same text in braces, such as {ann}:cart and {ann}:orders, share a partition",
             ),
             Option("value_bytes_max", kind=ArgumentType.SIZE, help="maximum size of a value (default 1MiB)"),
             Option("ttl", kind=ArgumentType.DURATION, help="time to live of puts that have none; 0: they never expire"),

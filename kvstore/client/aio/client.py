@@ -40,7 +40,6 @@ from kvstore.client.rpc.status_reports import fetch_reports
 from kvstore.client.rpc.transport import NetworkTransport, Transport
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.mode_names import MODE_ALIASES
 from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.core.text_format import format_names
@@ -204,6 +203,7 @@ class AsyncClient(AsyncSpace[bytes]):
         mode: ReplicationMode = "leader",
         replicas: int = 0,
         partitions: int = 0,
+        hash_tags: bool = False,
         value_bytes_max: int = 0,
         history_versions: int | None = None,
         history_seconds: int | None = None,
@@ -229,6 +229,9 @@ class AsyncClient(AsyncSpace[bytes]):
         `replicas` nodes. With `if_absent` an existing keyspace of that name is returned unchanged. Puts without
         a ttl get `ttl`. Soon after the keyspace has reached `quota_bytes`, all writes but deletes raise StorageFull.
 
+        With `hash_tags`, keys that have the same text in braces, such as `{ann}:cart` and `{ann}:orders`, share a
+        partition. So they can be in one atomic batch, and a scan of the prefix `{ann}` asks only that partition.
+
         Leader mode: `acks` is the default acknowledgement level of writes, `transactions` the default strategy of
         transactions (`optimistic` or `pessimistic`). Old versions of a key are kept while they are among the newest
         `history_versions` and were replaced less than `history_seconds` ago.
@@ -252,6 +255,7 @@ class AsyncClient(AsyncSpace[bytes]):
             mode=MODE_ALIASES.get(str(mode), mode),
             replicas=check_count("replicas", replicas),
             partitions=check_count("partitions", partitions),
+            hash_tags=hash_tags,
             value_bytes_max=check_count("value_bytes_max", value_bytes_max),
             acks=acks,
             if_absent=if_absent,
@@ -267,10 +271,10 @@ class AsyncClient(AsyncSpace[bytes]):
         )
         if acks and not write_quorum:
             check_acks_apply(request.mode)
-        has_limits = request.ttl_ms or request.quota_bytes  # an older node would ignore them
-        if has_limits and self._runtime.cluster_map.level < GROUPS_LEVEL:
-            await fetch_ring(self._runtime, self._deadline(timeout))
-            require_level(Feature.KEYSPACE_LIMITS, self._runtime.cluster_map.level)
+        if request.ttl_ms or request.quota_bytes:
+            await self._require(Feature.KEYSPACE_LIMITS, self._deadline(timeout))
+        if hash_tags:
+            await self._require(Feature.HASH_TAGS, self._deadline(timeout))
         if history_versions is not None:
             request.history_versions = check_count("history_versions", history_versions)
         if history_seconds is not None:
@@ -281,10 +285,17 @@ class AsyncClient(AsyncSpace[bytes]):
         report_unmet_settings(request, info)
         return info
 
+    async def _require(self, feature: Feature, deadline: float) -> None:
+        """Raise NotYetAvailable unless the cluster has a feature. An older node would ignore its setting."""
+        if self._runtime.cluster_map.level < feature.level:
+            await fetch_ring(self._runtime, deadline)
+            require_level(feature, self._runtime.cluster_map.level)
+
     async def alter_keyspace(
         self,
         name: str,
         *,
+        hash_tags: bool | None = None,
         value_bytes_max: int | None = None,
         history_versions: int | None = None,
         history_seconds: int | None = None,
@@ -307,7 +318,8 @@ class AsyncClient(AsyncSpace[bytes]):
 
         The mode and the partitions never change; `cluster.set_replicas` changes the number of replicas. A longer
         history begins with the change. `conflicts` can change between `siblings` and merge functions, and from one CRDT
-        type to all. A new `ttl` applies to later puts; 0 removes it, or the quota.
+        type to all. A new `ttl` applies to later puts; 0 removes it, or the quota. `hash_tags` can change while the
+        keyspace has one partition.
 
         Leaderless reads keep finding every acknowledged write if r + w > n before and after: a smaller quorum takes
         effect after all nodes have the larger ones, and a smaller read quorum after a repair. `force` skips that, and
@@ -326,6 +338,7 @@ class AsyncClient(AsyncSpace[bytes]):
         request = build_message(
             admin_pb2.AlterKeyspaceRequest,
             name=name,
+            hash_tags=hash_tags,
             acks=acks,
             sloppy=sloppy,
             conflicts=conflicts,
@@ -342,6 +355,8 @@ class AsyncClient(AsyncSpace[bytes]):
         deadline = self._deadline(timeout)
         if acks and not write_quorum:
             check_acks_apply((await self.describe_keyspace(name, timeout=timeout)).mode)
+        if hash_tags:
+            await self._require(Feature.HASH_TAGS, deadline)
         changed = await call_admin(self._runtime, request, deadline, repeatable=True)
         await fetch_ring(self._runtime, deadline, latest=True)
         return KeyspaceInfo.of(changed)

@@ -1,6 +1,8 @@
 """The manifest of a backup: its keyspaces, and the blocks of each partition. It is written last.
 
 NAME/manifest.json := {"format": 1, "checksum": CRC-32 of the text of `backup`, "backup": Manifest}
+
+A backup has format 2 if one of its keyspaces has hash tags. All others keep format 1, which older versions read.
 """
 
 from typing import Final, Literal, NamedTuple
@@ -13,6 +15,7 @@ from kvstore.core.access.state import Access
 from kvstore.core.errors import BackupError
 
 FORMAT: Final = 1
+HASH_TAGS_FORMAT: Final = 2
 FILE_NAME: Final = "manifest.json"
 
 Setting = str | int | bool
@@ -50,6 +53,10 @@ class KeyspaceCopy(msgspec.Struct, frozen=True):
     settings: dict[str, Setting]
     """Fields of `CreateKeyspaceRequest` in admin.proto."""
     partitions: list[PartitionCopy]
+
+    @property
+    def hash_tags(self) -> bool:
+        return bool(self.settings.get("hash_tags"))
 
 
 class Manifest(msgspec.Struct, frozen=True):
@@ -90,7 +97,8 @@ class _Envelope(_Format):
 def write_manifest(target: Target, manifest: Manifest) -> None:
     """Raises BackupError."""
     body = msgspec.json.encode(manifest)
-    target.write(f"{manifest.name}/{FILE_NAME}", msgspec.json.encode(_Envelope(FORMAT, crc32(body), msgspec.Raw(body))))
+    number = HASH_TAGS_FORMAT if any(keyspace.hash_tags for keyspace in manifest.keyspaces) else FORMAT
+    target.write(f"{manifest.name}/{FILE_NAME}", msgspec.json.encode(_Envelope(number, crc32(body), msgspec.Raw(body))))
 
 
 def read_manifest(target: Target, name: str) -> Manifest:
@@ -99,10 +107,10 @@ def read_manifest(target: Target, name: str) -> Manifest:
     data, shown = target.read(path), target.describe(path)
     try:
         number = msgspec.json.decode(data, type=_Format).format
-        if number != FORMAT:
+        if not FORMAT <= number <= HASH_TAGS_FORMAT:
             raise BackupError(
-                f"{shown} has format {number}, and this version of kvstore reads format {FORMAT}: use the version "
-                "that wrote it"
+                f"{shown} has format {number}, and this version of kvstore reads formats up to {HASH_TAGS_FORMAT}: "
+                "use the version that wrote it"
             )
         envelope = msgspec.json.decode(data, type=_Envelope)
         if crc32(envelope.backup) != envelope.checksum:

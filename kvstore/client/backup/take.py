@@ -398,7 +398,7 @@ class BackupRun:
             if keyspace_id in self._keyspaces:
                 continue
             before = self._parent.keyspace(keyspace_id) if self._parent is not None else None
-            if before and (before.settings["mode"], len(before.partitions)) != (route.info.mode, len(route.groups)):
+            if before and not _has_same_layout(before, route.info):
                 before = None  # after a restore of older disks, another keyspace has its id
             self._keyspaces[keyspace_id] = [
                 PartitionJob(route.info, number, group, before.partitions[number] if before else None)
@@ -505,9 +505,16 @@ class BackupRun:
         )  # fmt: skip
 
 
+def _has_same_layout(copy: KeyspaceCopy, info: KeyspaceInfo) -> bool:
+    """Return whether a keyspace has the mode of a copy, and each key in the same partition."""
+    hashes_alike = copy.hash_tags == info.hash_tags or info.partitions == 1
+    return copy.settings["mode"] == info.mode and len(copy.partitions) == info.partitions and hashes_alike
+
+
 def _settings_of(info: KeyspaceInfo) -> dict[str, Setting]:
     """Return the arguments with which the keyspace can be created again."""
     fields = pb.CreateKeyspaceRequest.DESCRIPTOR.fields_by_name
-    return {
-        name: getattr(info, name) for name in fields if name not in ("name", "is_incomplete") and hasattr(info, name)
-    }
+    omitted = {"name", "is_incomplete"}
+    if not info.hash_tags:
+        omitted.add("hash_tags")  # older versions refuse to restore a setting that they do not know
+    return {name: getattr(info, name) for name in fields if name not in omitted and hasattr(info, name)}

@@ -63,6 +63,7 @@ class BaseClient(Space[bytes]):
         mode: ReplicationMode = "leader",
         replicas: int = 0,
         partitions: int = 0,
+        hash_tags: bool = False,
         value_bytes_max: int = 0,
         history_versions: int | None = None,
         history_seconds: int | None = None,
@@ -88,6 +89,9 @@ class BaseClient(Space[bytes]):
         `replicas` nodes. With `if_absent` an existing keyspace of that name is returned unchanged. Puts without
         a ttl get `ttl`. Soon after the keyspace has reached `quota_bytes`, all writes but deletes raise StorageFull.
 
+        With `hash_tags`, keys that have the same text in braces, such as `{ann}:cart` and `{ann}:orders`, share a
+        partition. So they can be in one atomic batch, and a scan of the prefix `{ann}` asks only that partition.
+
         Leader mode: `acks` is the default acknowledgement level of writes, `transactions` the default strategy of
         transactions (`optimistic` or `pessimistic`). Old versions of a key are kept while they are among the newest
         `history_versions` and were replaced less than `history_seconds` ago.
@@ -111,6 +115,7 @@ class BaseClient(Space[bytes]):
                 mode=mode,
                 replicas=replicas,
                 partitions=partitions,
+                hash_tags=hash_tags,
                 value_bytes_max=value_bytes_max,
                 history_versions=history_versions,
                 history_seconds=history_seconds,
@@ -133,6 +138,7 @@ class BaseClient(Space[bytes]):
         self,
         name: str,
         *,
+        hash_tags: bool | None = None,
         value_bytes_max: int | None = None,
         history_versions: int | None = None,
         history_seconds: int | None = None,
@@ -155,7 +161,8 @@ class BaseClient(Space[bytes]):
 
         The mode and the partitions never change; `cluster.set_replicas` changes the number of replicas. A longer
         history begins with the change. `conflicts` can change between `siblings` and merge functions, and from one CRDT
-        type to all. A new `ttl` applies to later puts; 0 removes it, or the quota.
+        type to all. A new `ttl` applies to later puts; 0 removes it, or the quota. `hash_tags` can change while the
+        keyspace has one partition.
 
         Leaderless reads keep finding every acknowledged write if r + w > n before and after: a smaller quorum takes
         effect after all nodes have the larger ones, and a smaller read quorum after a repair. `force` skips that, and
@@ -167,6 +174,7 @@ class BaseClient(Space[bytes]):
         return self._thread.run(
             self._inner.alter_keyspace(
                 name,
+                hash_tags=hash_tags,
                 value_bytes_max=value_bytes_max,
                 history_versions=history_versions,
                 history_seconds=history_seconds,

@@ -21,6 +21,7 @@ class Settings(Input):
     mode: Literal["leader", "multileader", "leaderless"] | None = None
     replicas: ReplicaCount | None = None
     partitions: Annotated[Integer, Meta(ge=1, le=PARTITIONS_MAX, description="A power of two.")] | None = None
+    hash_tags: Annotated[bool, Meta(description="Keys with the same text in braces share a partition.")] | None = None
     value_bytes_max: Annotated[Integer, Meta(ge=1, le=VALUE_BYTES_MAX)] | None = None
     history_versions: Annotated[Integer, Meta(ge=0, le=HISTORY_VERSIONS_MAX)] | None = None
     history_seconds: Annotated[Integer, Meta(ge=0, le=HISTORY_SECONDS_MAX)] | None = None

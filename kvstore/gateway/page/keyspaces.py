@@ -29,6 +29,7 @@ class KeyspaceRow(msgspec.Struct, frozen=True, kw_only=True):
     mode: str
     replicas: int
     partitions: int
+    hash_tags: bool
     conflicts: str
     """How concurrent writes are handled; empty in leader mode."""
     keeps_siblings: bool
@@ -97,6 +98,7 @@ class KeyspaceSource:
                 mode=(settings := keyspace.settings).mode,
                 replicas=settings.replicas,
                 partitions=len(keyspace.partitions),
+                hash_tags=settings.hash_tags,
                 conflicts="" if settings.mode == "leader" else settings.conflicts,
                 keeps_siblings=keeps_siblings(keyspace),
                 value_bytes_max=settings.value_bytes_max,

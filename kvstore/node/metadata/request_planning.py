@@ -54,6 +54,8 @@ def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: Limi
     settings = with_defaults(request.settings, state.nodes)
     if (settings.ttl_ms or settings.quota_bytes) and request.home is None:
         require_level(Feature.KEYSPACE_LIMITS, state.level)
+    if settings.hash_tags:
+        require_level(Feature.HASH_TAGS, state.level)
     if request.home is None and state.keyspaces.get(settings.name) is None:
         check_partition_limits(settings, state, limits)
     if state.level >= GROUPS_LEVEL and settings.mode == "leader" and request.home is None:

@@ -156,8 +156,14 @@ class AdminApi(AccessApi, BackupApi):
         check_founded(self._host.node.replicas.metadata)
         return self._ring().level
 
+    def _check_hash_tags(self, request: pb.CreateKeyspaceRequest | pb.AlterKeyspaceRequest) -> None:
+        """Raise NotYetAvailable while the leader of group 0 may be an older node, which would ignore the setting."""
+        if request.hash_tags:
+            require_level(Feature.HASH_TAGS, self._settled_level())
+
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
         check_founded(self._host.node.replicas.metadata)
+        self._check_hash_tags(request)
         settings = _decode_settings(
             request, tuple(node for node in self._ring().nodes.values() if node.may_hold_replicas)
         )
@@ -175,6 +181,7 @@ class AdminApi(AccessApi, BackupApi):
     async def alter_keyspace(self, request: pb.AlterKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
         require_level(Feature.ALTERING_KEYSPACES, self._settled_level())
         await self._wait_for_latest_ring(deadline_ms)
+        self._check_hash_tags(request)
         keyspace = await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).run(request)
         await self._wait_for_all_nodes(deadline_ms)
         return encode_keyspace(keyspace, self._host.node.leader_of)
@@ -406,6 +413,7 @@ def _decode_settings(request: pb.CreateKeyspaceRequest, nodes: tuple[NodeInfo, .
         transactions=request.transactions or STRATEGIES[0],
         ttl_ms=request.ttl_ms,
         quota_bytes=request.quota_bytes,
+        hash_tags=request.hash_tags,
         **given,
     )
 

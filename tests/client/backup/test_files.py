@@ -54,7 +54,7 @@ DAMAGES = {
     "manifest changed": ("manifest.json", lambda path: change(path, lambda it: it.replace(b"whole", b"W")), "checksum"),
     "manifest truncated": ("manifest.json", lambda path: change(path, lambda data: data[:50]), "is truncated"),
     "manifest foreign": ("manifest.json", lambda path: path.write_text('{"name": "app"}'), "is not the manifest of a"),
-    "manifest newer": ("manifest.json", lambda path: path.write_text('{"format": 2}'), "has format 2"),
+    "manifest newer": ("manifest.json", lambda path: path.write_text('{"format": 99}'), "has format 99"),
 }  # fmt: skip
 
 

@@ -74,7 +74,11 @@ function row(keyspace) {
   const missing = h("span.muted", keyspace.is_available && keyspace.readable.length ? "counting" : NONE);
   return [
     h("a.name", { href: linkTo(name) }, name),
-    [keyspace.mode, keyspace.conflicts && h("span.tag", keyspace.conflicts)],
+    [
+      keyspace.mode,
+      keyspace.conflicts && h("span.tag", keyspace.conflicts),
+      keyspace.hash_tags && h("span.tag", "hash tags"),
+    ],
     counted ? keysText(counted) : missing,
     [counted ? sizeText(counted) : missing.cloneNode(true), quota > 0 && h("span.muted.wide", ` of ${size(quota)}`)],
     number(keyspace.replicas),

@@ -98,6 +98,8 @@ _CHANGES: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
 
 def encode_change(change: Change) -> bytes:
     body = _ENCODER.encode(change)
+    if isinstance(change, CreateKeyspace | CreateInGroups | AlterKeyspace) and change.settings.hash_tags:
+        return format_levels.mark(format_levels.Feature.HASH_TAGS.level, body)
     if isinstance(change, SplitChange):
         return format_levels.mark(format_levels.Feature.SPLITS.level, body)
     if isinstance(change, GroupChange):

@@ -126,6 +126,8 @@ def resized_groups(
 def plan_alteration(state: Metadata, change: AlterKeyspace) -> AlterKeyspace:
     """Check a change of settings. Raises NotYetAvailable, UnknownKeyspace, Unavailable or InvalidRequest."""
     require_level(Feature.ALTERING_KEYSPACES, state.level)
+    if change.settings.hash_tags:
+        require_level(Feature.HASH_TAGS, state.level)
     members = [node.id for node in state.nodes if node.is_member]
     check_alteration(_keyspace_to_alter(state, change), change.settings, members)
     return change
