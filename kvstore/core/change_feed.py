@@ -170,7 +170,7 @@ class Cursor(NamedTuple):
             )
         if self.keyspace != keyspace or not {group for group, _ in self.positions} >= set(groups):
             raise InvalidRequest(
-                "the cursor is of another keyspace, of a dropped or replaced one, or of a single key: "
+                "the cursor is of another keyspace, of a dropped or replaced one, or of a single key or hash tag: "
                 "take one from this watch"
             )
 

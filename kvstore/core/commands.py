@@ -325,13 +325,16 @@ def command_for(key: bytes, value: bytes | None, expires: int) -> Command:
     return Command(0, _DELETE, key) if value is None else Command(0, _PUT_UNTIL, key, value, ttl_ms=expires)
 
 
-def alternative_to_atomic(mode: str) -> str:
-    """Return what to use instead of an atomic batch for keys of several partitions, in a keyspace of this mode."""
+def alternative_to_atomic(mode: str, hash_tags: bool) -> str:
+    """Return what to do about an atomic batch with keys of several partitions, in a keyspace with these settings."""
+    tags = "give the keys the same hash tag, as in {ann}:cart and {ann}:orders"
+    if not hash_tags:
+        tags = f"create a keyspace with hash_tags (--hash-tags) and {tags}"
     if mode == "leader":
-        return "a transaction writes keys of several partitions together"
+        return f"a transaction writes keys of several partitions together; or {tags}"
     return (
-        f"in {mode} mode no batch is atomic across partitions: use a batch that is not atomic, a keyspace with one "
-        "partition, or transactions in a keyspace with a leader"
+        f"in {mode} mode no batch is atomic across partitions: {tags}; or use a batch that is not atomic, a keyspace "
+        "with one partition, or transactions in a keyspace with a leader"
     )
 
 

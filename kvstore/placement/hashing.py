@@ -16,6 +16,7 @@ from mmh3 import mmh3_x64_128_utupledigest
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import PartitionId
 from kvstore.core.limits import PARTITIONS_MAX
+from kvstore.core.ranges import range_after
 
 HASH_BITS: Final = 64
 _SEED_MASK: Final = (1 << 32) - 1
@@ -102,6 +103,21 @@ def partitions_of(keys: Iterable[bytes], partitions: int, hash_tags: bool) -> li
     shift = HASH_BITS + 1 - partitions.bit_length()
     parts = map(hashed_part, keys) if hash_tags else keys
     return [hashed >> shift for hashed, _ in map(mmh3_x64_128_utupledigest, parts)]
+
+
+def partitions_in(start: bytes, end: bytes, partitions: int, hash_tags: bool) -> Sequence[int]:
+    """Return the partitions that may have keys from `start` to before `end` (empty: to the end).
+
+    It is only one if all these keys begin with the same text up to the end of a tag.
+
+    >>> [len(partitions_in(b"{ann}:a", end, 8, hash_tags=True)) for end in (b"{ann}:z", b"{bob}", b"")]
+    [1, 8, 8]
+    """
+    if hash_tags and hash_tag(start):
+        tag_end = start.index(b"}", start.index(b"{")) + 1
+        if end and end <= range_after(start[:tag_end]):
+            return [partition_of(start, partitions, hash_tags)]
+    return range(partitions)
 
 
 def first_key_outside(keys: Sequence[bytes], partition: int, partitions: int, hash_tags: bool) -> bytes | None:

@@ -289,7 +289,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         if self._assignment is not None:
             return
         self._route_found = route = await self._route(self._deadline(None))
-        groups = [route.group_of(self._key_or_prefix)] if self._is_key else list(route.groups)
+        groups = [route.group_of(self._key_or_prefix)] if self._is_key else route.groups_under(self._key_or_prefix)
         polls = self._polls_of(route, [])
         if self._since is not None:
             self._since.check(route.timeline, route.info.id, groups)

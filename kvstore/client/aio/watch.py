@@ -144,7 +144,7 @@ class AsyncWatch(KeyspaceView[V]):
         if self._polls is not None and self._client == client:
             return
         self._route_found = route = await self._route(self._deadline(None))
-        groups = [route.group_of(self._key_or_prefix)] if self._is_key else list(route.groups)
+        groups = [route.group_of(self._key_or_prefix)] if self._is_key else route.groups_under(self._key_or_prefix)
         polls = self._polls_of(route, groups)
         if self._cursor is not None and self._client != client:
             self._scan = None  # after a fork both processes continue from the parent's position

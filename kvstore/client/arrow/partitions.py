@@ -63,12 +63,13 @@ async def _probe(view: KeyspaceView[Any], route: Route, what: Range, as_of: int)
     """Read one key of the range at each leader, as of a stamp (0: the present). Return their positions."""
     page = pb.Page(start=what.start, end=what.end, limit=1, keys_only=True, level=pb.READ_LEVEL_SNAPSHOT, as_of=as_of)
     tracker = SessionTracker()
-    calls = [ScanPageCall(route, group, view._deadline(None), page, tracker) for group in route.groups]
+    groups = route.groups_in(what.start, what.end)
+    calls = [ScanPageCall(route, group, view._deadline(None), page, tracker) for group in groups]
     answers = [call.create_future(view._runtime.loop) for call in calls]
     for call in calls:
         view._runtime.dispatcher.enqueue(call)
     await gather(*answers)
-    return {group: encode_context(tracker.state.positions.get(group, {})) for group in route.groups}
+    return {group: encode_context(tracker.state.positions.get(group, {})) for group in groups}
 
 
 async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool | None) -> ReadPlan:
@@ -81,7 +82,7 @@ async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool
     if snapshot:
         options._reject_snapshot(route.info)
     if snapshot is False or route.is_causal:
-        return ReadPlan(what, dict.fromkeys(route.groups, b""), None)
+        return ReadPlan(what, dict.fromkeys(route.groups_in(what.start, what.end), b""), None)
     with _explained():
         if not as_of:
             await _probe(view, route, what, 0)

@@ -226,7 +226,7 @@ class Bulk:
                 raise InvalidRequest(
                     f"an atomic batch needs all its keys in one partition, but {writes.keys[0]!r} lies in p{first:02d} "
                     f"and {key!r} in p{partition:02d} of keyspace {name!r} (see `where(key)`); "
-                    + alternative_to_atomic(self._route.info.mode)
+                    + alternative_to_atomic(self._route.info.mode, self._route.info.hash_tags)
                 )
         check_atomic_size(len(writes.keys), writes.weight)
 

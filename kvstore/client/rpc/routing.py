@@ -21,9 +21,17 @@ from kvstore.client.records import WRITE_ACKS, KeyspaceInfo, Partition
 from kvstore.core.errors import NotConnected, PermissionDenied, UnknownKeyspace, WrongCluster, WrongTimeline
 from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.ranges import range_after
 from kvstore.core.text_format import format_names, quoted
 from kvstore.core.vector_clocks import NO_NAMES, ActorNames
-from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, partitions_of, placement_hash
+from kvstore.placement.hashing import (
+    HASH_BITS,
+    key_hash,
+    partition_of_hash,
+    partitions_in,
+    partitions_of,
+    placement_hash,
+)
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import KeyLocation
 from kvstore.v1 import ring_pb2
@@ -180,6 +188,14 @@ class Route:
 
     def group_of(self, key: bytes) -> GroupId:
         return self.groups[placement_hash(key, self.info.hash_tags) >> self.shift]
+
+    def groups_in(self, start: bytes, end: bytes) -> list[GroupId]:
+        """Return the partitions that may have keys of a range: all, unless the range is within one hash tag."""
+        return [self.groups[number] for number in partitions_in(start, end, len(self.groups), self.info.hash_tags)]
+
+    def groups_under(self, prefix: bytes) -> list[GroupId]:
+        """Return the partitions that may have keys with a prefix."""
+        return self.groups_in(prefix, range_after(prefix))
 
     def __repr__(self) -> str:
         return f"<Route {self.info}{'' if self.is_valid else ' (dropped)'}>"

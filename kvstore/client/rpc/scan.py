@@ -3,7 +3,7 @@
 A scan is not a snapshot of the cluster: each page shows its partition at the time when the page is read.
 
 Most scans are short. So if one Raft group carries all partitions, its leader merges the first page, and only the rest
-of the range is read from each partition.
+of the range is read from each partition. A range within one hash tag is read only from the partition of that tag.
 
 The history of a key is read in pages, too.
 """
@@ -126,8 +126,9 @@ class ScanCursor:
         """Return the rows of a merged page, if there is one, and request what follows from each partition."""
         route = self.route = await self._find_route(self._deadline())
         self._mode = self.options.read_mode(route.info, route.timeline)
-        may_merge = self.may_begin_merged and 1 < len(route.groups) <= MERGED_PARTITIONS_MAX and self._mode == LATEST
-        target = route.common_target(route.groups) if may_merge and not route.is_causal else None
+        groups = self._groups_in_range = route.groups_in(self._range.start, self._range.end)
+        may_merge = self.may_begin_merged and 1 < len(groups) <= MERGED_PARTITIONS_MAX and self._mode == LATEST
+        target = route.common_target(groups) if may_merge and not route.is_causal else None
         merged = None if target is None else await self._request_merged_page(target)
         rows, start = merged or ([], self._range.start)
         self._left -= min(len(rows), self._left)
@@ -150,22 +151,22 @@ class ScanCursor:
         return future
 
     def _begin_partitions(self) -> PageMerger[Row]:
-        self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self.route.groups))))
-        first_bytes = (self._runtime.scan_bytes or FIRST_PAGES_BYTES) // len(self.route.groups)
+        self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self._groups_in_range))))
+        first_bytes = (self._runtime.scan_bytes or FIRST_PAGES_BYTES) // len(self._groups_in_range)
         self._first_bytes = min(self._page_bytes, max(PAGE_BYTES_MIN, first_bytes))
-        self._first_share = page_limit(self._left, len(self.route.groups), 0)
+        self._first_share = page_limit(self._left, len(self._groups_in_range), 0)
         self._partitions = {group: self._pages(group) for group in self._groups()}
         return PageMerger(self._partitions)
 
     def _groups(self) -> Sequence[GroupId]:
-        return self.route.groups
+        return self._groups_in_range
 
     def _pages(self, group: GroupId) -> PartitionPages:
         return PartitionPages(group, self._request_page, self._range.start)
 
     def _page(self, group: GroupId, start: bytes) -> pb.Page:
         """Build the request for a page."""
-        what, limit = self._range, page_limit(self._left, len(self.route.groups), self._requested.get(group, 0))
+        what, limit = self._range, page_limit(self._left, len(self._groups_in_range), self._requested.get(group, 0))
         return pb.Page(
             start=start,
             end=what.end,
@@ -197,7 +198,7 @@ class ScanCursor:
         rows, resume = done.result()
         if resume and len(rows) != page.limit:
             size = next_page_bytes(page.bytes_max, self._runtime.clock() - requested_at, self._page_bytes)
-            self._sizes[group], self._runtime.scan_bytes = size, size * len(self.route.groups)
+            self._sizes[group], self._runtime.scan_bytes = size, size * len(self._groups_in_range)
 
     async def chunk(self) -> list[PageRow]:
         """Return the next rows in the order of their keys; empty at the end. Raises the errors of the partitions."""

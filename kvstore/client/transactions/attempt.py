@@ -375,11 +375,12 @@ class Attempt:
             return
         exclusive = any(name == route.info.name and key in keys for name, key in self._written)
         deadline, granted = min(deadline, self.expires_at), []
+        first, *others = route.groups_in(keys.start, keys.end)
         try:
             # Rivals wait in the first partition. With a request in each, they could fill the queue of the node.
-            await self._lock_range_in(route, route.groups[0], keys, deadline, exclusive)
+            await self._lock_range_in(route, first, keys, deadline, exclusive)
             self.check()
-            granted = [self._lock_range_in(route, group, keys, deadline, exclusive) for group in route.groups[1:]]
+            granted = [self._lock_range_in(route, group, keys, deadline, exclusive) for group in others]
             await gather(*granted)
         except PermissionDenied:  # a lock needs the right to write
             return

@@ -37,7 +37,8 @@ async def put_many(call: Call, request: pb.PutManyRequest) -> pb.PutManyReply:
 def _check_one_partition(versions: KeyspaceVersions, writes: list[BulkWrite]) -> None:
     count = len({versions.group_of(write.key) for write in writes})
     if count > 1:
-        remedy = alternative_to_atomic(versions.keyspace.settings.mode)
+        settings = versions.keyspace.settings
+        remedy = alternative_to_atomic(settings.mode, settings.hash_tags)
         raise InvalidRequest(f"an atomic batch stays in one partition; these keys are in {count}; {remedy}")
 
 

@@ -41,7 +41,7 @@ _ADVICE: Final = "continue from the last cursor, at another node if possible"
 
 async def watch(call: Call, request: pb.WatchRequest) -> AsyncGenerator[pb.WatchReply]:
     versions = call.versions_of(request.keyspace)
-    groups = [partition.group for partition in versions.keyspace.partitions]
+    groups = versions.groups_under(request.prefix)
     if request.HasField("key"):
         groups = [versions.group_of(request.key)]
     contact = _Contact(call.runtime, groups)
