@@ -6,5 +6,6 @@
 `nodes`         nodes of the other revision in the simulator
 
 All nodes begin with the other revision, and half of them are upgraded. From then on a restarted node changes its
-version. So every fault that ends a process is also an upgrade or a downgrade.
+version. So every fault that ends a process is also an upgrade or a downgrade. Upgraded nodes hold the format level,
+which would otherwise rise whenever all nodes happen to have the current version.
 """

@@ -8,6 +8,7 @@ clients.
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from random import Random
 from typing import Any, cast
 
@@ -180,6 +181,8 @@ def mixed_nodes(package: Package) -> Iterator[Counter[str]]:
         is_ours = (int(name[1:]) + starts[name]) % 2 == 0
         versions["ours" if is_ours else "other"] += 1
         if is_ours:
+            if starts[name] > 1 or config.cluster.join:  # a founder lets the level rise to that of the other version
+                config = replace(config, cluster=replace(config.cluster, hold_level=True))
             return Node(config, identity, engine, now, rng, *more)
         return cast(Node, OtherNode(package, config, identity, engine, now, rng))
 

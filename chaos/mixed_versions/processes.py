@@ -9,6 +9,8 @@ from chaos.mixed_versions.revisions import checkout, node_command
 from kvstore.local.cluster import NODE_COMMAND, Node, NodeLocation, ProcessCluster
 from kvstore.local.topology import Topology
 
+HOLDING_COMMAND = ("/usr/bin/env", "KVSTORE_NODE_CLUSTER_HOLD_LEVEL=true", *NODE_COMMAND)
+
 
 @contextmanager
 def mixed_cluster(
@@ -36,7 +38,7 @@ class MixedCluster(ProcessCluster):
 
     def start(self, n: Node, *, wait: bool = True, command: Sequence[str] | None = None) -> None:
         """Start a node in the other version, unless a command is given."""
-        other = () if self.is_upgraded(n) else NODE_COMMAND
+        other = () if self.is_upgraded(n) else HOLDING_COMMAND
         super().start(n, wait=wait, command=other if command is None else command)
 
     def is_upgraded(self, n: Node) -> bool:

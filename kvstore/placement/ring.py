@@ -77,7 +77,7 @@ class Ring:
         self.cluster = cluster
         self.timeline = timeline
         self.level = level
-        """The format level of the cluster (`core/format_levels.py`). Clients do not know it and have level 1 here."""
+        """The format level of the cluster (`core/format_levels.py`). A ring decoded from the wire has level 1."""
         self.nodes: Mapping[NodeId, NodeInfo] = MappingProxyType({node.id: node for node in nodes})
         self.keyspaces = keyspaces if isinstance(keyspaces, KeyspaceTable) else KeyspaceTable(keyspaces)
         self.groups = groups

@@ -101,7 +101,7 @@ def _check_cluster(metadata: Metadata, request: JoinRequest) -> None:
 def _check_level(group: MetadataGroup, request: JoinRequest) -> None:
     level = group.metadata.level
     if level < GROUPS_LEVEL and not group.is_level_blocked:
-        raise NotReady(f"the cluster is about to rise to format level {GROUPS_LEVEL}")
+        raise NotReady("the format level of the cluster is about to rise")
     require_level(Feature.JOINING, level)
     if request.newest_level < level:
         raise VersionSkew(

@@ -3,13 +3,15 @@
 The *format level* says which formats nodes may write and send. While it is held back, a node can be downgraded.
 
 With every heartbeat a node announces the newest level that it reads, and whether the level is held back there. The
-leader of group 0 checks at its own heartbeats whether all nodes are up and agree, and then proposes `RaiseLevel`.
+leader of group 0 checks at its own heartbeats whether all nodes are up and none holds the level. It then proposes
+`RaiseLevel` for the newest level that all of them read, which may be older than its own, and may skip a level.
 
 A hold is a row on each node's disk, and one node with it is enough. It is not replicated by group 0, because nodes of
 older versions could not apply such an entry. Instead, a node that starts takes the hold of any peer: it may just have
 been upgraded, or have lost its disk.
 
 An embedded database is raised when it is created, or when its hold is released: until then older versions can open it.
+A release counts only for the level that was the newest at that time.
 """
 
 import msgspec
@@ -28,7 +30,10 @@ from kvstore.placement.ring_plan import single_partitions
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import LEVEL_HOLD
 
-_RELEASED = with_checksum(b"released")
+
+def _released_row() -> bytes:
+    """Return the row that lets an embedded database rise to the newest level. Every other row is a hold."""
+    return with_checksum(b"released %d" % format_levels.NEWEST_LEVEL)
 
 
 class LevelStatus(msgspec.Struct, frozen=True):
@@ -56,7 +61,7 @@ class LevelRaise:
         self._is_embedded = config.is_embedded
         stored_hold = engine.get(LEVEL_HOLD)
         if stored_hold is not None:
-            liveness.holds_level = stored_hold != _RELEASED
+            liveness.holds_level = stored_hold != _released_row()
         else:
             group = replicas.raft_group(METADATA_GROUP)
             existed_before = group is not None and group.raft.last.index > 0
@@ -71,21 +76,22 @@ class LevelRaise:
         if held:
             out.batch.put(LEVEL_HOLD, with_checksum(b""))
         elif self._is_embedded:  # it may be closed before the level has risen
-            out.batch.put(LEVEL_HOLD, _RELEASED)
+            out.batch.put(LEVEL_HOLD, _released_row())
         else:
             out.batch.delete(LEVEL_HOLD)
         out.reply_after_fsync(handle, AdminResult())
 
     def on_heartbeat(self, out: StepOutput) -> None:
-        """Propose the newest level if this node leads group 0 and nothing prevents it."""
+        """Propose a newer level if this node leads group 0 and nothing prevents it."""
         if self._is_starting and self._liveness.identity.founded:
             self._take_hold_of_peers(out)
         group = self._replicas.get(METADATA_GROUP)
         if isinstance(group, MetadataGroup) and group.raft.is_leader and self._is_behind:
             self._replicas.touch(METADATA_GROUP)
-            group.is_level_blocked = bool(self._obstacles())
+            level = self._allowed_level()
+            group.is_level_blocked = level <= group.metadata.level
             if not group.is_level_blocked:
-                group.raise_level(out, format_levels.NEWEST_LEVEL)
+                group.raise_level(out, level)
 
     def _take_hold_of_peers(self, out: StepOutput) -> None:
         """Store a hold if one of the first heartbeats has it. Later ones could undo a release."""
@@ -99,16 +105,24 @@ class LevelRaise:
     def _is_behind(self) -> bool:
         return self._replicas.metadata.level < format_levels.NEWEST_LEVEL
 
+    def _allowed_level(self) -> int:
+        """Return the newest level that all nodes read; the present one if a node is down or holds it."""
+        peers = self._liveness.peers.values()
+        if self._liveness.holds_level or any(peer.holds_level or not peer.up for peer in peers):
+            return self._replicas.metadata.level
+        return min([format_levels.NEWEST_LEVEL, *(peer.newest_level for peer in peers)])
+
     def _obstacles(self) -> list[str]:
-        """Return why the level must not rise."""
+        """Return why the level does not rise to the newest one."""
         liveness = self._liveness
         found = [f"{liveness.identity.me} holds it back"] if liveness.holds_level else []
         for name, peer in liveness.peers.items():
             if not peer.up:
                 found.append(f"{name} is down")
-            elif peer.newest_level < format_levels.NEWEST_LEVEL:
+                continue
+            if peer.newest_level < format_levels.NEWEST_LEVEL:
                 found.append(f"{name} reads only level {peer.newest_level}")
-            elif peer.holds_level:
+            if peer.holds_level:
                 found.append(f"{name} holds it back")
         return found
 

@@ -8,7 +8,7 @@ from chaos.mixed_versions.revisions import checkout, node_command
 from kvstore.client.backup.catalog import Catalog
 from kvstore.client.backup.targets import open_target
 from kvstore.local import cluster_files
-from kvstore.local.cluster import ProcessCluster
+from kvstore.local.cluster import NODE_COMMAND, ProcessCluster
 from kvstore.local.topology import Topology
 from kvstore.system.processes import facts_of
 from kvstore.tls.certificate_folder import make_certificates
@@ -21,8 +21,8 @@ MODES = ("leader", "multileader", "leaderless")
 ROWS = {b"key%03d" % number: bytes(1_000) for number in range(200)}
 
 
-def restart_with_tls(cluster, folder, released):
-    """Return the URL for root. n2 gets the released version."""
+def restart_with_tls(cluster, folder):
+    """Return the URL for root. n2 keeps the released version."""
     make_certificates(folder, {node: [] for node in cluster.nodes}, ["root"], 90)
     cluster.kill(*cluster.nodes)
     url = f"kvs{cluster.url[2:]}/?ca={folder}/ca.pem&cert={folder}/client-root.pem&key={folder}/client-root.key"
@@ -30,7 +30,7 @@ def restart_with_tls(cluster, folder, released):
         with cluster_files.config_file(cluster.folder, node).open("a") as file:
             own = folder / f"node-{node}"
             file.write(f'\n[tls]\nca = "{folder}/ca.pem"\ncert = "{own}.pem"\nkey = "{own}.key"\n')
-        cluster.start(node, wait=False, command=released if node == "n2" else None)
+        cluster.start(node, wait=False, command=None if node == "n2" else NODE_COMMAND)
     return url
 
 
@@ -38,8 +38,8 @@ def test_another_node_completes_the_backup_of_a_killed_one(tmp_path):
     target = tmp_path / "backups"
     with (
         checkout(RELEASED) as tree,
-        ProcessCluster.create(Topology.plain(3)) as cluster,
-        kvstore.Client(restart_with_tls(cluster, tmp_path, node_command(tree)), timeout=TIMEOUT_S) as db,
+        ProcessCluster.create(Topology.plain(3), command=node_command(tree)) as cluster,
+        kvstore.Client(restart_with_tls(cluster, tmp_path), timeout=TIMEOUT_S) as db,
     ):
         eventually(lambda: db.status().healthy)
         for mode in MODES:
