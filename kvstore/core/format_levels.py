@@ -1,7 +1,8 @@
 """Format levels: which rows and log entries the nodes of a cluster may write.
 
-Level 1 is the format of commit 2c0d979; at level 2, groups carry many partitions. The cluster rises to a level when all
-its nodes read it (`kvstore/node/metadata/level_raise.py`); `Metadata.level` and `Ring.level` have the present one.
+Level 1 is the format of commit 2c0d979. At level 2, that of 57729df9, groups carry many partitions. Level 3 adds hash
+tags and splits. The cluster rises to a level when all its nodes read it (`kvstore/node/metadata/level_raise.py`);
+`Metadata.level` and `Ring.level` have the present one.
 
 A row or log entry that needs a later level begins with byte 0xC1 and that level. MessagePack never uses this byte, so a
 version that does not know the level refuses the record with VersionSkew and does not misread it.
@@ -19,6 +20,8 @@ tests replace it.
 Nodes announce it, so a release may have a number here only if it reads everything that later releases write at this
 level. A raised cluster cannot go back to releases without the level.
 """
+CLIENT_LEVEL = 3
+"""What this client announces: the newest level whose keyspaces it can use (`node/requests/older_clients.py`)."""
 _MARK = 0xC1
 
 

@@ -278,7 +278,8 @@ def keys_written(batch: LogBatch) -> list[bytes]:
 
 _SHORT_ARRAYS: Final = frozenset(bytes([0x90 + size]) for size in range(16))
 """The first byte of a MessagePack array of up to 15 elements; the next byte is the tag."""
-_CLIENT_TAGS: Final = (b"\x00", b"\x01", b"\x08")
+_PLAIN_TAGS: Final = (b"\x00", b"\x01")
+_CLIENT_TAGS: Final = (*_PLAIN_TAGS, b"\x08")
 """The batches in which `check` refuses everything that a client must not send."""
 _BATCHES: msgspec.msgpack.Decoder[AnyBatch] = msgspec.msgpack.Decoder(AnyBatch)
 _LOGGED: msgspec.msgpack.Decoder[LogBatch] = msgspec.msgpack.Decoder(LogBatch)
@@ -303,6 +304,18 @@ def _decode(decoder: "msgspec.msgpack.Decoder[T]", data: bytes, what: str) -> T:
 def decode_commit_results(data: bytes) -> list[Result | None]:
     """Decode the response to a CommitBatch. Raises MalformedFrame."""
     return _decode(_COMMIT_RESULTS, data, "a list of results")
+
+
+def partitions_of_commit(data: bytes) -> list[int]:
+    """Return the partitions that a Commit or CommitBatch names; none for other batches. Raises MalformedFrame."""
+    if data[:1] in _SHORT_ARRAYS and data[1:2] in _PLAIN_TAGS:
+        return []
+    match decode_any(data):
+        case CommitRequest(shares=shares):
+            return [partition for partition, _ in shares]
+        case CommitBatch(transactions=transactions):
+            return [partition for transaction in transactions for partition in transaction]
+    return []
 
 
 def check_client_batch(data: bytes) -> None:

@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, NotConnected, OutcomeUnknown
-from kvstore.core.ids import NodeId
+from kvstore.core.ids import Instant, NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import Answer, Failure, Request
@@ -66,7 +66,7 @@ class SimSession:
                 if not call.deadline_ms:
                     raise InvalidRequest("a call needs a deadline (deadline_ms)")
                 if self._older is not None:
-                    self._older.admit(decoded.group)
+                    self._older.admit(decoded)
             except KvError as error:
                 self._send_response(call.id, Failure.of(error))
                 continue
@@ -152,6 +152,9 @@ class SimHost:
         if self._machine.node is None:
             raise NotConnected(f"{self._machine.name} refuses the connection")
         return self._machine.node
+
+    def now(self) -> Instant:
+        return self._machine.clock.instant(self._machine.now)
 
     async def request(self, request: Request, deadline_ms: int) -> Answer:
         """Send a request to the node. Raises OutcomeUnknown if the process ends before it responds."""

@@ -369,17 +369,19 @@ class ScrubbedNode(_message.Message):
     def __init__(self, node: _Optional[str] = ..., failed: _Optional[str] = ..., rows: _Optional[int] = ..., bytes: _Optional[int] = ..., damaged: _Optional[int] = ..., mending: _Optional[int] = ..., ms: _Optional[int] = ...) -> None: ...
 
 class BackupMarkRequest(_message.Message):
-    __slots__ = ("group", "node", "closes")
+    __slots__ = ("group", "node", "closes", "level")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     CLOSES_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     group: int
     node: str
     closes: int
-    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., closes: _Optional[int] = ...) -> None: ...
+    level: int
+    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., closes: _Optional[int] = ..., level: _Optional[int] = ...) -> None: ...
 
 class BackupPageRequest(_message.Message):
-    __slots__ = ("group", "node", "start", "end", "bytes_max", "after", "digest", "others")
+    __slots__ = ("group", "node", "start", "end", "bytes_max", "after", "digest", "others", "level")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -388,6 +390,7 @@ class BackupPageRequest(_message.Message):
     AFTER_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     OTHERS_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     group: int
     node: str
     start: bytes
@@ -396,7 +399,8 @@ class BackupPageRequest(_message.Message):
     after: bytes
     digest: bytes
     others: bytes
-    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., bytes_max: _Optional[int] = ..., after: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., others: _Optional[bytes] = ...) -> None: ...
+    level: int
+    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., bytes_max: _Optional[int] = ..., after: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., others: _Optional[bytes] = ..., level: _Optional[int] = ...) -> None: ...
 
 class BackupLogRequest(_message.Message):
     __slots__ = ("group", "node", "after")

@@ -48,7 +48,7 @@ class SyncReplicas(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SyncHello(_message.Message):
-    __slots__ = ("cluster", "timeline", "keyspace", "name", "prefix", "session", "before", "stamp", "keyspace_id")
+    __slots__ = ("cluster", "timeline", "keyspace", "name", "prefix", "session", "before", "stamp", "keyspace_id", "hash_tags")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
@@ -58,6 +58,7 @@ class SyncHello(_message.Message):
     BEFORE_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
+    HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     timeline: int
     keyspace: str
@@ -67,4 +68,5 @@ class SyncHello(_message.Message):
     before: _containers.RepeatedScalarFieldContainer[int]
     stamp: int
     keyspace_id: int
-    def __init__(self, cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., keyspace: _Optional[str] = ..., name: _Optional[str] = ..., prefix: _Optional[bytes] = ..., session: _Optional[int] = ..., before: _Optional[_Iterable[int]] = ..., stamp: _Optional[int] = ..., keyspace_id: _Optional[int] = ...) -> None: ...
+    hash_tags: bool
+    def __init__(self, cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., keyspace: _Optional[str] = ..., name: _Optional[str] = ..., prefix: _Optional[bytes] = ..., session: _Optional[int] = ..., before: _Optional[_Iterable[int]] = ..., stamp: _Optional[int] = ..., keyspace_id: _Optional[int] = ..., hash_tags: _Optional[bool] = ...) -> None: ...

@@ -18,6 +18,7 @@ from kvstore.core.errors import (
     Unavailable,
     UnknownKeyspace,
 )
+from kvstore.core.format_levels import CLIENT_LEVEL
 from kvstore.v1 import admin_pb2 as pb
 
 T = TypeVar("T")
@@ -145,6 +146,8 @@ class Calls:
         request, began = type(call)(), self.runtime.clock()
         request.CopyFrom(call)  # type: ignore[arg-type]  # of the same type
         request.node = node
+        if isinstance(request, pb.BackupMarkRequest | pb.BackupPageRequest):
+            request.level = CLIENT_LEVEL
         try:
             reply = await self._batches.call(request, began + self._attempt_s)
         except KvError as error:

@@ -31,8 +31,8 @@ from kvstore.client.rpc.transport import (
     decode_error,
 )
 from kvstore.client.rpc.write_attempts import WAITING_READ_MS_MIN, SlowCoordinator, attempt_s
-from kvstore.core import format_levels
 from kvstore.core.errors import InvalidRequest, KvError, WrongCluster, WrongTimeline
+from kvstore.core.format_levels import CLIENT_LEVEL
 from kvstore.core.remote_clock import RemoteClock
 from kvstore.v1 import kv_pb2 as pb
 
@@ -150,7 +150,7 @@ class NodeConnection:
             timeline=known.timeline,
             software=SOFTWARE,
             wants_ring_deltas=True,
-            level=format_levels.NEWEST_LEVEL,
+            level=CLIENT_LEVEL,
         )
 
     def put(self, batch: RequestBatch) -> None:

@@ -4,19 +4,24 @@ Such a client hashes whole keys. In a keyspace with hash tags it would ask the w
 silently miss its events. So the node refuses it there.
 
 It also takes a split keyspace for one that was dropped and created again. So each node remembers which keyspaces its
-older clients use, and a split does not go on while there are any. One that first uses a keyspace after its split works.
+older clients use, and a split does not go on while there are any. One that first uses a keyspace after its split works,
+except in a consumer group: it would not find the positions from before the split.
 
-Only sessions count. For single gRPC calls, HTTP and Redis, the node itself finds the partitions.
+Sessions and backups count. For single gRPC calls, HTTP and Redis, the node itself finds the partitions.
 """
 
+import re
 from collections.abc import Callable
 from math import ceil
 from typing import Final, NamedTuple
 
-from kvstore.core.errors import VersionSkew
+from kvstore.core.errors import InvalidRequest, VersionSkew
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import GroupId, KeyspaceId, Millis
 from kvstore.core.text_format import format_names, quoted
+from kvstore.core.transaction_messages import partitions_of_commit
+from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.node.requests.messages import DataRequest, PageRequest, WriteRequest
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace
 
@@ -24,6 +29,7 @@ REMEMBERED_MINUTES: Final = 15
 """For this long after the end of its connection, a client may be about to connect again."""
 DISCONNECTED_MAX: Final = 8
 """How many disconnected clients are remembered for each keyspace. The latest one determines how long a split waits."""
+_WATCHED_ID: Final = re.compile(rb"(\d{1,10})/")
 _MINUTE_MS: Final = 60_000
 
 
@@ -32,13 +38,26 @@ def is_older(level: int) -> bool:
     return level < Feature.HASH_TAGS.level
 
 
-def refuse_hash_tags(keyspace: Keyspace) -> None:
-    """Raise VersionSkew if an older client cannot use the keyspace. Released clients do not retry this error."""
-    if keyspace.settings.hash_tags:
-        raise VersionSkew(
-            f"keyspace {quoted(keyspace.name)} has hash tags, which this client does not know: upgrade its kvstore "
-            "package; nothing was done"
-        )
+def check_offline_copy(keyspace: Keyspace, *, knows_id: bool, has_hash_tags: bool) -> None:
+    """Refuse an offline leader whose folder may have keys in other partitions than the cluster.
+
+    Raises InvalidRequest, because released leaders would dial again after VersionSkew.
+    """
+    if keyspace.settings.hash_tags and not has_hash_tags and len(keyspace.partitions) > 1:
+        reason = "has hash tags"
+    elif keyspace.ancestors and not knows_id:
+        reason = "was split"
+    else:
+        return
+    raise InvalidRequest(
+        f"keyspace {quoted(keyspace.name)} {reason}, and this folder was made by a version that cannot follow that; "
+        "its data is kept. Upgrade the kvstore package, and join from an empty folder"
+    )
+
+
+def _refusal(keyspace: Keyspace, reason: str) -> VersionSkew:
+    """Return an error that both released clients raise at once, without a retry."""
+    return VersionSkew(f"keyspace {quoted(keyspace.name)} {reason}: upgrade its kvstore package; nothing was done")
 
 
 class OlderClient(NamedTuple):
@@ -64,13 +83,37 @@ class OlderSession:
         self._keyspaces = keyspaces
         self._sees = sees
 
-    def admit(self, partition: GroupId) -> None:
+    def admit(self, request: DataRequest) -> None:
+        """Record a request. Raises VersionSkew if this client cannot make it correctly, or MalformedFrame."""
+        self.use(request.group)
+        if isinstance(request, WriteRequest):
+            for partition in partitions_of_commit(request.commands):  # they may be in other keyspaces
+                self.use(GroupId(partition))
+        elif isinstance(request, PageRequest):
+            self._check_consumer_group(request)
+
+    def _check_consumer_group(self, page: PageRequest) -> None:
+        """Refuse to read the positions of a group, whose keys begin with the id of a keyspace that was split."""
+        keyspaces = self._keyspaces()
+        place = keyspaces.place_of(page.group)
+        if place is None or place.keyspace.name != WATCH_GROUPS:
+            return
+        found = _WATCHED_ID.match(page.start)
+        watched = keyspaces.by_id(KeyspaceId(int(found[1]))) if found else None
+        if watched is None or not self._sees(watched.name):
+            return
+        if watched.ancestors:
+            raise _refusal(watched, "was split, and a consumer group of this client would skip events")
+        self.use(watched.first_partition)  # also for a member that has no partition to read yet
+
+    def use(self, partition: GroupId) -> None:
         """Record a call to a partition. Raises VersionSkew if its keyspace has hash tags."""
         keyspaces = self._keyspaces()
         place = keyspaces.place_of(partition)
         if place is None or not self._sees(place.keyspace.name):
             return  # the call fails for that reason
-        refuse_hash_tags(place.keyspace)
+        if place.keyspace.settings.hash_tags:
+            raise _refusal(place.keyspace, "has hash tags, which this client does not know")
         self.used.add(place.keyspace.id)
         if len(self.used) > 2 * len(keyspaces):
             self.used = set(filter(keyspaces.by_id, self.used))
@@ -102,6 +145,14 @@ class OlderClients:
         keyspaces = self._keyspaces()
         if len(self._disconnected) > 2 * len(keyspaces):
             self._disconnected = {each: left for each, left in self._disconnected.items() if keyspaces.by_id(each)}
+
+    def admit_single_call(self, client: OlderClient, partition: GroupId, now: Millis) -> None:
+        """Record a call that has no session. Raises VersionSkew if its keyspace has hash tags."""
+        session = self.connect(client)
+        try:
+            session.use(partition)
+        finally:
+            self.disconnect(session, now)
 
     def obstacle(self, keyspace: KeyspaceId, now: Millis) -> str:
         """Name the older clients that use or have lately used a keyspace, and say what to do. Empty without any."""

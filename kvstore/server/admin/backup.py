@@ -16,6 +16,9 @@ from kvstore.node.backup.service import check_level
 from kvstore.node.requests import cluster_requests
 from kvstore.node.requests import messages as requests
 from kvstore.node.requests.messages import AdminResult, Failure, Found, PageRequest, ReadLevel, ReadRequest
+from kvstore.node.requests.older_clients import OlderClient, is_older
+from kvstore.server.access.audit import client_address
+from kvstore.server.access.caller import Caller
 from kvstore.server.admin.maintenance import NodeHandle
 from kvstore.v1 import admin_pb2 as pb
 
@@ -56,11 +59,19 @@ class BackupApi:
     """The methods of `AdminApi` for backups. All raise KvError."""
 
     _host: NodeHandle
+    _caller: Caller | None
+
+    def _admit(self, call: pb.BackupMarkRequest | pb.BackupPageRequest) -> None:
+        """Record the backup of an older client, or refuse it: it would not store that a keyspace has hash tags."""
+        if is_older(call.level):
+            client = OlderClient(client_address.get(), "kvstore backup", self._caller.name if self._caller else "")
+            self._host.node.older_clients.admit_single_call(client, GroupId(call.group), self._host.now().monotonic)
 
     async def backup_mark(self, request: pb.BackupMarkRequest, deadline_ms: int) -> pb.BackupReply:
         group = GroupId(request.group)
         node = self._host.node
         check_level(node.ring)
+        self._admit(request)
         if group != METADATA_GROUP and node.replicas.place_of(group).keyspace.settings.mode == "leader":
             return await self._mark_at_leader(group, request.closes, deadline_ms)
         return await self._at_replica(
@@ -83,6 +94,7 @@ class BackupApi:
         return pb.BackupReply(position=encode_context({LOG: found.receipt.index}), stamp=found.receipt.stamp)
 
     async def backup_page(self, call: pb.BackupPageRequest, deadline_ms: int) -> pb.BackupReply:
+        self._admit(call)
         request = cluster_requests.BackupPageRequest(
             GroupId(call.group), call.node, call.start, call.end, call.bytes_max, call.after, call.digest, call.others
         )

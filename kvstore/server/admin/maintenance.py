@@ -17,7 +17,7 @@ from kvstore.core.causality import Sibling
 from kvstore.core.commands import check_key
 from kvstore.core.dropped_values import Reason
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, WrongMode
-from kvstore.core.ids import GroupId, NodeId, OperationId
+from kvstore.core.ids import GroupId, Instant, NodeId, OperationId
 from kvstore.node.causal.conflict_ledger import LedgerEntry, LedgerPage
 from kvstore.node.config import NodeConfig
 from kvstore.node.node import Node
@@ -51,6 +51,8 @@ class NodeHandle(Protocol):
 
     @property
     def node(self) -> Node: ...
+
+    def now(self) -> Instant: ...
 
     async def request(self, request: Request, deadline_ms: int) -> Answer:
         """Submit a request to the node and wait for the answer."""

@@ -239,7 +239,7 @@ class HomeClusterClient:
             stream = sync_pb2_grpc.SyncStub(channel).Lead(metadata=self._metadata_of(name))
             try:
                 with contextlib.suppress(*STREAM_ERRORS):  # reading reports the reason
-                    await stream.write(pb.SyncMessage(hello=self._hello(self._keyspace(name)[1])))
+                    await stream.write(pb.SyncMessage(hello=self._hello(name)))
                 async with asyncio.timeout(WELCOME_S_MAX):
                     first = await self._read(name, stream)
             except grpc.aio.AioRpcError as error:
@@ -316,12 +316,14 @@ class HomeClusterClient:
             await self._change_home(name, lambda home: home.with_table(table))
         return message
 
-    def _hello(self, home: HomeCluster) -> pb.SyncHello:
+    def _hello(self, name: str) -> pb.SyncHello:
+        keyspace, home = self._keyspace(name)
         return pb.SyncHello(
             cluster=home.cluster,
             timeline=home.timeline,
             keyspace=home.keyspace,
             keyspace_id=home.keyspace_id,
+            hash_tags=keyspace.settings.hash_tags,
             name=home.name,
             prefix=home.prefix,
             session=home.session,

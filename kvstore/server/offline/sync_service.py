@@ -20,6 +20,7 @@ from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import NodeId
 from kvstore.core.rights import Right
 from kvstore.node.requests.messages import AdmitRequest, Failure
+from kvstore.node.requests.older_clients import check_offline_copy
 from kvstore.placement.nodes import HomeTable, OfflineLeader
 from kvstore.placement.ring import Ring
 from kvstore.server.access.caller import Caller
@@ -134,16 +135,19 @@ class SyncService(sync_pb2_grpc.SyncServicer):
 
 def _check_keyspace(ring: Ring, hello: pb.SyncHello) -> None:
     """Refuse a leader of an earlier keyspace of the same name: its counters would count twice, and deleted keys would
-    return. Raises WrongTimeline, or NotReady if this node has the earlier one.
+    return. Raises WrongTimeline or InvalidRequest, or NotReady if this node has the earlier one.
     """
     keyspace = ring.keyspaces.get(hello.keyspace)
-    if keyspace is None or hello.keyspace_id in (0, keyspace.id):
+    if keyspace is None:
+        return
+    if hello.keyspace_id in (0, keyspace.id):
+        check_offline_copy(keyspace, knows_id=bool(hello.keyspace_id), has_hash_tags=hello.hash_tags)
         return
     if hello.keyspace_id > keyspace.id:
         raise NotReady(f"the node does not know the present keyspace {hello.keyspace!r} yet")
     raise WrongTimeline(
-        f"the keyspace {hello.keyspace!r} was created anew or restored since this database joined it. Join it from an "
-        "empty folder, and write the missing data again"
+        f"the keyspace {hello.keyspace!r} was split, created anew or restored since this database joined it. Join it "
+        "from an empty folder, and write the missing data again"
     )
 
 

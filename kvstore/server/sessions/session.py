@@ -204,7 +204,7 @@ class ServerSession:
                 if not deadline_ms:
                     raise InvalidRequest("a call needs a deadline (deadline_ms)")
                 if self._older is not None:
-                    self._older.admit(decoded.group)
+                    self._older.admit(decoded)
                 reply = share.track(decoded, reply)
                 handle = guard.submit(self._caller, decoded, deadline_ms - int((now - arrived) * 1000), reply)
                 if type(decoded) is ReadRequest and decoded.lock:
