@@ -51,6 +51,7 @@ from kvstore.node.members.node_reports import NodeReporter
 from kvstore.node.members.outages import OutageTimer
 from kvstore.node.members.position_reports import PositionReports
 from kvstore.node.members.report_sender import ReportSender
+from kvstore.node.members.split_check import SplitCheck
 from kvstore.node.members.zones import Zones
 from kvstore.node.metadata.leader import MetadataLeader
 from kvstore.node.metadata.level_raise import LevelRaise
@@ -363,6 +364,8 @@ class Node:
 
     def _build_services(self, now: Instant) -> None:
         self.metadata_leader = MetadataLeader(self.liveness, self.config)
+        self._sizes = KeyspaceSizes(self.me, self.engine, self.replicas)
+        self.split_check = SplitCheck(self.me, self.replicas, self._sizes, self.older_clients)
         self.level_raise = LevelRaise(self.engine, self.liveness, self.replicas, self.config)
         self._report_sender = ReportSender(self.replicas, self.forwards, self.metadata_leader)
         self.member_tracker = MemberTracker(
@@ -479,6 +482,7 @@ class Node:
             redirects=redirects,
             metadata_leader=self.metadata_leader,
             level_raise=self.level_raise,
+            split_check=self.split_check,
             recovery=recovery,
             functions=self.functions,
             scrubber=self.scrubber,
@@ -515,7 +519,6 @@ class Node:
         )
 
     def _build_heartbeat_work(self) -> None:
-        sizes = KeyspaceSizes(self.me, self.engine, self.replicas)
         outages = OutageTimer(
             self.liveness,
             lambda: self.readiness.has_its_data,
@@ -533,7 +536,7 @@ class Node:
             ledger=self.ledger,
             ledger_hand_over=self.ledger_hand_over,
             usage=self.usage,
-            sizes=sizes,
+            sizes=self._sizes,
             outages=outages,
         )
         self._health_checks = HealthChecks(

@@ -36,8 +36,9 @@ changes.
     plan_review.py       what refuses a plan, what it loses, and what is less safe
     keyspace_advice.py   the keyspaces that the cluster has outgrown
     hand_over.py         the stages in which a partition moves to another group
+    split.py             the stages in which a keyspace gets more partitions
     spreading.py         when a busy keyspace spreads over several groups
     guarantees.py        what a keyspace's settings guarantee, for `kvstore explain`
 
-Not done here: splitting partitions, moving data (the replicas do it), failure detection for whole plans.
+Not done here: dividing and moving data (the replicas do it), failure detection for whole plans.
 """

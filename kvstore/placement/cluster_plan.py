@@ -8,6 +8,7 @@ import msgspec
 
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.placement.nodes import MembershipState
+from kvstore.placement.split import SplitProgress
 
 # ── changes that are staged ───────────────────────────────────────────────────────────────────────────────────────────
 
@@ -212,3 +213,5 @@ class ClusterPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Whether automatic balancing is on."""
     is_settled: bool = True
     """Whether nothing is committed, running or due. Staged changes do not count."""
+    split: SplitProgress | None = None
+    """The split of a keyspace that is in progress. No move begins until it has ended."""

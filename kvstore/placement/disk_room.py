@@ -46,6 +46,18 @@ def room_on(disks: Mapping[NodeId, DiskUsage]) -> dict[NodeId, int]:
     }
 
 
+def missing_for_copy(disk: DiskUsage, row_bytes: int, unmeasured_bytes: int) -> int:
+    """Return the free space that a disk lacks for a second copy of some of its rows.
+
+    They may also be what the disk has gained since they were measured. A tenth of the disk stays free for other writes.
+
+    >>> missing_for_copy(DiskUsage(free_bytes=400, used_bytes=600), row_bytes=150, unmeasured_bytes=20)
+    20
+    """
+    copy_bytes = min(disk.used_bytes, int(OVERHEAD_MAX * row_bytes) + unmeasured_bytes)
+    return max(0, copy_bytes + (disk.used_bytes + disk.free_bytes) // NEARLY_FULL_PART - disk.free_bytes)
+
+
 class DiskRoom:
     """The room that is left while a plan is made. A node that has not reported its disk has no limit."""
 

@@ -202,6 +202,10 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
         """Whether a drop or a restore of it has begun and not ended."""
         return self.settings.is_dropping or self.settings.is_incomplete
 
+    def has_had_id(self, number: int) -> bool:
+        """Return whether this is its id, or was before a split."""
+        return number == self.id or any(number == ancestor.id for ancestor in self.ancestors)
+
     def partition_of(self, key: bytes) -> PartitionId:
         """Return the number of the partition that holds a key."""
         return partition_of(key, len(self.partitions), self.settings.hash_tags)

@@ -2,7 +2,7 @@
 
 `NodeReporter` calls `measure` at heartbeats. Keys are hashed, so a few partitions show the size of a keyspace's others.
 One *pass* over all keyspaces reads their rows in small *slices*, so that no step takes long. Another pass begins when
-the disk has grown or shrunk by an eighth, a node has joined, or an operator has staged a change.
+the disk has grown or shrunk by an eighth, a node has joined, a split has ended, or an operator has staged a change.
 """
 
 from collections.abc import Iterator
@@ -49,11 +49,14 @@ class KeyspaceSizes:
         """Calls of `measure` until another pass may begin."""
         self._measured_bytes = 0
         """The size of the disk at the start of the last pass."""
-        self._measured_for: tuple[int, int] | None = None
+        self._covered_bytes = 0
+        """The same for the last pass that has ended."""
+        self._measured_for: object = None
 
     def measure(self, metadata: Metadata) -> None:
         """Read the next slices of the present pass, and begin a pass if one is due."""
         if self._needs_new_pass(metadata):
+            self._inherit_sizes(metadata)
             self._pass = self._read_all(metadata)
             self._slices = 0
             self._is_hurried = is_changing(metadata)
@@ -65,6 +68,7 @@ class KeyspaceSizes:
             self._slices += 1
             if continue_pass(self._pass):
                 self._pass = None
+                self._covered_bytes = self._measured_bytes
                 self._pause = PAUSE_FACTOR * self._slices
                 return
 
@@ -73,6 +77,20 @@ class KeyspaceSizes:
         free_bytes = max(0, self._engine.free_bytes())
         used_bytes = self._engine.size_bytes()
         return DiskUsage(free_bytes - free_bytes % MIB, used_bytes - used_bytes % MIB, self._row_bytes)
+
+    @property
+    def unmeasured_bytes(self) -> int:
+        """By how much the disk has grown since `partition_bytes` were measured."""
+        return max(0, self._engine.size_bytes() - self._covered_bytes)
+
+    def _inherit_sizes(self, metadata: Metadata) -> None:
+        """Give new partitions their share of the size before their split. They may move before a pass has ended."""
+        sizes = dict(self.partition_bytes)
+        for keyspace in metadata.keyspaces.with_own_replicas:
+            for ancestor in keyspace.ancestors:
+                if ancestor.id in sizes:
+                    sizes[keyspace.id] = sizes.pop(ancestor.id) * ancestor.partitions // len(keyspace.partitions)
+        self.partition_bytes = sizes
 
     def _needs_new_pass(self, metadata: Metadata) -> bool:
         if _plan_identity(metadata) != self._measured_for:
@@ -112,6 +130,6 @@ class KeyspaceSizes:
             yield from measure_rows(self._engine, table, data_id)
 
 
-def _plan_identity(metadata: Metadata) -> tuple[int, int]:
-    """Return a value that changes when a change is staged or a node joins."""
-    return metadata.plan.version, len(metadata.nodes)
+def _plan_identity(metadata: Metadata) -> object:
+    """Return a value that changes when a change is staged, a node joins or a split ends."""
+    return metadata.plan.version, len(metadata.nodes), metadata.last_split

@@ -18,6 +18,7 @@ What the leader decides:
     level_raise.py        when the format level of the cluster rises
     hand_over.py          when a partition moves to another group
     replica_changes.py    when a change of replicas advances
+    splits/               when a keyspace gets more partitions
     joining.py            which nodes may join, and their new addresses
     plan_coordinator.py   plans: `plan_actions.py` stages and commits them, `plan_view.py` shows them, and
                           `plan_executor.py` and `plan_tasks.py` begin their moves

@@ -68,7 +68,12 @@ def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsCo
                 f"{SHARED_PARTITIONS_MAX} together; choose fewer, or drop a keyspace",
                 limit=SHARED_PARTITIONS_MAX,
             )
-        return
+    else:
+        check_own_partitions(wanted, state, limits)
+
+
+def check_own_partitions(wanted: int, state: Metadata, limits: LimitsConfig, *, replaced: int = 0) -> None:
+    """Check a number of partitions with replicas of their own, which take the place of `replaced` others."""
     most = limits.keyspace_partitions_max
     if wanted > most:
         raise InvalidRequest(
@@ -76,7 +81,7 @@ def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsCo
             "limits.keyspace_partitions_max and limits.partitions_max on every node",
             limit=most,
         )
-    existing = len(_own_replica_sets(state))
+    existing = len(_own_replica_sets(state)) - replaced
     most = limits.partitions_max
     if existing + wanted > most:
         raise InvalidRequest(

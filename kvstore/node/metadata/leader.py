@@ -2,7 +2,8 @@
 
 The request router passes it requests and the reports of nodes, and the node calls it at every heartbeat. It only
 dispatches to its components: `hand_overs` moves partitions between Raft groups, `changes` moves replicas between nodes,
-and `plans` decides which such moves the cluster needs. Each acts by proposing a command to the group.
+`plans` decides which such moves the cluster needs, and `splits` gives keyspaces more partitions. Each acts by proposing
+a command to the group.
 """
 
 from kvstore.node.config import NodeConfig
@@ -14,6 +15,7 @@ from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.metadata.joining import on_address_report, on_join_request
 from kvstore.node.metadata.plan_coordinator import PlanCoordinator
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
+from kvstore.node.metadata.splits.coordinator import SplitAction, SplitCoordinator
 from kvstore.node.requests.cluster_requests import (
     AddressReport,
     ChangeReplicasRequest,
@@ -30,7 +32,14 @@ from kvstore.node.step_output import StepOutput
 Report = AddressReport | ChangeReport | HandOverReport | NodeReport | SplitReport | UsageReport
 """What nodes send again and again, without waiting for an answer."""
 LeaderRequest = (
-    Report | ChangeRequest | ChangeReplicasRequest | HandOverRequest | JoinRequest | PlanRequest | RecoverRequest
+    Report
+    | ChangeRequest
+    | ChangeReplicasRequest
+    | HandOverRequest
+    | JoinRequest
+    | PlanRequest
+    | RecoverRequest
+    | SplitAction
 )
 
 
@@ -41,7 +50,8 @@ class MetadataLeader:
         self._liveness = liveness
         self.hand_overs = HandOverCoordinator(liveness)
         self.changes = ChangeCoordinator(liveness)
-        self.plans = PlanCoordinator(liveness, self.changes, config)
+        self.splits = SplitCoordinator(liveness, config.limits)
+        self.plans = PlanCoordinator(liveness, self.changes, self.splits, config)
         self._drops = AbandonedDrops()
 
     def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: LeaderRequest) -> None:
@@ -57,6 +67,8 @@ class MetadataLeader:
                 on_join_request(out, handle, group, request, self._liveness)
             case RecoverRequest():
                 on_recover_request(out, handle, group, request)
+            case _ if isinstance(request, SplitAction):
+                self.splits.on_request(out, handle, group, request)
             case _ if isinstance(request, Report):
                 self.on_report(out, group, request)
                 out.reply(handle, AdminResult())
@@ -69,6 +81,8 @@ class MetadataLeader:
                 on_address_report(out, group, report)
             case ChangeReport():
                 self.changes.on_report(out, group, report)
+            case SplitReport():
+                self.splits.on_report(out, group, report)
             case NodeReport():
                 self.plans.on_report(out, group, report)
             case HandOverReport() | UsageReport():
@@ -76,5 +90,6 @@ class MetadataLeader:
 
     def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
         """Let each component propose what is due. Return whether one did."""
-        proposed = [each.on_heartbeat(out, group) for each in (self.changes, self.hand_overs, self.plans, self._drops)]
+        components = (self.splits, self.changes, self.hand_overs, self.plans, self._drops)
+        proposed = [each.on_heartbeat(out, group) for each in components]
         return any(proposed)

@@ -19,6 +19,7 @@ from kvstore.core.text_format import format_names, quoted
 from kvstore.node.leaderless.change_checks import check_quorums_overlap
 from kvstore.node.metadata.commands.apply import apply_change
 from kvstore.node.metadata.commands.plans import SetPlan
+from kvstore.node.metadata.commands.splits import check_not_splitting
 from kvstore.node.metadata.plan_state import Activity, PlanState, Resize
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.cluster_plan import (
@@ -153,6 +154,7 @@ def _check_replicas(metadata: Metadata, change: SetReplicas) -> None:
     before = keyspace.settings
     after = replace(keyspace.settings, replicas=change.replicas)
     check_settings(after)
+    check_not_splitting(metadata, keyspace)
     if keyspace.home is not None:
         raise InvalidRequest(f"keyspace {keyspace.name} belongs to another cluster: change its replicas there")
     if before.mode == "leaderless":
@@ -235,6 +237,7 @@ def _plan_after_commit(metadata: Metadata, valid: list[StagedChange]) -> PlanSta
         resizes=resizes,
         former_weights=(*plan.former_weights, *(SetWeight(name, ring.nodes[name].weight) for name in weights)),
         newcomers=() if balances else newcomers,
+        has_new_partitions=plan.has_new_partitions and not balances,
     )
 
 
@@ -285,6 +288,7 @@ def _cancellation(metadata: Metadata) -> SetPlan:
         resizes={number: Resize(count, count) for number, count in counts.items()},
         former_weights=(),
         newcomers=(),
+        has_new_partitions=False,
         is_paused=False,
     )
     cancelled = tuple(change.number for change in metadata.changes if dead.isdisjoint(change.leaving))

@@ -23,6 +23,7 @@ from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_view import MoveProgress, show_plan
 from kvstore.node.metadata.replacement import AutoReplacement, Outlook
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
+from kvstore.node.metadata.splits.coordinator import SplitCoordinator
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import NodeReport, PlanRequest
 from kvstore.node.requests.handles import NO_HANDLE
@@ -58,10 +59,13 @@ class _Leadership(NamedTuple):
 class PlanCoordinator:
     """Does nothing unless this node leads group 0."""
 
-    def __init__(self, liveness: Liveness, changes: ChangeCoordinator, config: NodeConfig) -> None:
+    def __init__(
+        self, liveness: Liveness, changes: ChangeCoordinator, splits: SplitCoordinator, config: NodeConfig
+    ) -> None:
         self._bytes_per_s = config.raft.move_bytes_per_s
         self._liveness = liveness
         self._changes = changes
+        self._splits = splits
         self._replaces_nodes = config.replacement.is_enabled
         self._leadership: _Leadership | None = None
         self._proposed_dead: set[NodeId] = set()
@@ -94,7 +98,8 @@ class PlanCoordinator:
                 for change, since, copied in self._running.values()
             }
             plan = show_plan(metadata, executor, down, progress, self._bytes_per_s)
-            plan = replace(plan, moves_done=self._recent.moves, bytes_done=self._recent.bytes)
+            split = self._splits.view(now, group).running
+            plan = replace(plan, split=split, moves_done=self._recent.moves, bytes_done=self._recent.bytes)
             out.reply(handle, AdminResult(msgspec.json.encode(plan)))
         else:
             require_level(Feature.PLANS, metadata.level)

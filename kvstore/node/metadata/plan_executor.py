@@ -11,8 +11,9 @@ JOINING ─ has caught up ─▶ UP ─ leave ─▶ LEAVING ─ holds nothing �
 The metadata has the goal (`plan_state.py`). The tasks, the reports of nodes and all times are in memory: a new leader
 plans again from the ring, in which the moves so far have happened.
 
-Automatic balancing begins when a node has joined, or when several checks in a row find a node or a leader beyond a wide
-tolerance. It then balances to a narrow one, and rests. So noise in sizes and load moves nothing back and forth.
+Automatic balancing begins when a node has joined, when a keyspace was split, or when several checks in a row find a
+node or a leader beyond a wide tolerance. It then balances to a narrow one, and rests. So noise in sizes and load moves
+nothing back and forth. No move begins during a split, which needs disk space and changes what has to move.
 """
 
 from collections.abc import Collection
@@ -35,6 +36,7 @@ from kvstore.placement.disk_room import room_on
 from kvstore.placement.move_plan import ChangeMembers, fragile_groups, plan_cluster, voters_for
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.plan_review import holders, too_few_nodes
+from kvstore.placement.split import EndedSplit
 from kvstore.placement.target_layout import Goal
 
 REPORTS_WAIT_MS: Final = 3_000
@@ -42,7 +44,7 @@ REPORTS_WAIT_MS: Final = 3_000
 REPLAN_MS: Final = 500
 """Pause after a plan that was empty or outdated."""
 JOIN_WAIT_MS: Final = 5_000
-"""Balancing begins this long after the last join, so that nodes that join together get their data directly."""
+"""Balancing begins this long after the last join or split. So nodes that join together get their data directly."""
 CHECK_INTERVAL_MS: Final = 300_000
 UNEVEN_CHECKS: Final = 3
 WIDE_TOLERANCE: Final = 0.25
@@ -64,7 +66,8 @@ class PlanExecutor:
         """Whether the tasks were planned in the middle of balancing, as after a change of the leader. Such a plan only
         evens out bytes and ignores the load, so another one follows if an operator has requested the balancing.
         """
-        self._began_at = self._joined_at = now
+        self._began_at = self._grown_at = now
+        self._last_split: EndedSplit | None = None
         self._check_at = now + CHECK_INTERVAL_MS
         self._uneven_checks = 0
 
@@ -82,6 +85,7 @@ class PlanExecutor:
         """Return the next command, which has to be applied before the next call. `down`: members that are not up."""
         self.waits_for = []
         self._is_interrupted &= metadata.plan.activity is Activity.BALANCE
+        self._follow_splits(now, metadata)
         command = (
             _removal_of_lost_group(metadata)
             or _futile_change(metadata)
@@ -96,6 +100,13 @@ class PlanExecutor:
             self._check_at = now + REST_MS
         return self._next_move(now, metadata, down)
 
+    def _follow_splits(self, now: Millis, metadata: Metadata) -> None:
+        """After a split, wait until the nodes have reported the sizes of its partitions."""
+        if metadata.last_split != self._last_split:
+            self._last_split = metadata.last_split
+            self._plan_at = now + REPLAN_MS
+            self._grown_at = now
+
     # ── nodes ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _next_node_state(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> SetPlan | None:
@@ -104,7 +115,7 @@ class PlanExecutor:
         for node in metadata.nodes:
             if node.standing is MembershipState.JOINING and node.id in self.reports and node.id not in down:
                 # A node reports when its own metadata has its join.
-                self._joined_at = now
+                self._grown_at = now
                 is_successor = any(isinstance(each, Replace) and each.successor == node.id for each in plan.committed)
                 newcomers = plan.newcomers if is_successor else (*plan.newcomers, node.id)
                 return SetPlan(replace(plan, newcomers=newcomers), (replace(node, standing=MembershipState.UP),))
@@ -142,12 +153,14 @@ class PlanExecutor:
         plan = metadata.plan
         if not plan.activity and plan.is_balancing and _departing(metadata):
             return SetPlan(replace(plan, activity=Activity.REPAIR))
-        if plan.newcomers and (reason := _balancing_waits_for(metadata, down)):
-            if plan.is_balancing:
+        if plan.awaits_balancing and (reason := _balancing_waits_for(metadata, down)):
+            if plan.is_balancing and plan.newcomers:
                 self.waits_for.append(f"{', '.join(plan.newcomers)} has no share yet: {reason}")
-        elif plan.newcomers and now >= self._joined_at + JOIN_WAIT_MS:
+            elif plan.is_balancing:
+                self.waits_for.append(f"the partitions of a split are not spread yet: {reason}")
+        elif plan.awaits_balancing and now >= self._grown_at + JOIN_WAIT_MS:
             if plan.is_balancing:
-                return SetPlan(replace(plan, activity=Activity.BALANCE, newcomers=()))
+                return SetPlan(replace(plan, activity=Activity.BALANCE, newcomers=(), has_new_partitions=False))
             nodes = sum(node.may_hold_replicas for node in metadata.nodes)
             if not plan.activity and len(metadata.ring().voters) < voters_for(nodes):
                 return SetPlan(replace(plan, activity=Activity.REPAIR))
@@ -178,6 +191,9 @@ class PlanExecutor:
         plan = metadata.plan
         if plan.is_paused:
             self.waits_for.append("moves are paused: run `cluster resume`")
+            return None
+        if metadata.split is not None:
+            self.waits_for.append("a keyspace is being split")
             return None
         if down and plan.activity is Activity.BALANCE and not plan.committed and not _departing(metadata):
             self.waits_for.append(f"{', '.join(sorted(down))} is down")
@@ -258,7 +274,8 @@ def _planning_inputs(metadata: Metadata) -> object:
     goal = goal_of(metadata.plan)
     nodes = metadata.ring().nodes
     staying = [(name, nodes[name].weight, nodes[name].zone) for name in goal.receivers(metadata.ring())]
-    return goal, staying, [node.id for node in metadata.nodes if node.standing is MembershipState.DEAD]
+    dead = [node.id for node in metadata.nodes if node.standing is MembershipState.DEAD]
+    return goal, staying, dead, metadata.last_split
 
 
 def _balancing_waits_for(metadata: Metadata, down: Collection[NodeId]) -> str:

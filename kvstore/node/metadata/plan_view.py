@@ -51,7 +51,7 @@ def show_plan(
     state = metadata.plan
     commit = plan_commit(metadata, down) if state.staged else None
     future = metadata if commit is None else commit.result
-    will_balance = state.is_balancing and bool(state.newcomers)
+    will_balance = state.is_balancing and state.awaits_balancing
     goal = executor.goal(
         replace(future.plan, activity=Activity.BALANCE) if will_balance and not commit else future.plan
     )
@@ -96,7 +96,7 @@ def show_plan(
         waits_for=plan_review.shortened_list([*executor.waits_for, *waiting]),
         is_paused=state.is_paused,
         is_balancing=state.is_balancing,
-        is_settled=not (state.activity or will_balance or is_joining or metadata.changes),
+        is_settled=not (state.activity or will_balance or is_joining or metadata.changes or metadata.split),
     )
 
 

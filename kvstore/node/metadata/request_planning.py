@@ -65,7 +65,7 @@ def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: Limi
 
 def _plan_drop(state: Metadata, request: DropKeyspaceRequest) -> DropKeyspace:
     keyspace = state.ring().keyspace(request.name)
-    if request.id not in (keyspace.id, None):
+    if request.id is not None and not keyspace.has_had_id(request.id):
         message = f"keyspace {request.name!r} was created after this drop began; it was not dropped"
         raise UnknownKeyspace(message, keyspace=request.name)
     if request.revision not in (keyspace.revision, None):

@@ -18,6 +18,7 @@ from kvstore.node.feeds.feed_copy import FeedCopies
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.disaster_recovery import ReplicaRecovery, inventory_of
 from kvstore.node.members.identity import Identity
+from kvstore.node.members.split_check import SplitCheck
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.leader import LeaderRequest, MetadataLeader
 from kvstore.node.metadata.level_raise import LevelRaise
@@ -35,6 +36,7 @@ from kvstore.node.requests.cluster_requests import (
     LedgerPart,
     LedgerPartStored,
     RestorePageRequest,
+    SplitCheckRequest,
 )
 from kvstore.node.requests.epoch_waiters import EpochWaiters
 from kvstore.node.requests.key_copies import read_key_copy
@@ -75,6 +77,7 @@ class AdminRouter:
         redirects: Redirects,
         metadata_leader: MetadataLeader,
         level_raise: LevelRaise,
+        split_check: SplitCheck,
         recovery: ReplicaRecovery,
         functions: MergeFunctionRegistry,
         scrubber: Scrubber,
@@ -94,6 +97,7 @@ class AdminRouter:
         self._redirects = redirects
         self._metadata_leader = metadata_leader
         self._level_raise = level_raise
+        self._split_check = split_check
         self._recovery = recovery
         self._functions = functions
         self._scrubber = scrubber
@@ -141,6 +145,9 @@ class AdminRouter:
                 self._level_raise.hold(out, handle, held=held)
             case InventoryRequest():
                 out.reply(handle, AdminResult(msgspec.msgpack.encode(inventory_of(self._replicas))))
+            case SplitCheckRequest():
+                check = self._split_check.answer(out.now.monotonic, request)
+                out.reply(handle, AdminResult(msgspec.json.encode(check)))
             case AcknowledgeLossRequest():
                 self._lost_writes.acknowledge(out, handle)
             case ForceVoterRequest():

@@ -72,7 +72,7 @@ class KeyspaceAlteration:
 
     def _find(self, request: pb.AlterKeyspaceRequest | pb.AcceptKeyspaceRequest) -> Keyspace:
         keyspace = self._ring.keyspace(request.name)
-        if request.HasField("id") and request.id != keyspace.id:
+        if request.HasField("id") and not keyspace.has_had_id(request.id):
             message = f"keyspace {request.name!r} was replaced by another of that name, which was not changed"
             raise UnknownKeyspace(message, keyspace=request.name)
         return keyspace

@@ -168,7 +168,7 @@ class ModelCluster:
                 self.change_leader()
             self.step()
             plan = self.metadata.plan
-            is_due = (plan.newcomers and plan.is_balancing) or "joining" in self.states().values()
+            is_due = (plan.awaits_balancing and plan.is_balancing) or "joining" in self.states().values()
             if not (plan.activity or is_due or self.metadata.changes):
                 return self.copied.total() / max(1, (self.held() - before).total())
         raise AssertionError(f"not settled: {self.show()}")

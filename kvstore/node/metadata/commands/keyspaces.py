@@ -138,11 +138,11 @@ def with_settings(state: Metadata, change: AlterKeyspace) -> Metadata:
 
 
 def _keyspace_to_alter(state: Metadata, change: AlterKeyspace) -> Keyspace:
-    keyspace = state.keyspaces.by_id(change.keyspace)
     name = change.settings.name
-    if keyspace is None:
+    keyspace = state.keyspaces.by_id(change.keyspace) or state.keyspaces.get(name)
+    if keyspace is None or not keyspace.has_had_id(change.keyspace):
         raise UnknownKeyspace(f"keyspace {quoted(name)} was dropped", keyspace=name)
-    if keyspace.revision != change.revision:
+    if keyspace.id != change.keyspace or keyspace.revision != change.revision:
         raise Unavailable(f"another change of keyspace {quoted(name)} came first: try again")
     return keyspace
 

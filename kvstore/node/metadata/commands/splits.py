@@ -140,13 +140,14 @@ def _switched(state: Metadata, split: Split, pause_ms: int) -> Metadata:
     """Replace the keyspace by its successor. The children have no lineages, because none of them has moved yet."""
     keyspace = keyspace_of(state, split)
     parents = {partition.group for partition in keyspace.partitions}
+    can_spread = sum(node.may_hold_replicas for node in state.nodes) > keyspace.settings.replicas
     return replace(
         _ended(state, EndedSplit(split, keyspace.name, pause_ms=pause_ms)),
         keyspaces=state.keyspaces.without(keyspace).with_keyspace(_successor(state, keyspace, split)),
         next_keyspace=state.next_keyspace + 1,
         next_group=state.next_group + split.partitions,
         lineages={group: each for group, each in state.lineages.items() if group not in parents},
-        plan=replace(state.plan, has_new_partitions=True),
+        plan=replace(state.plan, has_new_partitions=state.plan.has_new_partitions or can_spread),
     )
 
 

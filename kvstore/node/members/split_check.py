@@ -1,0 +1,50 @@
+"""Checks what only this node knows about a split of a keyspace: its disk space, its replicas and its older clients.
+
+The node that has an operator's request asks all members, and passes their answers to the leader of the metadata group.
+So a split is refused before anything is copied. During a split, the node's reports repeat the `obstacles`.
+"""
+
+from kvstore.core.ids import Millis, NodeId
+from kvstore.core.text_format import format_size
+from kvstore.node.members.keyspace_sizes import KeyspaceSizes
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.cluster_requests import SplitCheckRequest
+from kvstore.node.requests.older_clients import OlderClients
+from kvstore.placement.disk_room import missing_for_copy
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.placement.split import NodeCheck
+
+
+class SplitCheck:
+    """It has no state of its own."""
+
+    def __init__(self, me: NodeId, replicas: Replicas, sizes: KeyspaceSizes, older_clients: OlderClients) -> None:
+        self._me = me
+        self._replicas = replicas
+        self._sizes = sizes
+        self._older_clients = older_clients
+
+    def answer(self, now: Millis, request: SplitCheckRequest) -> NodeCheck:
+        keyspace = self._replicas.metadata.keyspaces.get(request.name)
+        if keyspace is None:  # it is so new that this node has nothing of it
+            return NodeCheck()
+        refusals = self.obstacles(now, keyspace, force=request.force)
+        parents = sum(self._me in row for row in keyspace.rows())
+        row_bytes = parents * self._sizes.partition_bytes.get(keyspace.id, 0)
+        missing_bytes = missing_for_copy(self._sizes.disk_usage(), row_bytes, self._sizes.unmeasured_bytes)
+        if parents and missing_bytes:
+            refusals.append(
+                f"{self._me} has too little disk space for a second copy of the keyspace: free or add about "
+                f"{format_size(missing_bytes)} there"
+            )
+        return NodeCheck(row_bytes, tuple(refusals))
+
+    def obstacles(self, now: Millis, keyspace: Keyspace, *, force: bool) -> list[str]:
+        """Return why a split must neither begin nor continue. `force` ignores older clients that have disconnected."""
+        found = []
+        parents = (self._replicas.by_id(partition.group) for partition in keyspace.partitions)
+        if any(parent is not None and parent.group_metadata.is_recovering for parent in parents):
+            found.append(f"{self._me} recovers its data: try again when `kvstore status` shows that it has")
+        if clients := self._older_clients.obstacle(keyspace.id, now, force=force):
+            found.append(f"at {self._me}, {clients}")
+        return found

@@ -1,0 +1,112 @@
+"""Drives splits on the leader of the metadata group.
+
+`MetadataLeader` passes requests, reports and heartbeats here. The decisions are made by pure code: `plan_split` for a
+request, and `SplitTracker` for the stages. This module tells it which nodes are up, and proposes its commands.
+"""
+
+import msgspec
+
+from kvstore.core.errors import InvalidRequest, NotReady
+from kvstore.core.ids import Millis, Term
+from kvstore.node.config import LimitsConfig
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.metadata.commands.apply import apply_change
+from kvstore.node.metadata.commands.splits import CancelSplit, SplitChange
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.splits.planning import plan_split
+from kvstore.node.metadata.splits.tracker import Process, Processes, SplitTracker
+from kvstore.node.requests.cluster_requests import CancelSplitRequest, ShowSplitRequest, SplitReport, SplitRequest
+from kvstore.node.requests.handles import NO_HANDLE
+from kvstore.node.requests.messages import AdminResult
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.split import SplitPlan, SplitProgress, SplitView
+
+SplitAction = SplitRequest | CancelSplitRequest | ShowSplitRequest
+
+
+class SplitCoordinator:
+    """Does nothing unless this node leads group 0."""
+
+    def __init__(self, liveness: Liveness, limits: LimitsConfig) -> None:
+        self._liveness = liveness
+        self._limits = limits
+        self._tracker: SplitTracker | None = None
+        self._term = Term(0)
+        """The term in which the tracker was created."""
+
+    def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: SplitAction) -> None:
+        """Answer with a `SplitView`, after the change if there is one. Raises InvalidRequest or Unavailable."""
+        if group.state is None or group.state.applied.term != group.raft.term:
+            raise NotReady("the new leader of the metadata group has not applied its log yet")
+        running = group.metadata.split
+        if isinstance(request, SplitRequest):
+            self._begin(out, handle, group, request)
+        elif isinstance(request, CancelSplitRequest) and running is not None and running.number == request.number:
+            _propose(out, handle, group, CancelSplit(running.number, "an operator asked for that"))
+        else:
+            self._reply(out, handle, group)
+
+    def on_report(self, out: StepOutput, group: MetadataGroup, report: SplitReport) -> None:
+        if tracker := self._tracker_of(out.now.monotonic, group):
+            tracker.on_report(out.now.monotonic, report)
+            self.on_heartbeat(out, group)
+
+    def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
+        """Propose the next command of the split. Return whether there was one."""
+        tracker = self._tracker_of(out.now.monotonic, group)
+        if tracker is None or not group.can_propose:
+            return False
+        command = tracker.step(out.now.monotonic, group.metadata, self._processes())
+        if command is not None:
+            group.propose(out, NO_HANDLE, command)
+        return command is not None
+
+    def view(self, now: Millis, group: MetadataGroup, plan: SplitPlan | None = None) -> SplitView:
+        """Return the last split, and on the leader the progress of the present one."""
+        metadata = group.metadata
+        tracker = self._tracker_of(now, group)
+        running = None if tracker is None else tracker.progress(now, metadata, self._processes())
+        return SplitView(metadata.epoch, running, metadata.last_split, plan)
+
+    def _begin(self, out: StepOutput, handle: int, group: MetadataGroup, request: SplitRequest) -> None:
+        down = [node.id for node in group.metadata.nodes if node.is_member and self._liveness.is_down(node.id)]
+        plan, command = plan_split(group.metadata, request, down, self._limits)
+        if plan.refusals and not request.is_dry_run:
+            raise InvalidRequest(f"keyspace {plan.name} was not split: {'; '.join(plan.refusals)}")
+        if command is None or request.is_dry_run:
+            self._reply(out, handle, group, plan)
+        else:
+            _propose(out, handle, group, command, plan)
+
+    def _reply(self, out: StepOutput, handle: int, group: MetadataGroup, plan: SplitPlan | None = None) -> None:
+        out.reply(handle, AdminResult(msgspec.json.encode(self.view(out.now.monotonic, group, plan))))
+
+    def _tracker_of(self, now: Millis, group: MetadataGroup) -> SplitTracker | None:
+        """Return the tracker of the present split, in its present stage."""
+        split = group.metadata.split
+        if split is None or not group.raft.is_leader:
+            self._tracker = None
+        elif self._tracker is None or self._tracker.split.number != split.number or self._term != group.raft.term:
+            self._tracker = SplitTracker(now, split)
+            self._term = group.raft.term
+        else:
+            self._tracker.follow(now, split)
+        return self._tracker
+
+    def _processes(self) -> Processes:
+        identity = self._liveness.identity
+        peers = {
+            name: Process(peer.incarnation, peer.boot, peer.round_trip.ms)
+            for name, peer in self._liveness.peers.items()
+            if peer.up and not peer.is_behind
+        }
+        return peers | {identity.me: Process(identity.incarnation, identity.boot)}
+
+
+def _propose(
+    out: StepOutput, handle: int, group: MetadataGroup, command: SplitChange, plan: SplitPlan | None = None
+) -> None:
+    """Propose a command. Its answer is known already, because no other command can come before it."""
+    after = apply_change(group.metadata, command)
+    running = SplitProgress(after.split, plan.name) if after.split and plan else None
+    group.propose(out, handle, command, msgspec.json.encode(SplitView(after.epoch, running, after.last_split, plan)))

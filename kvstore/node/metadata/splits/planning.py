@@ -1,0 +1,132 @@
+"""Plans a requested split, and names what stands against it (pure).
+
+A request that can never succeed raises an error. What may pass, such as a node that is down, is a *refusal* in the
+plan, so that a dry run shows all of them at once. During the split, `guard_split` and the tracker keep these conditions
+true, or cancel it.
+"""
+
+from collections.abc import Collection, Iterator
+
+from kvstore.core.errors import InvalidRequest, WrongMode
+from kvstore.core.format_levels import Feature, require_level
+from kvstore.core.ids import NodeId
+from kvstore.core.text_format import format_count, format_names
+from kvstore.node.config import LimitsConfig
+from kvstore.node.metadata.commands.splits import BeginSplit, is_moving, keyspace_of
+from kvstore.node.metadata.keyspace_planning import check_own_partitions
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.requests.cluster_requests import SplitRequest
+from kvstore.placement.hashing import check_partitions
+from kvstore.placement.keyspace_advice import INTERNAL
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.placement.nodes import MembershipState
+from kvstore.placement.split import Split, SplitPlan
+
+_COPY_INSTEAD = "export the keys and import them into a new keyspace"
+
+
+def plan_split(
+    state: Metadata, request: SplitRequest, down: Collection[NodeId], limits: LimitsConfig
+) -> tuple[SplitPlan, BeginSplit | None]:
+    """Return the plan, and its command unless it is refused or there is nothing to begin. Raises InvalidRequest."""
+    keyspace = state.ring().keyspace(request.name)
+    settings = keyspace.settings
+    split = Split(
+        state.next_split,
+        keyspace.id,
+        request.partitions,
+        hash_tags=settings.hash_tags if request.hash_tags is None else request.hash_tags,
+        is_forced=request.force,
+        request_id=request.request_id,
+    )
+    is_new = split.partitions != settings.partitions and not _is_repetition(state, split)
+    refusals: list[str] = []
+    if is_new:
+        _check_keyspace(keyspace)
+        _check_target(keyspace, split)
+        check_own_partitions(split.partitions, state, limits, replaced=settings.partitions)
+        require_level(Feature.SPLITS, state.level)
+        refusals += _cluster_refusals(state, down)
+        refusals += _keyspace_refusals(state, keyspace)
+        refusals += [refusal for _, check in sorted(request.checks.items()) for refusal in check.refusals]
+    plan = SplitPlan(
+        name=keyspace.name,
+        mode=settings.mode,
+        partitions_before=settings.partitions,
+        partitions=split.partitions,
+        hash_tags=split.hash_tags,
+        nodes_before=tuple(sorted({node for row in keyspace.rows() for node in row})),
+        nodes_usable=min(split.partitions * settings.replicas, sum(node.may_hold_replicas for node in state.nodes)),
+        is_balancing=state.plan.is_balancing,
+        copied_bytes=sum(check.copied_bytes for check in request.checks.values()),
+        refusals=tuple(refusals),
+    )
+    return plan, BeginSplit(split) if is_new and not refusals else None
+
+
+def _is_repetition(state: Metadata, split: Split) -> bool:
+    """Return whether the same split runs already, or the same request has begun one that was cancelled."""
+    last = state.last_split
+    if last is not None and split.request_id and split.request_id == last.split.request_id:
+        return True
+    running = state.split
+    if running is None or running.keyspace != split.keyspace:
+        return False
+    return running.partitions == split.partitions and running.hash_tags == split.hash_tags
+
+
+def _check_keyspace(keyspace: Keyspace) -> None:
+    name = keyspace.name
+    settings = keyspace.settings
+    if name in INTERNAL:
+        raise InvalidRequest(f"keyspace {name} is internal, and keeps its partitions: it needs its writes in one order")
+    if settings.mode == "leader":
+        partitions = format_count(settings.partitions, "partition")
+        nodes = format_count(settings.partitions * settings.replicas, "node")
+        raise WrongMode(
+            f"the partitions of keyspace {name} cannot change: in leader mode, transactions and versions belong to "
+            f"a partition's log. Its {partitions} can use {nodes}; for more, {_COPY_INSTEAD}"
+        )
+    if keyspace.home is not None:
+        raise InvalidRequest(f"keyspace {name} belongs to the cluster that this database has joined: change it there")
+
+
+def _check_target(keyspace: Keyspace, split: Split) -> None:
+    present = keyspace.settings.partitions
+    check_partitions(split.partitions)
+    if split.partitions < present:
+        raise InvalidRequest(
+            f"keyspace {keyspace.name} has {present} partitions, and they cannot be merged: choose a larger power of "
+            f"two, or {_COPY_INSTEAD}"
+        )
+    if split.hash_tags != keyspace.settings.hash_tags and present > 1:
+        raise InvalidRequest(
+            f"the hash tags of keyspace {keyspace.name} cannot change, because keys would move between its {present} "
+            f"partitions: {_COPY_INSTEAD}"
+        )
+
+
+def _cluster_refusals(state: Metadata, down: Collection[NodeId]) -> Iterator[str]:
+    if state.split is not None:
+        name = keyspace_of(state, state.split).name
+        yield f"keyspace {name} is being split into {state.split.partitions} partitions: wait for that, or cancel it"
+    for node in state.nodes:
+        if node.id in down:
+            yield f"{node.id} is down, and may have writes that the others lack: start it, or replace it"
+        elif node.standing in (MembershipState.LEAVING, MembershipState.DEAD):
+            yield f"{node.id} is being removed from the cluster: run `kvstore cluster plan --wait` first"
+
+
+def _keyspace_refusals(state: Metadata, keyspace: Keyspace) -> Iterator[str]:
+    if is_moving(state, keyspace):
+        yield "replicas of the keyspace are moving: run `kvstore cluster plan --wait` first"
+    if keyspace.offline_leaders:
+        names = format_names(leader.name for leader in keyspace.offline_leaders)
+        yield (
+            f"its offline leaders ({names}) keep the partitions with which they joined: synchronize them, remove each "
+            "with `kvstore cluster forget NAME`, and let them join from empty folders after the split"
+        )
+    if keyspace.settings.is_dropping:
+        yield "the keyspace is being dropped"
+    if keyspace.settings.is_incomplete:
+        yield f"its restore has not ended: wait for that, or run `kvstore keyspace accept {keyspace.name}`"
