@@ -110,8 +110,18 @@ def context_of(route: Route, key: bytes, token: Token) -> bytes:
     if version.key_hash != hashed or version.group != group or version.timeline != route.timeline:
         version.check(route.timeline)
         version.check_key(hashed, key)
-        version.check_group(group, key)
+        group = route.latest.group_of(key)
+        if version.group not in route.latest.former_groups(group):
+            version.check_group(group, key)
     return b"" if version.context == NOTHING_SEEN else version.context
+
+
+def is_newer_than(route: Route, context: Token) -> bool:
+    """Return whether a context may be from a split that this client has not heard of. Raises InvalidRequest."""
+    if not route.is_causal:
+        return False
+    version = context if isinstance(context, CausalVersion) else version_of(context, "context")
+    return version.group > route.groups[-1] and version.group > route.latest.groups[-1]
 
 
 def version_of(token: Token, what: str = "if_version") -> Version:

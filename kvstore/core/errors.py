@@ -418,6 +418,11 @@ class WrongPartition(KvError, definite=True, retryable=True):
     """The key does not belong to the partition it was sent to: the sender's ring is old."""
 
     @classmethod
+    def of_split(cls) -> Self:
+        """Return the refusal of a request for a partition that a split has replaced."""
+        return cls("the keyspace was split, and its keys are in new partitions", split=True)
+
+    @classmethod
     def of_waiting_keys(cls, why: str, must_wait: list[bool]) -> Self:
         """Return the refusal of a call in which some keys must wait (`Write.divisible` in `kv.proto`)."""
         bits = sum(1 << position for position, waits in enumerate(must_wait) if waits)

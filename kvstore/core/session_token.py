@@ -135,6 +135,14 @@ class SessionState:
             if old in self.keys and self.keys[old].copies >= needed.get(old[0], copies_needed):
                 del self.keys[old]
 
+    def move_key(self, name: KeyName, group: int, *, copies_needed: int) -> None:
+        """Record that a split has moved a key to another partition. Nothing happens if the key is not stored."""
+        seen = self.keys.pop(name, None)
+        if seen is not None:
+            _, key_hash = name
+            self._recent.pop(name, None)
+            self.record_key(group, key_hash, seen.context, seen.copies, copies_needed=copies_needed)
+
     def __str__(self) -> str:
         """Return the token."""
         positions = [(group, sorted(position.items())) for group, position in sorted(self.positions.copy().items())]

@@ -99,6 +99,9 @@ class CausalVersion(Version, frozen=True, gc=False):
 
     Versions are partially ordered, like sets: `a < b` if the context of `b` covers all of `a` and more. Of two
     concurrent versions neither is smaller. The stamp is that of the newest write covered; 0: there is none.
+
+    A split of the keyspace moves the key to another `group`, so that does not count in comparisons. Versions of
+    different keyspaces should not be compared.
     """
 
     key_hash: int
@@ -129,8 +132,8 @@ class CausalVersion(Version, frozen=True, gc=False):
         if self.key_hash != hashed:
             raise InvalidRequest(f"{self} is not a version of {quoted(key)}: it comes from another key; read this one")
 
-    def _identity(self) -> tuple[int, int, int, int, bytes]:
-        return self.timeline, self.group, self.stamp, self.key_hash, self.context
+    def _identity(self) -> tuple[int, int, int, bytes]:
+        return self.timeline, self.stamp, self.key_hash, self.context
 
     def __hash__(self) -> int:
         return hash(self._identity())
@@ -144,7 +147,7 @@ class CausalVersion(Version, frozen=True, gc=False):
     def __le__(self, other: Version) -> bool:
         if not isinstance(other, CausalVersion):
             return NotImplemented
-        same = (self.timeline, self.group, self.key_hash) == (other.timeline, other.group, other.key_hash)
+        same = (self.timeline, self.key_hash) == (other.timeline, other.key_hash)
         return same and includes(other.seen, self.seen)
 
     def __ge__(self, other: Version) -> bool:

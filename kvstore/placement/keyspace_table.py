@@ -112,6 +112,13 @@ class KeyspaceTable:
         place = self._places[partition] = Place(keyspace, number, keyspace.partitions[number])
         return place
 
+    def successor_of(self, partition: GroupId) -> Keyspace | None:
+        """Return the keyspace that had this partition before a split."""
+        for keyspace in self.with_own_replicas:
+            if any(partition in ancestor.groups for ancestor in keyspace.ancestors):
+                return keyspace
+        return None
+
     def carrier_of(self, partition: GroupId) -> GroupId | None:
         """Return the shared group that carries a partition; None if it has replicas of its own, or does not exist."""
         place = self.place_of(partition)

@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import NamedTuple, Self, TypeVar
 
 from kvstore.client.aio.view import KeyspaceView, check_size, combined_error
-from kvstore.client.keys import Key, Token, WriteCondition, delete_condition_of, write_condition_of
+from kvstore.client.keys import Key, Token, WriteCondition, delete_condition_of, is_newer_than, write_condition_of
 from kvstore.client.options import Options, Ttl, ttl_ms_of
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, Ended, WriteColumns, check_atomic_size, in_slices
 from kvstore.client.rpc.request_batch import copy_error
@@ -160,6 +160,8 @@ class AsyncBatch(KeyspaceView[V]):
                 if known is not None and known.is_deleted:
                     self.versions[item.original_key] = None
                     continue
+                if item.context is not None and is_newer_than(route, item.context):
+                    await self._fetch_latest_ring(deadline)
                 write = item.write
                 if known is not None:
                     terms = WriteCondition(context=encode_context(known.context))

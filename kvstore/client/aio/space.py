@@ -43,6 +43,7 @@ from kvstore.client.keys import (
     context_of,
     delete_condition_of,
     encode_key_part,
+    is_newer_than,
     write_condition_of,
 )
 from kvstore.client.method_hints import takes_no_value, with_method_hints
@@ -153,6 +154,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
             batcher = await self._write_batcher(deadline, options)
         if len(encoded) > batcher.value_bytes_max:
             raise ValueTooLarge(key=data, size=len(encoded), limit=batcher.value_bytes_max)
+        if context is not None and is_newer_than(batcher.route, context):
+            await self._fetch_latest_ring(deadline)
         condition, stamp, seen, ttl_ms = 0, 0, b"", 0
         if if_absent or if_version is not None or ttl is not None:
             terms = write_condition_of(batcher.route, data, if_absent, if_version, context, ttl_ms_of(ttl))
@@ -189,6 +192,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         deadline = self._deadline(timeout)
         data, route = self._stored_key(key), await self._route(deadline)
         encoded = self._encode_checked(value, data, route)
+        if context is not None and is_newer_than(route, context):
+            await self._fetch_latest_ring(deadline)
         terms = write_condition_of(route, data, if_absent, if_version, context, ttl_ms_of(ttl))
         return await self._write_with_receipt(_PUT, key, encoded, terms, deadline, options)
 
@@ -219,6 +224,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
             options, batcher = options.changed(acks=acks, write=write, sloppy=sloppy), None
         if batcher is None or not batcher.version.is_current:
             batcher = await self._write_batcher(deadline, options)
+        if context is not None and is_newer_than(batcher.route, context):
+            await self._fetch_latest_ring(deadline)
         terms = delete_condition_of(batcher.route, data, if_version, context)
         if batcher.route.is_causal and context is None:
             with unless_unreadable():
@@ -251,6 +258,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         data = self._stored_key(key)
         deadline = self._deadline(timeout)
         route = await self._route(deadline)
+        if context is not None and is_newer_than(route, context):
+            await self._fetch_latest_ring(deadline)
         terms = delete_condition_of(route, data, if_version, context)
         if route.is_causal and context is None:
             options.write_mode(route.info)

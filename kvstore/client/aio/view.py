@@ -17,7 +17,7 @@ from kvstore.client.options import ConflictResolution, Options, ReplicaCount, ch
 from kvstore.client.records import Receipt, Record, expiry_time
 from kvstore.client.rpc.batching import ReadBatcher, WriteBatcher
 from kvstore.client.rpc.bulk import Bulk, in_slices
-from kvstore.client.rpc.connection_pool import find_route
+from kvstore.client.rpc.connection_pool import fetch_ring, find_route
 from kvstore.client.rpc.read_requests import PageRow, Row
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -85,6 +85,11 @@ class KeyspaceView(Generic[V]):
         if self._options.session is not None:
             self._options.session.check(route.timeline)
         return route
+
+    async def _fetch_latest_ring(self, deadline: float) -> None:
+        """Learn of a split whose versions another process has passed to this one. Routes get their successors."""
+        await self._runtime.direct_calls.move_to_loop()
+        await fetch_ring(self._runtime, deadline, latest=True)
 
     async def _read_batcher(self, deadline: float, options: Options, full: bool = False) -> ReadBatcher[Any]:
         route = await self._route(deadline)

@@ -14,9 +14,14 @@ from kvstore.client.rpc.read_requests import MultiGetCall, Row, reads_may_span
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX, OPERATION_BYTES, READ_BYTES_MAX
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.client.rpc.write_requests import BulkWriteCall, SpecialFields, select_fields, writes_may_span
-from kvstore.core.commands import alternative_to_atomic
-from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, RequestTooLarge
+from kvstore.client.rpc.write_requests import (
+    BulkWriteCall,
+    SpecialFields,
+    check_one_partition,
+    select_fields,
+    writes_may_span,
+)
+from kvstore.core.errors import DeadlineExceeded, KvError, RequestTooLarge
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.versions import Version
@@ -108,7 +113,8 @@ class Bulk:
         succeed or fail together.
         """
         if atomic:
-            self._check_atomic(writes)
+            check_one_partition(self._route, writes.keys)
+            check_atomic_size(len(writes.keys), writes.weight)
         others_span = writes_may_span(self._route, mode)
         may_span = others_span and not atomic
         may_share = self._may_share(mode, others_span)
@@ -215,20 +221,6 @@ class Bulk:
                         sizes[target] = 0
         for call in filling.values():
             yield sorted(call, key=partitions.__getitem__)
-
-    def _check_atomic(self, writes: WriteColumns) -> None:
-        """Raise InvalidRequest unless all keys are in one partition, and RequestTooLarge if they do not fit into one
-        call.
-        """
-        name, first = self._route.info.name, self._route.partition_of(writes.keys[0])
-        for key, partition in zip(writes.keys, self._route.partitions_of(writes.keys), strict=True):
-            if partition != first:
-                raise InvalidRequest(
-                    f"an atomic batch needs all its keys in one partition, but {writes.keys[0]!r} lies in p{first:02d} "
-                    f"and {key!r} in p{partition:02d} of keyspace {name!r} (see `where(key)`); "
-                    + alternative_to_atomic(self._route.info.mode, self._route.info.hash_tags)
-                )
-        check_atomic_size(len(writes.keys), writes.weight)
 
     def _send_writes(
         self, writes: WriteColumns, mode: WriteMode, atomic: bool, may_span: bool, size: int

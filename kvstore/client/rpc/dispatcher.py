@@ -3,6 +3,9 @@ ends.
 
 It moves each batch through the states of `request_batch`. The decisions are made elsewhere: `connection_pool` and
 `routing` choose the node, `retry_policy` whether and when to retry, `request_timeouts` how long to wait for a response.
+
+After a split of its keyspace, a batch is divided among the new partitions. Writes keep their operation ids, and every
+new partition has the outcomes of its parent, so none is executed again.
 """
 
 from collections.abc import Sequence
@@ -10,7 +13,8 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, WAITING, RequestBatch
+from kvstore.client.rpc.read_requests import find_result
+from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, WAITING, KeysBatch, RequestBatch
 from kvstore.client.rpc.request_timeouts import TIMEOUT_S_MIN, DeadlineTimer
 from kvstore.client.rpc.retry_policy import (
     OPERATION_ID_S,
@@ -24,10 +28,12 @@ from kvstore.client.rpc.retry_policy import (
     retry_decision,
 )
 from kvstore.client.rpc.transport import DirectChannel, decode_error, with_address
+from kvstore.client.rpc.write_requests import WriteCall, check_one_partition
 from kvstore.core.errors import (
     ClockTooFarAhead,
     Corruption,
     DeadlineExceeded,
+    InvalidRequest,
     KvError,
     MalformedFrame,
     MergeFunctionMissing,
@@ -217,6 +223,9 @@ class RequestDispatcher:
         if not batch.prune():
             self.finish(batch)
             return
+        if batch.route.successor is not None and error.retryable:
+            self.send(batch)
+            return
         if parts := batch.split_for(error):
             self._replace(batch, parts)
             return
@@ -330,14 +339,53 @@ class RequestDispatcher:
     def on_split(self) -> None:
         """Let the batches for former partitions continue at once. Writes that were sent wait for their answers."""
         for batch in [batch for batch in self.pending if batch.route.successor is not None]:
-            if not (batch.is_write and batch.state is SENT):
+            if batch.state in (QUEUED, WAITING) or (batch.state is SENT and not batch.is_write):
                 _withdraw(batch)
-                self._follow_split(batch)
+                self._retry(batch)
 
     def _follow_split(self, batch: RequestBatch) -> None:
-        """End a batch for a former partition."""
-        error = WrongPartition(f"keyspace {batch.route.info.name!r} was split into more partitions")
-        self.fail(batch, as_unknown_outcome(error, batch.maybe_applied))
+        """Replace a batch for a former partition. One without keys fails, and its caller continues by itself."""
+        if batch.finished:
+            return
+        if not isinstance(batch, KeysBatch):
+            self.fail(batch, as_unknown_outcome(WrongPartition.of_split(), batch.maybe_applied))
+        elif isinstance(batch, WriteCall) and batch.atomic:
+            self._follow_atomically(batch)
+        else:
+            self._divide(batch)
+
+    def _follow_atomically(self, batch: WriteCall) -> None:
+        try:
+            check_one_partition(batch.route.latest, batch.keys)
+        except InvalidRequest as refusal:
+            if batch.maybe_applied:
+                self._runtime.run_in_background(self._resolve_atomic(batch, refusal, batch.deadline))
+            else:
+                self.fail(batch, refusal)
+        else:
+            self._divide(batch)  # into one part
+
+    def _divide(self, batch: KeysBatch) -> None:
+        if not batch.finished:
+            self._replace(batch, batch.follow_split() if batch.prune() else ())
+
+    async def _resolve_atomic(self, batch: WriteCall, refusal: KvError, deadline: float) -> None:
+        """End an atomic batch that may have been executed, and whose keys are now in several partitions.
+
+        The parent executes nothing any more, so the outcome that its children have is final. If the batch was executed,
+        its parts are retries, which only fetch their results.
+        """
+        route = batch.route.latest
+        child = route.group_of(batch.keys[0])
+        try:
+            found = await find_result(self._runtime, route, batch.operation(0), [child], deadline)
+        except KvError as error:
+            self.fail(batch, as_unknown_outcome(error, True))
+            return
+        if found is None:
+            self.fail(batch, refusal)
+        else:
+            self._divide(batch)
 
     # --- deadlines ----------------------------------------------------------------------------------------------------
 

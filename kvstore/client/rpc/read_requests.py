@@ -21,7 +21,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, single_sibl
 from kvstore.core.change_feed import FeedChange, decode_changes, decode_records
 from kvstore.core.commands import Result, Status, StoredRow, StoredValue, StoredVersion
 from kvstore.core.crdt.state import merge_siblings
-from kvstore.core.errors import Corruption, InvalidRequest, KvError, MalformedFrame
+from kvstore.core.errors import Corruption, InvalidRequest, KvError, MalformedFrame, WrongPartition
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, OperationId
 from kvstore.core.versions import CausalVersion, Version
@@ -418,7 +418,23 @@ async def find_outcome(
 async def find_result(
     runtime: "ClientRuntime", route: Route, operation: OperationId, groups: Sequence[GroupId], deadline: float
 ) -> tuple[GroupId, Result] | None:
-    """Return the first stored result of an operation in these partitions, and its partition; None if none has one."""
+    """Return the first stored result of an operation in these partitions, and its partition; None if none has one.
+
+    For a partition that was split, its descendants are asked.
+    """
+    while True:
+        route = route.latest
+        groups = [each for group in groups for each in route.descendants_of(group) or (group,)]
+        try:
+            return await _ask_for_result(runtime, route, operation, groups, deadline)
+        except WrongPartition:
+            if route.successor is None:
+                raise
+
+
+async def _ask_for_result(
+    runtime: "ClientRuntime", route: Route, operation: OperationId, groups: Sequence[GroupId], deadline: float
+) -> tuple[GroupId, Result] | None:
     targets = [(group, node) for group in groups for node in _nodes_to_query(runtime, route, group)]
     queries: list[Future[Any]] = []
     for group, node in targets:
@@ -468,6 +484,6 @@ def _to_outcome(route: Route, group: GroupId, key: bytes | None, result: Result)
     if key is None or not result.context:
         return Outcome(Verdict.WRITTEN)
     version = CausalVersion(
-        route.timeline, group, Stamp(result.stamp), key_hash(key), result.context, route.actor_names
+        route.timeline, route.group_of(key), Stamp(result.stamp), key_hash(key), result.context, route.actor_names
     )
     return Outcome(Verdict.WRITTEN, version)

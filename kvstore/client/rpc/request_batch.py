@@ -306,6 +306,13 @@ class KeysBatch(RequestBatch):
             [(groups[number], run) for number, some in positions.items() for run in self._by_caller(some, callers)]
         )
 
+    def follow_split(self) -> Sequence[RequestBatch]:
+        """Return a batch for each of the partitions that have its keys since the keyspace was split."""
+        self.route = self.route.latest
+        self.partitions = []
+        self.failed_attempts = 0  # the pause is over, so the next delays are short
+        return self.split_by_partition()
+
     def split_for(self, error: KvError) -> Sequence[RequestBatch]:
         is_perhaps_one_row = isinstance(error, Corruption | QuorumNotMet)
         if is_perhaps_one_row and len(set(self._caller_numbers())) > 1:

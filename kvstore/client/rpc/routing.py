@@ -129,7 +129,12 @@ class Route:
 
     def descendants_of(self, group: int) -> tuple[GroupId, ...]:
         """Return the partitions that have the keys of a former one; none if the keyspace never had it."""
-        return tuple(each for each in self.groups if group in self.former_groups(each))
+        for ancestor in self.ancestors:
+            if group in ancestor.groups:
+                count = len(self.groups) // ancestor.partitions
+                first = (group - ancestor.first_partition) * count
+                return self.groups[first : first + count]
+        return ()
 
     def update_settings(self, keyspace: ring_pb2.RingKeyspace) -> None:
         info = KeyspaceInfo.of(keyspace)

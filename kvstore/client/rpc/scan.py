@@ -5,6 +5,8 @@ A scan is not a snapshot of the cluster: each page shows its partition at the ti
 Most scans are short. So if one Raft group carries all partitions, its leader merges the first page, and only the rest
 of the range is read from each partition. A range within one hash tag is read only from the partition of that tag.
 
+After a split of the keyspace, the scan continues in the new partitions after the last key that it has passed.
+
 The history of a key is read in pages, too.
 """
 
@@ -22,6 +24,7 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.siblings import is_present
 from kvstore.core.causality import Versions
 from kvstore.core.commands import StoredVersion
+from kvstore.core.errors import WrongPartition
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import MERGED_PAGE_BYTES, MERGED_PAGE_ROWS, MERGED_PARTITIONS_MAX
 from kvstore.core.page_merger import PageMerger
@@ -114,6 +117,8 @@ class ScanCursor:
         self._deadline = until
         self.options = options
         self._left = what.limit
+        self._last_key = b""
+        """The last key that was merged; empty before the first."""
         self._client = runtime.operation_ids.client
         self._partitions: dict[GroupId, PartitionPages] = {}
         self._merger: PageMerger[Row] | None = None
@@ -225,11 +230,30 @@ class ScanCursor:
 
     async def _merge(self, merger: PageMerger[Row]) -> list[PageRow]:
         for pages in [self._partitions[group] for group in merger.used_up]:
-            rows = await pages.next_rows()
+            try:
+                rows = await pages.next_rows()
+            except WrongPartition:
+                if self.route.successor is None:
+                    raise
+                self._follow_split()
+                return []
             if not self._may_be_enough(pages.group, rows):
                 pages.request_next()
             merger.add(pages.group, rows, has_more=pages.has_more)
-        return self._existing(merger.pop_rows())
+        merged = merger.pop_rows()
+        if merged:
+            self._last_key, _ = merged[-1]
+        return self._existing(merged)
+
+    def _follow_split(self) -> None:
+        """Drop the pages of the former partitions, and request the rest of the range from the new ones."""
+        was_open = bool(self._partitions)
+        self.close()
+        self.route = self.route.latest
+        if self._last_key:
+            self._range = replace(self._range, start=self._last_key + b"\0")
+        if was_open and not self._range.is_empty:
+            self._merger = self._begin_partitions()
 
     def _may_be_enough(self, group: GroupId, rows: list[PageRow]) -> bool:
         """Return whether this is the first page of a partition, and has its share of the limit."""

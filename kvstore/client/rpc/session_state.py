@@ -9,12 +9,15 @@ lacks a version of a key that the session has seen, and reads from more replicas
 version, or when so many replicas have answered that one of them must have had it. In the latter case the version was
 removed as a tombstone. While the session remembers all versions it has seen, reads start with one replica, afterwards
 with a majority.
+
+After a split, a new partition has the position of its parent until it has answered itself. A key moves to its new
+partition when it is next used: the session has only its hash, which does not tell the partition of a tagged key.
 """
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from kvstore.core.causality import Versions, decode_context, encode_context, includes
+from kvstore.core.causality import Context, Versions, decode_context, encode_context, includes
 from kvstore.core.commands import Kind, Result, StampRun, Status
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import TimelineId
@@ -43,13 +46,30 @@ class SessionTracker:
         """Raise WrongTimeline if the session belongs to another timeline than this cluster's."""
         self.state.check(timeline)
 
+    def _position_of(self, batch: "RequestBatch") -> Context:
+        """Return the position that a replica of the batch's partition must have reached."""
+        positions = self.state.positions
+        if batch.group in positions:
+            return positions[batch.group]
+        newest_first = reversed(batch.route.former_groups(batch.group))
+        return next((positions[group] for group in newest_first if group in positions), {})
+
+    def _name_of(self, batch: "RequestBatch", key: bytes) -> KeyName:
+        """Return the name under which a key is stored. What was seen of it before a split is moved there."""
+        hashed = key_hash(key)
+        route = batch.route
+        if route.ancestors:
+            for former in route.former_groups(batch.group):
+                self.state.move_key((former, hashed), batch.group, copies_needed=majority_of(route.info.replicas))
+        return batch.group, hashed
+
     # --- requests -----------------------------------------------------------------------------------------------------
 
     def add_requirements(self, batch: "RequestBatch", call: pb.Read | pb.Page | pb.History | pb.Write) -> None:
         """Add the session's requirements to a call: the log position a replica must have applied, or a quorum."""
         if batch.route.info.mode != "leaderless" or isinstance(call, pb.History):
             if batch.route.info.mode != "leader" or not isinstance(call, pb.Write):
-                call.after = encode_context(self.state.positions.get(batch.group, {}))
+                call.after = encode_context(self._position_of(batch))
         elif isinstance(call, pb.Write):
             if self.state.keys_evicted and call.acks != pb.ACKS_ALL:
                 info = batch.route.info
@@ -72,7 +92,7 @@ class SessionTracker:
         if not batch.route.is_causal:
             return
         for position, key in enumerate(batch.keys):
-            known = self.state.keys.get((batch.group, key_hash(key)))
+            known = self.state.keys.get(self._name_of(batch, key))
             if known is None or position in batch.contexts:
                 continue
             context = encode_context(known.context)
@@ -117,7 +137,7 @@ class SessionTracker:
         info, state = batch.route.info, self.state
         self.on_receipt(batch, receipt)
         found: list[tuple[KeyName, Versions]] = [
-            ((batch.group, key_hash(key)), row) for key, row in rows if isinstance(row, Versions)
+            (self._name_of(batch, key), row) for key, row in rows if isinstance(row, Versions)
         ]
         if info.mode != "leaderless":
             return found
@@ -148,7 +168,7 @@ class SessionTracker:
             seen = decode_context(context) if context else {}
             if seen:
                 self.state.record_key(
-                    batch.group, key_hash(key), seen, copies, copies_needed=majority_of(info.replicas)
+                    *self._name_of(batch, key), seen, copies, copies_needed=majority_of(info.replicas)
                 )
             elif context:  # a retried write that was replaced meanwhile, by an unknown version
                 self.state.keys_evicted = True

@@ -28,6 +28,7 @@ from kvstore.core.commands import (
     StampRun,
     Status,
     WriteBatch,
+    alternative_to_atomic,
     as_results,
     decode_response,
     encode,
@@ -163,6 +164,18 @@ def writes_may_span(route: Route, mode: WriteMode) -> bool:
     return len(route.groups) > 1 and not route.is_causal and mode.session is None and not is_early
 
 
+def check_one_partition(route: Route, keys: Sequence[bytes]) -> None:
+    """Raise InvalidRequest unless all keys of an atomic batch are in one partition."""
+    name, first = route.info.name, route.partition_of(keys[0])
+    for key, partition in zip(keys, route.partitions_of(keys), strict=True):
+        if partition != first:
+            raise InvalidRequest(
+                f"an atomic batch needs all its keys in one partition, but {keys[0]!r} lies in p{first:02d} "
+                f"and {key!r} in p{partition:02d} of keyspace {name!r} (see `where(key)`); "
+                + alternative_to_atomic(route.info.mode, route.info.hash_tags)
+            )
+
+
 class WriteCall(KeysBatch):
     """State and encoding that all batches of writes share."""
 
@@ -264,6 +277,7 @@ class WriteCall(KeysBatch):
     def _part(self, group: GroupId, positions: list[int]) -> Self:
         part = type(self)(self.route, group, self.deadline, self.mode, self.operation_ids, self.full)
         part._take_writes(self, positions)
+        part.atomic = self.atomic
         return part
 
     def _take_writes(self, whole: "WriteCall", positions: list[int]) -> None:
@@ -284,7 +298,8 @@ class WriteCall(KeysBatch):
 
     def _split_into(self, selections: list[tuple[GroupId, list[int]]]) -> list[Self]:
         parts = super()._split_into(selections)
-        self.operation_ids.add_parts(parts)
+        if self.first:  # otherwise each part gets its numbers when it is sent
+            self.operation_ids.add_parts(parts)
         return parts
 
     def _batch(self) -> WriteBatch:

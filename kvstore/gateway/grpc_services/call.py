@@ -1,9 +1,11 @@
 """What a service needs beside the request."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.rpc.connection_pool import fetch_ring
 from kvstore.core.errors import NotReady, UnknownKeyspace
 from kvstore.core.text_format import quoted
 from kvstore.gateway.clients import LocalClients
@@ -54,3 +56,12 @@ class Call:
             if not self.runtime.node.readiness.has_present_ring:
                 raise NotReady("the node does not know the present keyspaces yet; nothing was done") from None
             raise unknown_keyspace_for(self.caller, error) from None
+
+    async def versions_for(self, name: str, contexts: Iterable[str]) -> KeyspaceVersions:
+        """Like `versions_of`, but wait for the latest ring if the caller has a context from a node that is ahead."""
+        versions = self.versions_of(name)
+        if not any(map(versions.is_older_than, contexts)):
+            return versions
+        client = self.client._runtime
+        await fetch_ring(client, client.clock() + self.client_timeout_s, latest=True)
+        return self.versions_of(name)

@@ -16,7 +16,7 @@ from kvstore.wire.client_messages import encode_failure
 
 
 async def put_many(call: Call, request: pb.PutManyRequest) -> pb.PutManyReply:
-    versions = call.versions_of(request.keyspace)
+    versions = await call.versions_for(request.keyspace, (pair.context for pair in request.pairs))
     settings = versions.keyspace.settings
     writes = []
     for pair in request.pairs:

@@ -48,11 +48,15 @@ async def retry(
         if not isinstance(answer, Failure):
             return answer
         left_s = end - seconds()
-        if answer.code not in TRANSIENT_ERRORS or stopping() or left_s < reply_s or (once and not answer.definite):
+        if not _is_transient(answer) or stopping() or left_s < reply_s or (once and not answer.definite):
             return _as_unknown_outcome(answer, maybe_applied)
         maybe_applied = maybe_applied or not answer.definite
         await asyncio.sleep(min(random.uniform(0, bound_s), left_s / 2))
         bound_s = min(2 * bound_s, BACKOFF_S_MAX)
+
+
+def _is_transient(failure: Failure) -> bool:
+    return failure.code in TRANSIENT_ERRORS or "split" in failure.error().facts
 
 
 def _as_unknown_outcome(failure: Failure, maybe_applied: bool) -> Failure:

@@ -30,14 +30,15 @@ class SingleWrites:
         self._writer = writer
 
     async def put(self, call: Call, request: pb.PutRequest) -> pb.WriteReply:
-        terms = call.versions_of(request.keyspace).write_condition(
+        versions = await call.versions_for(request.keyspace, [request.context])
+        terms = versions.write_condition(
             request.key, if_absent=request.if_absent, if_version=_if_version(request), context=request.context
         )
         terms = terms._replace(ttl_ms=request.ttl_ms)
         return await self._write(call, request, Kind.PUT, escape_marked(request.value), terms)
 
     async def delete(self, call: Call, request: pb.DeleteRequest) -> pb.WriteReply:
-        versions = call.versions_of(request.keyspace)
+        versions = await call.versions_for(request.keyspace, [request.context])
         terms = versions.write_condition(request.key, if_version=_if_version(request), context=request.context)
         if versions.is_causal and not (request.context or request.HasField("if_version")):
             current = await _current_context(call, request)
@@ -47,7 +48,7 @@ class SingleWrites:
         return await self._write(call, request, Kind.DELETE, b"", terms)
 
     async def update(self, call: Call, request: pb.UpdateRequest) -> pb.WriteReply:
-        versions = call.versions_of(request.keyspace)
+        versions = await call.versions_for(request.keyspace, [request.context])
         update = _decode_update(request)
         terms = versions.write_condition(request.key, context=request.context)
         if versions.is_causal and update.verb == Verb.REMOVE and not request.context:
@@ -69,7 +70,7 @@ class SingleWrites:
         batch = encode(batch_of(client, 0, [command]))
         write = WriteRequest(versions.group_of(request.key), batch, request.acks, request.write_quorum, request.sloppy)
         repeatable = request.operation.client != 0 or _spares_later_writes(versions, request)
-        result, receipt = await self._writer.write(call, write, repeatable=repeatable, once=once)
+        result, receipt = await self._writer.write(call, write, repeatable=repeatable, once=once, key=request.key)
         version = versions.written(request.key, result)
         return pb.WriteReply(version=version, found=bool(version), receipt=receipt)
 

@@ -37,6 +37,10 @@ class KeyspaceVersions:
         numbers = partitions_in(prefix, range_after(prefix), len(partitions), self.keyspace.settings.hash_tags)
         return [partitions[number].group for number in numbers]
 
+    def is_older_than(self, context: str) -> bool:
+        """Return whether a context may be from a split that this node has not applied. Raises InvalidRequest."""
+        return bool(context) and self.is_causal and Version.parse(context).group > self.keyspace.partitions[-1].group
+
     def snapshot_stamp(self, request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> int:
         """Return the stamp of a snapshot read, or 0 for the latest values. Raises InvalidRequest or WrongTimeline."""
         match request.WhichOneof("as_of"):
@@ -110,7 +114,10 @@ class KeyspaceVersions:
             raise InvalidRequest(f"{token} is a version of a keyspace with a leader; read the key again")
         version.check(self.timeline)
         version.check_key(key_hash(key), key)
-        version.check_group(self.group_of(key), key)
+        number = self.keyspace.partition_of(key)
+        partitions = len(self.keyspace.partitions)
+        if all(version.group != each.group_of(number, partitions) for each in self.keyspace.ancestors):
+            version.check_group(self.group_of(key), key)
         return version.context
 
 

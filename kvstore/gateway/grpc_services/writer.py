@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import count
 
+import msgspec
+
 from kvstore.core.commands import Result, decode_results
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import ClientId, OperationId
@@ -36,15 +38,16 @@ class Writer:
         return OperationId(self._client, next(self._sequences))
 
     async def write(
-        self, call: Call, request: WriteRequest, *, repeatable: bool, once: bool = False
+        self, call: Call, request: WriteRequest, *, repeatable: bool, once: bool = False, key: bytes = b""
     ) -> tuple[Result, pb.Receipt]:
         """Submit one write, with retries while leaders change. Raises KvError or MaybeApplied.
 
         `repeatable`: the caller may send the call again. `once`: not even the node may, if it may have been applied.
+        Without a single leader, the write follows its `key` to a new partition if the keyspace is split.
         """
         runtime = self._runtime
         arrived = time.perf_counter()
-        send = self._sender_of(call, request)
+        send = self._sender_of(call, request, key)
         answer = await retry(send, remaining_ms(call.context), lambda: runtime.node.open_requests.stopping, once=once)
         runtime.metrics.request_seconds.labels("write").observe(time.perf_counter() - arrived)
         if isinstance(answer, Failure):
@@ -53,11 +56,25 @@ class Writer:
         assert isinstance(answer, Written), f"{answer} is no answer to a write"
         return decode_results(answer.results)[0], encode_receipt(answer.receipt)
 
-    def _sender_of(self, call: Call, request: WriteRequest) -> Callable[[int], Awaitable[Answer]]:
+    def _sender_of(self, call: Call, request: WriteRequest, key: bytes) -> Callable[[int], Awaitable[Answer]]:
         """Return the function that makes one attempt, given the remaining milliseconds."""
         submit = partial(self._runtime.gate.guard.request, call.caller, current_call().share)
         ring = self._runtime.node.ring
         place = None if ring is None else ring.place_of(request.group)
-        if place is not None and place.keyspace.settings.mode != "leader":
-            return WriteAttempts(request, submit, self._runtime.clock.monotonic).send
-        return partial(submit, request)
+        if place is None or place.keyspace.settings.mode == "leader":
+            return partial(submit, request)
+
+        def submit_to_key(attempt: WriteRequest, left_ms: int) -> Awaitable[Answer]:
+            return submit(self._follow_split(attempt, key), left_ms)
+
+        return WriteAttempts(request, submit_to_key, self._runtime.clock.monotonic).send
+
+    def _follow_split(self, request: WriteRequest, key: bytes) -> WriteRequest:
+        """Address a write to the partition that has its key now. It keeps its operation id."""
+        ring = self._runtime.node.ring
+        if ring is None or ring.place_of(request.group) is not None:
+            return request
+        keyspace = ring.keyspaces.successor_of(request.group)
+        if keyspace is None:
+            return request
+        return msgspec.structs.replace(request, group=ring.partition_of(keyspace.name, key).group)

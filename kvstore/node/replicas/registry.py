@@ -13,7 +13,7 @@ that has no replica of their partition.
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from random import Random
 
-from kvstore.core.errors import KvError, NotReady, UnknownKeyspace
+from kvstore.core.errors import KvError, NotReady, UnknownKeyspace, WrongPartition
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
@@ -312,13 +312,16 @@ class Replicas:
     def place_of(self, partition_id: GroupId) -> Place:
         """Return a partition's keyspace and nodes.
 
-        Raises NotReady if it may be newer than the ring, and UnknownKeyspace if it was dropped.
+        Raises NotReady if it may be newer than the ring, WrongPartition if it was split, and UnknownKeyspace if it was
+        dropped.
         """
         if self.ring is None:
             raise NotReady("the node does not know the ring yet")
         place = self.ring.keyspaces.place_of(partition_id)
         if place is None and partition_id >= self.metadata.next_group:  # numbers are never used twice
             raise NotReady(f"the node does not know group {partition_id} yet")
+        if place is None and self.ring.keyspaces.successor_of(partition_id) is not None:
+            raise WrongPartition.of_split()
         if place is None:
             raise UnknownKeyspace(
                 f"there is no partition with group {partition_id}: the keyspace was dropped", group=partition_id
