@@ -154,16 +154,16 @@ class OlderClients:
         finally:
             self.disconnect(session, now)
 
-    def obstacle(self, keyspace: KeyspaceId, now: Millis) -> str:
+    def obstacle(self, keyspace: KeyspaceId, now: Millis, *, force: bool = False) -> str:
         """Name the older clients that use or have lately used a keyspace, and say what to do. Empty without any."""
         connected = [str(session.client) for session in self._sessions if keyspace in session.used]
         if connected:
             return f"clients of an older version use the keyspace: {format_names(connected)}; upgrade them first"
         recent = {str(client): until for client, until in self._disconnected.get(keyspace, {}).items() if until > now}
-        if not recent:
+        if not recent or force:
             return ""
         minutes = ceil((max(recent.values()) - now) / _MINUTE_MS)
         return (
             f"clients of an older version have used the keyspace and may connect again: {format_names(recent)}; "
-            f"upgrade them, and try again in {minutes} min"
+            f"upgrade them, and try again in {minutes} min, or now with force (--force)"
         )
