@@ -22,6 +22,7 @@ calls them in order. A component gets the others that it uses in its constructor
     leaderless/   partitions in leaderless mode, and hints
     multileader/  partitions in multileader mode
     causal/       what the last two modes share
+    split/        divides the replicas of these two modes among more partitions
     feeds/        change feeds for watches
     snapshots/    copies of a state for other replicas
     storage/      flushes, disk space, scrubs, disks that were rolled back

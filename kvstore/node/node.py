@@ -71,6 +71,8 @@ from kvstore.node.requests.read_router import ReadRouter
 from kvstore.node.requests.redirects import Redirects
 from kvstore.node.requests.request_router import RequestRouter
 from kvstore.node.requests.write_router import WriteRouter
+from kvstore.node.split.copies import SplitCopies
+from kvstore.node.split.member import SplitMember
 from kvstore.node.status.health import Health
 from kvstore.node.status.readiness import Readiness
 from kvstore.node.status.report import StatusReporter
@@ -131,6 +133,7 @@ class Node:
         self._build_services(now)
         self._build_status(call_durations or {})
         self._build_routers()
+        self._build_split_member()
         self._build_heartbeat_work()
 
     # ── the step ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -206,6 +209,10 @@ class Node:
             self._cluster_duties.run(out)
         if replicas.hand_over is not None:
             self._hand_over_member.step(out, replicas.hand_over, repeat=is_heartbeat)
+        if replicas.closed.unwritten:
+            self.lifecycle.open_children(out)
+        if replicas.split is not None or self.split_copies.by_parent:
+            self._split_member.step(out, is_heartbeat=is_heartbeat)
         if self.peer_frames.commit_backlog.deferred:
             self.peer_frames.resume_commits(out)
         if self.reads.page_backlog.deferred:
@@ -231,6 +238,8 @@ class Node:
             self.scrubber.step(out, self.replicas)
         if flushed := self.flush_scheduler.step(out, self.replicas):
             self.quota_meter.on_flush(flushed)
+            if self.split_copies.by_parent:
+                self.split_copies.mirror(out.rows, flushed)
         if is_heartbeat:
             self._housekeeping.run(out)
         if out.lost:
@@ -268,6 +277,8 @@ class Node:
         )
         if self.replicas.hand_over is not None:
             wake_at = min(wake_at, self._hand_over_member.wake_at)
+        if self.replicas.split is not None:
+            wake_at = min(wake_at, self._split_member.wake_at)
         if self._is_coordinating and (retry_at := self.transaction_coordinators.wake_at(now)) is not None:
             wake_at = min(wake_at, retry_at)
         return wake_at if wake_at > now else now
@@ -327,7 +338,10 @@ class Node:
             self.pending_writes.unfinished,
             self.feeds.oldest_cursors,
         )
-        self.lifecycle = ReplicaLifecycle(self.config, self.me, self.engine, self.replicas, self.usage)
+        self.split_copies = SplitCopies(self.engine, self.replicas.snapshots.states, self.identity.incarnation)
+        self.lifecycle = ReplicaLifecycle(
+            self.config, self.me, self.engine, self.replicas, self.usage, self.split_copies
+        )
         self.older_clients = OlderClients(lambda: self.replicas.metadata.keyspaces)
         self._alarms = Alarms(self.replicas, self.config.raft.heartbeat_ms)
 
@@ -401,6 +415,18 @@ class Node:
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self.stored_epoch_waiters = EpochWaiters(self.open_requests)
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
+
+    def _build_split_member(self) -> None:
+        self._split_member = SplitMember(
+            identity=self.identity,
+            copies=self.split_copies,
+            replicas=self.replicas,
+            pending_writes=self.pending_writes,
+            flush_scheduler=self.flush_scheduler,
+            disk_space=self.disk_space,
+            split_check=self.split_check,
+            report_sender=self._report_sender,
+        )
 
     def _start_internal_request(self, out: StepOutput, request: Request, deadline: Millis) -> int:
         """The router begins transactions, whose coordinators send requests through the router in turn."""

@@ -61,6 +61,14 @@ class PendingWrites:
         """The ticket of the first rows that are not on disk yet."""
         return self._rows[0].number if self._rows else None
 
+    @property
+    def next_rows(self) -> int:
+        """The ticket that the rows of the present step will get."""
+        return self._rows_number + 1
+
+    def are_rows_written(self, ticket: int) -> bool:
+        return ticket < (self.oldest_rows or self.next_rows)
+
     def add_step(self, out: StepOutput) -> None:
         """Move the disk writes of a step into its effects, and keep the messages that depend on them."""
         effects = out.effects

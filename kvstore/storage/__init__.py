@@ -9,6 +9,7 @@ to the engine.
     journal.py          the journal: its records, and which batches go there
     keys.py             tables, and the keys of their rows
     group_metadata.py   which state a group has, a snapshot being received, its partitions and their seals
+    split_records.py    the children, the fence and the seal of a replica that is being split
     feed_archive.py     writes that a log no longer has, kept for change feeds
     entry_log.py        log entries, term and vote of a group
     disk_history.py     the position of a disk, and which starts of the node wrote it

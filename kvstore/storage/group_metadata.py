@@ -41,6 +41,7 @@ from kvstore.storage.keys import (
     seal_key,
     table_range,
 )
+from kvstore.storage.split_records import load_split_records
 
 NO_DATA = 0
 """In place of a data id: another group has taken over the rows, or they were deleted to make room for a snapshot."""
@@ -263,6 +264,8 @@ def next_data_id(reader: Reader) -> int:
     for _, metadata in load_all_metadata(reader):
         used += [metadata.data_id, metadata.staging]
     used += [partition.data_id for _, partition in load_partitions(reader)]
+    for record in load_split_records(reader):
+        used += [record.data_id, *record.division.children.values()]
     return max(used) + 1
 
 

@@ -5,6 +5,7 @@ are adjacent.
     g group                      the group's metadata: data id, log start, voter status (see `group_metadata.py`)
     l group index                one log entry
     s group partition            a partition that its group carries together with others (see `group_metadata.py`)
+    y group                      the split of the group's partition, at format level 3 (see `split_records.py`)
     w partition [position]       writes that the log no longer has, kept for change feeds (see `feed_archive.py`)
     m data                       a state's applied index, and the data that must change with it
     m data e                     the latest expiry of a value whose row was removed, at format level 2
@@ -57,6 +58,7 @@ POSITION, STARTS, PEER_DISKS = b"p", b"ps", b"pp"
 COMMITS = b"pc"
 LOSSES = b"pl"
 LEVEL_HOLD = b"u"
+SPLIT = b"y"
 PARTITION, ARCHIVE, OUTCOME_RUNS, EDIT_REPLY = b"s", b"w", b"q", b"r"
 CONFLICT, CONFLICT_INDEX, CONFLICT_TOTALS = CONFLICT_TABLES = (b"c", b"i", b"t")
 STATE_TABLES = (META, VALUE, HISTORY, OUTCOME, EXPIRY, TRANSACTION, OUTCOME_RUNS, EDIT_REPLY)
@@ -80,6 +82,10 @@ def group_metadata_key(group: GroupId) -> bytes:
 
 def partition_key(group: GroupId, partition: GroupId) -> bytes:
     return _U32_U32.pack(PARTITION, group, partition)
+
+
+def split_key(parent: GroupId) -> bytes:
+    return _U32.pack(SPLIT, parent)
 
 
 def archive_key(partition: GroupId, position: int = 0) -> bytes:

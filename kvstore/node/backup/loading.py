@@ -35,6 +35,7 @@ def load(out: StepOutput, partition: AnyPartition, place: Place, rows: bytes) ->
     """Write encoded records. If this raises KvError, nothing was written."""
     if isinstance(partition, LeaderPartition):
         raise WrongMode(f"{place.keyspace.name} is in leader mode, where puts restore the rows")
+    partition.check_not_fenced()
     merges = place.keyspace.settings.merges
     decoded = decode_rows(rows, merges=merges)
     check_partition(list(decoded), place)

@@ -32,7 +32,8 @@ from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
 from kvstore.placement.ring import Ring
-from kvstore.replication.events import RowDamaged
+from kvstore.placement.split import SplitStage
+from kvstore.replication.events import Received, RowDamaged, TimePassed
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.storage import entry_log
@@ -78,6 +79,10 @@ class CausalPartition(EventDrivenReplica):
         """Since when there are changes that no flush has taken."""
         self.feed_history: FeedHistory | None = None
         """After a move: the end of an old replica's change feed."""
+        self.is_fenced = False
+        """Whether a split keeps clients out. Change feeds can still be read."""
+        self.is_sealed = False
+        """Whether a split has copied all records, so that they must not change."""
         self._is_starting = True
         """Whether peers may still prove that the disk was restored from an older copy."""
         self._previous_actor = PreviousActor(self._me, self._stops)
@@ -121,8 +126,21 @@ class CausalPartition(EventDrivenReplica):
         replica = self.replica
         replica.settings = replica.settings._replace(value_bytes_max=settings.value_bytes_max, merger=self.merger)
 
+    def follow_split(self, stage: SplitStage | None, *, is_sealed: bool) -> None:
+        """Handle the stage of a split that divides this replica; None: there is none."""
+        self.is_fenced = stage is not None and stage >= SplitStage.FENCED
+        self.is_sealed = is_sealed
+        self.wake_at = Millis(0)
+
+    def check_not_fenced(self) -> None:
+        if self.is_fenced:
+            raise NotReady(f"{self.keyspace.name} is switching to more partitions; nothing was done")
+
     def step_replica(self, out: StepOutput, event: Any) -> None:
         """Step the replica and add its effects to the output of the node's step."""
+        if self.is_sealed and isinstance(event, Received | TimePassed | RowDamaged):
+            self.wake_at = None
+            return  # peers repeat their messages if the seal is lifted
         effects = self.replica.step(out.now, event)
         self._persist(out, effects)
         if (mark := self.group_metadata.stop_mark) is not None and not self._stops.is_of_this_process(mark):

@@ -49,6 +49,7 @@ from kvstore.node.requests.messages import (
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import Progress, ReplicaChange
 from kvstore.placement.ring import Ring
+from kvstore.placement.split import SplitStage
 from kvstore.replication.attempts import Attempt
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.configuration import ChangeStep
@@ -114,7 +115,7 @@ class LeaderlessPartition(CausalPartition):
         recovering = group_metadata.voter_status == VoterStatus.RECOVERING
         members = self._members_in(ring, is_current=not recovering)
         self.state: LeaderlessState = LeaderlessState(self._engine, group_metadata.data_id, lww=settings.lww)
-        tree = StateTree(self.state, bits_for(len(self.keyspace.partitions)))
+        self.tree = StateTree(self.state, bits_for(len(self.keyspace.partitions)))
         for entry in entry_log.load(self._engine, partition_id, self.state.applied.index):
             self.state.replay(entry)
         self.tail = LogTail(self.state.applied.index)
@@ -129,7 +130,7 @@ class LeaderlessPartition(CausalPartition):
             actor=draw_node_actor(rng, self._me),
             rng=rng,
             recovering=recovering,
-            anti_entropy=AntiEntropyDriver(tree, rng, limits.exchanges, limits.throttle),
+            anti_entropy=AntiEntropyDriver(self.tree, rng, limits.exchanges, limits.throttle),
             fallback_nodes=members.fallback_nodes,
             slowness=self._liveness.slowness,
             hedging=limits.hedging,
@@ -165,6 +166,10 @@ class LeaderlessPartition(CausalPartition):
         if event != (replica.configuration, replica.fallback_nodes, event.down, replica.settings.write_quorum):
             self.finish(out, may_propose=True)  # while this replica still coordinates
             self.step_replica(out, event)
+
+    def follow_split(self, stage: SplitStage | None, *, is_sealed: bool) -> None:
+        super().follow_split(stage, is_sealed=is_sealed)
+        self.replica.is_splitting = stage is not None
 
     def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress:
         """Return how far this replica is with the present step of a change."""
@@ -207,6 +212,7 @@ class LeaderlessPartition(CausalPartition):
 
         Raises InvalidRequest, OperationExpired, ConsistencyNotSupported or MergeFunctionMissing.
         """
+        self.check_not_fenced()
         self._check_coordinates()
         needed = quorums.write_quorum(request, self.keyspace.settings, len(self.voters))
         self._check_disk_is_confirmed(needed)
@@ -246,6 +252,7 @@ class LeaderlessPartition(CausalPartition):
 
     def read(self, out: StepOutput, handle: int, request: PlainRead, deadline: Millis) -> None:
         """Serve a checked read. Raises InvalidRequest, ConsistencyNotSupported or MergeFunctionMissing."""
+        self.check_not_fenced()
         if isinstance(request, OutcomeRequest):
             self._answer_outcome(out, handle, request)
             return
@@ -266,11 +273,13 @@ class LeaderlessPartition(CausalPartition):
 
     def compare(self, out: StepOutput, handle: int, request: RepairRequest, deadline: Millis) -> None:
         """Compare with other replicas now. What is unfinished shortly before the deadline is reported as such."""
+        self.check_not_fenced()
         peers = tuple(map(NodeId, request.peers))
         self.step_replica(out, RepairRequested(handle, peers, request.check, Millis(deadline - RESPONSE_TIME_MS)))
 
     def why_not_gc(self, out: StepOutput, handle: int, request: WhyNotGcRequest, deadline: Millis) -> None:
         """Report what keeps the tombstone of a key, or remove it now."""
+        self.check_not_fenced()
         self.step_replica(out, WhyNotGcRequested(handle, request.key, deadline))
 
     def _convert_answer(self, out: StepOutput, answer: Answer, now: Millis) -> NodeAnswer:

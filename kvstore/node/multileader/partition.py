@@ -302,6 +302,7 @@ class MultileaderPartition(CausalPartition):
 
         Raises InvalidRequest, OutsidePrefix, NotReady, ConsistencyNotSupported or MergeFunctionMissing.
         """
+        self.check_not_fenced()
         self.check_can_serve()
         if self._defer_if_early(
             out, handle, request, deadline, lambda later: self.write(later, handle, request, batch, deadline)
@@ -329,6 +330,7 @@ class MultileaderPartition(CausalPartition):
 
     def read(self, out: StepOutput, handle: int, request: PlainRead, deadline: Millis) -> None:
         """Serve a checked read. Raises ConsistencyNotSupported or MergeFunctionMissing."""
+        self.check_not_fenced()
         if isinstance(request, OutcomeRequest):
             outcome = self.state.operations.known_outcome(request.client, request.sequence)
             if outcome is None:

@@ -4,6 +4,7 @@
 it would share their log. A replica is closed for one of three reasons:
 
 * It is *ahead*: after a restart, the node's copy of the cluster metadata does not know it yet.
+  The child of a split counts as ahead, too, while it is *unwritten*: its log cannot be read from the disk yet.
 * It was *dropped*, or has moved away, but the metadata that says so is not on disk yet. If its rows were deleted now, a
   restart would create it again, without its votes.
 * Its id is *clearing*: its deletion may not be on disk yet, or the log holds hints that have to be delivered first.
@@ -36,6 +37,7 @@ class ClosedReplicas:
         self._states = states
         self._factory = factory
         self.ahead: dict[GroupId, GroupMetadata] = {}
+        self.unwritten: set[GroupId] = set()
         self._dropped: deque[_Dropped] = deque()
         self.clearing: set[GroupId] = set()
 

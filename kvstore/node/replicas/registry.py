@@ -42,6 +42,7 @@ from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.replica_change import ReplicaSet, change_of
 from kvstore.placement.ring import Ring
+from kvstore.placement.split import Split
 from kvstore.replication.leaderless.hint_store import HintBudget
 from kvstore.replication.multileader.effects import HomeRefused
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
@@ -102,6 +103,8 @@ class Replicas:
         self.ring: Ring | None = None
         self.hand_over: HandOver | None = None
         """The hand-over in the metadata, if this node has a replica of its partition."""
+        self.split: Split | None = None
+        """The split in the metadata."""
         self.discards = 0
         """How often a replica has deleted its rows to make room for a snapshot."""
         self.offline_leader_message_at: dict[NodeId, Millis] = {}

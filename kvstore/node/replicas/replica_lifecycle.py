@@ -10,6 +10,7 @@ Raft group for many partitions, their *carrier*. The row names the move that bro
 it from an earlier replica of the same group. A replica that is not simply open is in one of these states:
 
     ahead     After a restart, the metadata is older than its row. It stays closed until the node has caught up.
+              So does the child of a split, until the row that the switch has given it is on disk.
     dropped   It has left this node. Its data is deleted once the metadata on disk says so, too.
     clearing  Its log is being deleted, or a *hint store* uses it to keep leaderless writes for other nodes. A replica
               that comes to this node with that id is created when the log is gone.
@@ -36,6 +37,7 @@ from kvstore.node.replicas.kept_replicas import KeptReplicas
 from kvstore.node.replicas.kinds import AnyReplica, CausalReplica
 from kvstore.node.replicas.recovery_floor import load_floor, put_floor
 from kvstore.node.replicas.registry import Replicas
+from kvstore.node.split.copies import SplitCopies
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import NO_KEYSPACES
 from kvstore.placement.keyspaces import Keyspace, Partition
@@ -54,12 +56,21 @@ REMOVED = "the replica has moved to another node"
 class ReplicaLifecycle:
     """Adds to `replicas` what the metadata assigns to this node, and removes the rest."""
 
-    def __init__(self, config: NodeConfig, me: NodeId, engine: Engine, replicas: Replicas, usage: UsageCounter) -> None:
+    def __init__(
+        self,
+        config: NodeConfig,
+        me: NodeId,
+        engine: Engine,
+        replicas: Replicas,
+        usage: UsageCounter,
+        split_copies: SplitCopies,
+    ) -> None:
         self._config = config
         self._me = me
         self._engine = engine
         self._replicas = replicas
         self._usage = usage
+        self._split_copies = split_copies
         self._snapshots = replicas.snapshots
         self._factory = replicas.factory
         self._closed = replicas.closed
@@ -119,6 +130,7 @@ class ReplicaLifecycle:
         self._replicas.ring = ring = metadata.ring()
         wanted = self._groups_here(ring, ring.keyspaces.with_own_replicas)
         del found[METADATA_GROUP]
+        found |= self._adopt_children(batch, metadata)
         for group, row in list(found.items()):
             if self._is_ahead(metadata, group, row):
                 self._closed.ahead[group] = found.pop(group)
@@ -163,10 +175,34 @@ class ReplicaLifecycle:
     def _create_row(
         self, batch: DiskBatch, group: GroupId, replica_set: ReplicaSet, notified_up_to: Index | None
     ) -> GroupMetadata:
-        """Write the row of a new replica. One that a move brings has to copy its data before it votes."""
+        """Write the row of a new replica. One that a move brings has to copy its data before it votes.
+
+        So does the child of a split: it would have a row already if this disk had the seal of its parent.
+        """
         joined = replica_set.joined_by(self._me) or 0
-        voter_status = VoterStatus.RECOVERING if joined else self._initial_voter_status(notified_up_to)
+        voter_status = self._initial_voter_status(notified_up_to)
+        if joined or self._is_child(group):
+            voter_status = VoterStatus.RECOVERING
         return self._factory.create_metadata(batch, group, voter_status, joined)
+
+    def _is_child(self, group: GroupId) -> bool:
+        place = self._replicas.metadata.keyspaces.place_of(group)
+        return place is not None and bool(place.keyspace.ancestors)
+
+    def _adopt_children(self, batch: DiskBatch, metadata: Metadata) -> dict[GroupId, GroupMetadata]:
+        children = self._split_copies.adopt_children(batch, metadata)
+        self._closed.unwritten.update(children)
+        return children
+
+    def open_children(self, out: StepOutput) -> None:
+        """Open the children of a split as soon as their rows are on disk."""
+        ring = self._replicas.ring
+        if ring is None or self._replicas.metadata_group.state is None:
+            return
+        if all(load_metadata(self._engine, child) is not None for child in self._closed.unwritten):
+            self._closed.unwritten.clear()
+            self._resolve_ahead(out, ring)
+            self._open_or_update(out, ring, ring.keyspaces.with_own_replicas, None)
 
     def _open_replica(
         self,
@@ -185,6 +221,8 @@ class ReplicaLifecycle:
         else:
             partition = self._factory.create_partition(batch, group, row, place, now, ring)
             self._replicas.add(partition, replica_set, place)
+            if isinstance(partition, CausalReplica):
+                self._split_copies.apply_fence(partition)
             if isinstance(partition, MultileaderPartition):
                 partition.replica.has_kept_log = self._kept.has_copy_of(group)
             if isinstance(partition, LeaderlessPartition) and not partition.replica.configuration.is_current:
@@ -211,6 +249,7 @@ class ReplicaLifecycle:
         view = metadata.view()
         replicas = self._replicas
         replicas.hand_over = hand_over if hand_over is not None and self._me in hand_over.replicas else None
+        replicas.split = metadata.split
         for group in metadata.groups:
             if isinstance(shared := replicas.touch(group.id), SharedGroup):
                 shared.size = group.size
@@ -236,6 +275,7 @@ class ReplicaLifecycle:
         changes = metadata.keyspaces.changes_since(NO_KEYSPACES if older is None else older.keyspaces)
         self._replicas.ring = ring = metadata.ring()
         keyspaces: Iterable[Keyspace] = [after for _, after in changes if after]
+        self._closed.ahead |= self._adopt_children(out.batch, metadata)
         if self._closed.ahead or older is None or not _has_same_replica_sets(older, ring):
             self._follow_replica_sets(out, ring)
             self._resolve_ahead(out, ring)
@@ -257,7 +297,7 @@ class ReplicaLifecycle:
             self._replicas.touch_hint_store(store.group)
 
     def _open_or_update(
-        self, out: StepOutput, ring: Ring, keyspaces: Iterable[Keyspace], notified_up_to: Index
+        self, out: StepOutput, ring: Ring, keyspaces: Iterable[Keyspace], notified_up_to: Index | None
     ) -> None:
         """Open the missing shared groups and replicas of these keyspaces, and pass the ring to the open ones."""
         closed = self._closed.ids()
@@ -317,9 +357,8 @@ class ReplicaLifecycle:
             elif (replica_set := ring.replica_set(group)) is None or not self._is_assigned(row, replica_set):
                 self._delete_later(group, row)
 
-    @staticmethod
-    def _is_ahead(metadata: Metadata, group: GroupId, row: GroupMetadata) -> bool:
-        return group >= metadata.next_group or row.joined >= metadata.next_change
+    def _is_ahead(self, metadata: Metadata, group: GroupId, row: GroupMetadata) -> bool:
+        return group >= metadata.next_group or row.joined >= metadata.next_change or group in self._closed.unwritten
 
     def _close_removed_groups(self, out: StepOutput, older: Ring, ring: Ring) -> None:
         """Close the replicas of shared groups that were emptied and removed."""

@@ -67,6 +67,10 @@ class PageRequested(NamedTuple):
     deadline: Millis
 
 
+class ReconciliationRequested(NamedTuple):
+    """Exchange differences until all replicas have what any of them has now. Nothing is answered."""
+
+
 class RepairRequested(NamedTuple):
     """Compare this replica with `peers` now, and repair differences unless `check`. Answered when all are compared,
     or at `deadline`.
@@ -102,7 +106,17 @@ class Reconfigured(NamedTuple):
 
 
 Request = WriteRequested | WritesRequested | ReadRequested | PageRequested | RepairRequested | WhyNotGcRequested
-Event = Request | Received[Message] | Persisted | PeerUp | PeerDown | RowDamaged | TimePassed | Reconfigured
+Event = (
+    Request
+    | Received[Message]
+    | Persisted
+    | PeerUp
+    | PeerDown
+    | RowDamaged
+    | TimePassed
+    | Reconfigured
+    | ReconciliationRequested
+)
 
 # ── results ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 

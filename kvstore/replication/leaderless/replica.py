@@ -23,6 +23,7 @@ from kvstore.replication.leaderless.effects import (
     Event,
     PageRequested,
     ReadRequested,
+    ReconciliationRequested,
     Reconfigured,
     RepairRequested,
     WhyNotGcRequested,
@@ -114,6 +115,8 @@ class LeaderlessReplica:
         self.hints = Hints(settings.hints_max)
         self.write_replicator, self.reads, self.pages = WriteReplicator(), QuorumReads(), Pages()
         self.early_writes = EarlyWrites()
+        self.is_splitting = False
+        """Whether tombstones are kept for a split. Replicas differ while some have removed one, and others not yet."""
         self.lacks_records = recovering
         self.rebuild: ReplicaRebuild | None = None
         self.catch_up: CatchUp | None = None
@@ -182,14 +185,15 @@ class LeaderlessReplica:
     def handles(self) -> list[int]:
         """Return the handles of all client requests that are waiting."""
         comparing = self.anti_entropy.handles() if self.anti_entropy is not None else []
-        collector_handles = self.tombstone_collector.handles()
+        return [*self.data_handles(), *comparing, *self.tombstone_collector.handles()]
+
+    def data_handles(self) -> list[int]:
+        """Return those of reads and writes."""
         return [
             *self.write_replicator.handles(),
             *self.early_writes.handles(),
             *self.reads.handles(),
             *self.pages.handles(),
-            *comparing,
-            *collector_handles,
         ]
 
     def quorum(self, requested: int) -> int:
@@ -240,6 +244,9 @@ class LeaderlessReplica:
                 self.pages.on_page_requested(self, now, event, out)
             case RepairRequested():
                 self._on_repair_requested(now, event, out)
+            case ReconciliationRequested():
+                if self.anti_entropy is not None:
+                    self.anti_entropy.reconcile(self, now, out)
             case WhyNotGcRequested():
                 self.tombstone_collector.on_why_not_gc_requested(self, now, event, out)
             case Persisted(end=end):

@@ -397,6 +397,8 @@ def _reason_to_refuse(replica: "LeaderlessReplica") -> str:
         return "has lost its disk and is being rebuilt"
     if replica.is_changing:
         return _CHANGING
+    if replica.is_splitting:
+        return "waits until the partition is split"
     if replica.fallback_nodes and not replica.hints.has_delivered_all:
         return "has undelivered hints for other replicas"
     return ""

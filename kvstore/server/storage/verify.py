@@ -62,6 +62,7 @@ from kvstore.storage.keys import (
     OUTCOME_RUNS,
     PARTITION,
     POSITION,
+    SPLIT,
     TRANSACTION,
     VALUE,
     meta_key,
@@ -71,6 +72,7 @@ from kvstore.storage.keys import (
     seal_key,
 )
 from kvstore.storage.lmdb_engine import DATA_FILE, LmdbEngine
+from kvstore.storage.split_records import decode_split_record
 
 TABLES = {
     HARD_STATE: "ballots",
@@ -94,6 +96,7 @@ TABLES = {
     LEVEL_HOLD: "holds of the format level",
     PARTITION: "partitions of groups",
     ARCHIVE: "archived writes",
+    SPLIT: "splits",
 }
 _KEY_BYTES = {
     HARD_STATE: 5,
@@ -109,6 +112,7 @@ _KEY_BYTES = {
     LEVEL_HOLD: 1,
     PARTITION: 9,
     ARCHIVE: 13,
+    SPLIT: 5,
 }
 _KEY_BYTES |= {TRANSACTION: 21, CONFLICT: 26, CONFLICT_INDEX: 18, CONFLICT_TOTALS: 2}
 _KEY_BYTES_MIN = {VALUE: 6, EXPIRY: 14, POSITION: 1}
@@ -300,6 +304,7 @@ _CHECKS: dict[bytes, Callable[[bytes, bytes], object]] = {
     LOG: entry_log.decode_row,
     PARTITION: lambda key, value: group_metadata.decode_partition(group_metadata.partition_of(key), value),
     DELETING: _check_deletion,
+    SPLIT: decode_split_record,
     EXPIRY: lambda key, value: check_row(EXPIRY, value),
 }
 
@@ -343,7 +348,7 @@ def _group_of(key: bytes) -> GroupId:
 def _describe_row(key: bytes) -> str:
     """Describe a row for people."""
     table, rest = TABLES.get(key[:1], "row"), key[1:]
-    if key[:1] in (HARD_STATE, GROUP_METADATA, LOG):
+    if key[:1] in (HARD_STATE, GROUP_METADATA, LOG, SPLIT):
         index = f", index {int.from_bytes(rest[4:], 'big')}" if key[:1] == LOG else ""
         return f"{table} of group {_group_of(key)}{index}"
     if key[:1] in TABLES:

@@ -26,6 +26,9 @@ RECORDS_PER_STEP: Final = 200
 BUILD_INTERVAL_MS: Final = 10
 CATCH_UP_TICKET: Final = -(1 << 62)
 """Marks the exchanges of a catch-up. No client request has this handle."""
+GATHER_TICKET: Final = CATCH_UP_TICKET - 1
+SPREAD_TICKET: Final = CATCH_UP_TICKET - 2
+"""Mark the two rounds of a reconciliation. The second passes on what the first has pulled, if anything."""
 
 
 class CountedTree(Protocol):
@@ -111,6 +114,9 @@ class AntiEntropyDriver:
         self._scheduler: ExchangeScheduler | None = None
         self._repairs: dict[int, PendingRepair] = {}
         """By the handle of the client request."""
+        self._reconciling = 0
+        """The exchanges of a reconciliation that have not ended."""
+        self._must_spread = False
 
     @property
     def counts(self) -> Counts:
@@ -131,7 +137,7 @@ class AntiEntropyDriver:
         """Add more records to the tree, and continue the exchange."""
         if not self._counted.is_complete:
             self._counted.count(RECORDS_PER_STEP)
-        self._apply_effects(replica, self._ensure_scheduler(replica, now).on_time_passed(now), out)
+        self._apply_effects(replica, now, self._ensure_scheduler(replica, now).on_time_passed(now), out)
         for handle in [handle for handle, each in self._repairs.items() if each.deadline <= now.monotonic]:
             self._answer(handle, now.monotonic, out)
 
@@ -150,15 +156,32 @@ class AntiEntropyDriver:
             return
         scheduler = self._ensure_scheduler(replica, now)
         self._apply_effects(
-            replica, scheduler.request_exchanges(now, request.handle, peers=peers, check=request.check), out
+            replica, now, scheduler.request_exchanges(now, request.handle, peers=peers, check=request.check), out
         )
 
     def catch_up_with(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, out: Effects) -> None:
         """Pull everything that this replica lacks of a peer's records. `CatchUp.on_compared` gets the result."""
         scheduler = self._ensure_scheduler(replica, now)
         self._apply_effects(
-            replica, scheduler.request_exchanges(now, CATCH_UP_TICKET, peers=[peer], catch_up=True), out
+            replica, now, scheduler.request_exchanges(now, CATCH_UP_TICKET, peers=[peer], catch_up=True), out
         )
+
+    @property
+    def is_reconciling(self) -> bool:
+        return self._reconciling > 0
+
+    def reconcile(self, replica: "LeaderlessReplica", now: Instant, out: Effects, ticket: int = GATHER_TICKET) -> None:
+        """Exchange differences with one peer after the other, so that all have what any of them has now."""
+        self._reconciling += len(replica.senders)
+        self._apply_effects(replica, now, self._ensure_scheduler(replica, now).request_exchanges(now, ticket), out)
+
+    def _on_reconciled(self, replica: "LeaderlessReplica", now: Instant, outcome: ExchangeResult, out: Effects) -> None:
+        self._reconciling -= 1
+        if outcome.ticket == GATHER_TICKET and outcome.pulled:
+            self._must_spread = True
+        if self._must_spread and not self._reconciling:
+            self._must_spread = False
+            self.reconcile(replica, now, out, SPREAD_TICKET)
 
     def on_reconfigured(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Handle that the partition has other replicas."""
@@ -166,7 +189,7 @@ class AntiEntropyDriver:
             if replica.configuration.step != ChangeStep.COPYING and not replica.configuration.replaces_lost_copies:
                 self._scheduler.cancel_requests(CATCH_UP_TICKET)
             done = self._scheduler.set_peers(now, replica.senders, _scheduled_peers(replica), replica.down)
-            self._apply_effects(replica, done, out)
+            self._apply_effects(replica, now, done, out)
 
     def _answer(self, handle: int, now: Millis, out: Effects) -> None:
         """Answer a client request when all comparisons are done or its deadline has passed; unfinished ones count as
@@ -205,23 +228,25 @@ class AntiEntropyDriver:
         """Handle a request or response of another replica."""
         if isinstance(message, CompareTrees) and self._counted.is_complete and message.root == self._counted.tree.root:
             replica.hints.clear_overflow(sender)
-        self._apply_effects(replica, self._ensure_scheduler(replica, now).on_message(now, sender, message), out)
+        self._apply_effects(replica, now, self._ensure_scheduler(replica, now).on_message(now, sender, message), out)
 
     def on_peer_up(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, out: Effects) -> None:
         if self._scheduler is not None:
-            self._apply_effects(replica, self._scheduler.on_peer_up(now, peer), out)
+            self._apply_effects(replica, now, self._scheduler.on_peer_up(now, peer), out)
 
     def on_peer_down(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, out: Effects) -> None:
         if self._scheduler is not None:
-            self._apply_effects(replica, self._scheduler.on_peer_down(now, peer), out)
+            self._apply_effects(replica, now, self._scheduler.on_peer_down(now, peer), out)
 
-    def _apply_effects(self, replica: "LeaderlessReplica", done: Exchanged, out: Effects) -> None:
+    def _apply_effects(self, replica: "LeaderlessReplica", now: Instant, done: Exchanged, out: Effects) -> None:
         out.send += done.send
         for outcome in done.finished:
             if outcome.ticket == CATCH_UP_TICKET:
                 if replica.catch_up is not None:
                     replica.catch_up.on_compared(replica, outcome)
                 continue
+            if outcome.ticket in (GATHER_TICKET, SPREAD_TICKET):
+                self._on_reconciled(replica, now, outcome, out)
             if outcome.complete:
                 replica.hints.clear_overflow(outcome.peer)
             repair = self._repairs.get(outcome.ticket)

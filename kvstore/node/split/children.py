@@ -1,0 +1,46 @@
+"""Makes replicas of the rows that a sealed parent has copied, when the switch gives the children their group ids.
+
+A child gets a metadata row. In multileader mode it also gets one log entry with the parent's vector, so that the
+contexts which clients hold stay valid. No child inherits an actor: it draws its own, and so no dot is used twice.
+"""
+
+from kvstore.core.causality import Context
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.replication.multileader.log import LoggedStep, encode_step
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.group_metadata import GroupMetadata, put_metadata
+from kvstore.storage.split_records import CHILD_START, SplitRecord
+
+
+def create_children(
+    batch: DiskBatch, record: SplitRecord, parent: GroupMetadata, keyspace: Keyspace, *, is_older_disk: bool
+) -> dict[GroupId, GroupMetadata]:
+    """Write and return the metadata rows of the children. `keyspace` is the result of the split."""
+    assert record.seal is not None, "the children lack rows"
+    children = {}
+    for number, data_id in record.division.children.items():
+        group = keyspace.partitions[number].group
+        if record.seal.vector is None:
+            child = GroupMetadata(data_id, CHILD_START)
+        else:
+            entry_log.append(batch, group, [first_entry(record.seal.vector)], None)
+            child = GroupMetadata(
+                data_id,
+                LogPosition(CHILD_START.term, Index(CHILD_START.index - 1)),
+                missing_keys=tuple(key for key in parent.missing_keys if keyspace.partitions_of([key]) == [number]),
+                collected_stamp=parent.collected_stamp,
+            )
+        if is_older_disk:
+            child = child.as_behind()
+        put_metadata(batch, group, child)
+        children[group] = child
+    return children
+
+
+def first_entry(vector: Context) -> Entry:
+    """Return the log entry of a multileader child that has applied these writes, and has no actor yet."""
+    step = LoggedStep(actor=0, vector=vector, position=0, whole_from=CHILD_START.index, commits=[])
+    return Entry(CHILD_START.term, CHILD_START.index, encode_step(step))

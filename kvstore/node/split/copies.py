@@ -1,0 +1,105 @@
+"""The copies of all parents on a node: begins them, mirrors flushes into them, and hands them over or deletes them.
+
+A copy depends only on its record, and not on the cluster's metadata. After a restart that may be older than the
+record, and may not even know the split. The parent is fenced and mirrored all the same.
+"""
+
+from msgspec.structs import replace
+
+from kvstore.core.ids import GroupId
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.replicas.kinds import CausalReplica
+from kvstore.node.split.children import create_children
+from kvstore.node.split.parent_copy import COPIED_TABLES, PREFIX_BYTES, ParentCopy
+from kvstore.node.storage.state_rows import row_key
+from kvstore.node.storage.state_store import StateStore
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.placement.split import Split, SplitStage
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.group_metadata import GroupMetadata, load_metadata
+from kvstore.storage.keys import split_key
+from kvstore.storage.split_records import Division, SplitPosition, SplitRecord, load_split_records, put_split_record
+
+
+class SplitCopies:
+    """Owns the data ids of the children until they are replicas."""
+
+    def __init__(self, engine: Engine, states: StateStore, incarnation: int) -> None:
+        """Raises Corruption."""
+        self._engine = engine
+        self._states = states
+        self._incarnation = incarnation
+        self.by_parent = {record.parent: ParentCopy(engine, record) for record in load_split_records(engine)}
+        self.mirrored: set[bytes] = set()
+        """The keys that the latest slice of a flush has mirrored. All earlier slices are on disk."""
+
+    def begin(self, rows: DiskBatch, split: Split, parent: CausalReplica, number: int) -> None:
+        """Begin the copy of the parent that has this number in its keyspace."""
+        count = split.partitions // len(parent.keyspace.partitions)
+        children = {child: self._states.new_data_id() for child in range(number * count, (number + 1) * count)}
+        division = Division(split.partitions, split.hash_tags, children)
+        record = SplitRecord(parent.group, parent.state.data, self._incarnation, position_of(split), division)
+        put_split_record(rows, record)
+        self.by_parent[parent.group] = ParentCopy(self._engine, record)
+
+    def mirror(self, rows: DiskBatch, flushed: DiskBatch) -> None:
+        """Repeat the slice of a flush for the children. `rows` must be the commit that has the slice."""
+        by_prefix = {
+            row_key(copy.record.data_id, table): copy
+            for copy in self.by_parent.values()
+            if copy.record.division.children
+            for table in COPIED_TABLES
+        }
+        self.mirrored = set()
+        for key, row, _ in flushed.operations:
+            if (copy := by_prefix.get(key[:PREFIX_BYTES])) is not None:
+                copy.copy_row(rows, key, row)
+                self.mirrored.add(key)
+
+    def apply_fence(self, parent: CausalReplica) -> None:
+        """Fence and seal a replica, or let it serve, as its record says."""
+        copy = self.by_parent.get(parent.group)
+        if copy is None:
+            parent.follow_split(None, is_sealed=False)
+        else:
+            parent.follow_split(SplitStage(copy.record.position.stage), is_sealed=copy.record.seal is not None)
+
+    def adopt_children(self, batch: DiskBatch, metadata: Metadata) -> dict[GroupId, GroupMetadata]:
+        """Make replicas of the children of all parents that have switched, once. Return their metadata rows."""
+        children: dict[GroupId, GroupMetadata] = {}
+        for copy in self.by_parent.values():
+            record = copy.record
+            if record.seal is None or not record.division.children:
+                continue
+            keyspace = _result_of(record.position, metadata)
+            parent = load_metadata(self._engine, record.parent)
+            if keyspace is None or parent is None or parent.data_id != record.data_id:
+                continue  # a parent gets another data id when its disk is found to be an older copy
+            is_older_disk = record.incarnation != self._incarnation
+            children |= create_children(batch, record, parent, keyspace, is_older_disk=is_older_disk)
+            copy.store(batch, replace(record, division=record.division._replace(children={})))
+        return children
+
+    def remove(self, rows: DiskBatch, parent: GroupId) -> None:
+        """Delete the record of a parent, and the children that have not become replicas."""
+        for data_id in self.by_parent.pop(parent).record.division.children.values():
+            self._states.schedule_deletion(rows, data_id)
+        rows.delete(split_key(parent))
+
+
+def position_of(split: Split) -> SplitPosition:
+    return SplitPosition(split.number, split.attempt, split.stage)
+
+
+def has_ended(split: int, metadata: Metadata) -> bool:
+    """Return whether the split with this number has switched or was cancelled."""
+    return split < metadata.next_split and (metadata.split is None or metadata.split.number != split)
+
+
+def _result_of(sealed_at: SplitPosition, metadata: Metadata) -> Keyspace | None:
+    """Return the keyspace that this very attempt has made. The seal of another attempt lacks writes."""
+    for keyspace in metadata.keyspaces.with_own_replicas:
+        for ancestor in keyspace.ancestors[-1:]:
+            if ancestor.split == sealed_at.split and ancestor.attempt == sealed_at.attempt:
+                return keyspace
+    return None

@@ -1,0 +1,211 @@
+"""Takes the replicas of a node through the stages of a split, and reports to the leader of the metadata group.
+
+    COPYING  It copies a slice at a time. Then the replicas of each parent exchange their differences.
+    FENCED   The parents refuse clients. They finish their open requests, replicate, and flush.
+    SEALING  A parent that has flushed everything is sealed: it applies nothing more, and its children are complete.
+
+Nothing is reported before it is on disk. The replica lifecycle opens the children at the switch, and deletes the
+parents like the replicas of a dropped keyspace.
+"""
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import NEVER, GroupId, Millis
+from kvstore.node.members.identity import Identity
+from kvstore.node.members.report_sender import ReportSender
+from kvstore.node.members.split_check import SplitCheck
+from kvstore.node.pending_writes import PendingWrites
+from kvstore.node.replicas.kinds import CausalReplica
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.cluster_requests import SplitReport
+from kvstore.node.split import agreement
+from kvstore.node.split.copies import SplitCopies, has_ended, position_of
+from kvstore.node.split.parent_copy import ParentCopy
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.disk_space import DiskSpace
+from kvstore.node.storage.flush_scheduler import FlushScheduler
+from kvstore.node.storage.pacer import SlicePacer
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.placement.split import ParentReport, Split, SplitStage
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.split_records import SplitPosition
+
+SLICE_PIECES: Final = 10
+"""A slice of the copy has as many rows as this number of the pieces in which flushes are built."""
+
+
+class _Parent(NamedTuple):
+    replica: CausalReplica
+    copy: ParentCopy
+
+
+class SplitMember:
+    """The node calls `step` while the metadata has a split, or a copy is left."""
+
+    def __init__(
+        self,
+        *,
+        identity: Identity,
+        copies: SplitCopies,
+        replicas: Replicas,
+        pending_writes: PendingWrites,
+        flush_scheduler: FlushScheduler,
+        disk_space: DiskSpace,
+        split_check: SplitCheck,
+        report_sender: ReportSender,
+    ) -> None:
+        self._identity = identity
+        self._copies = copies
+        self._replicas = replicas
+        self._pending_writes = pending_writes
+        self._flush_scheduler = flush_scheduler
+        self._disk_space = disk_space
+        self._split_check = split_check
+        self._report_sender = report_sender
+        self._pacer = SlicePacer(NEVER)
+        self._ticket = 0
+        """Of the latest rows that were written here."""
+        self._reconciled: dict[GroupId, SplitPosition] = {}
+        """When each parent last began to exchange its differences."""
+        self._reported: SplitReport | None = None
+        self._failures: dict[int, str] = {}
+        """Why the copy cannot continue, by the number of the split."""
+        self.wake_at = NEVER
+
+    def step(self, out: StepOutput, *, is_heartbeat: bool) -> None:
+        """Do the next piece of work. One write is on its way to the disk at a time."""
+        self.wake_at = NEVER
+        if not self._pending_writes.are_rows_written(self._ticket):
+            return
+        self._pacer.end_slice(out.now.monotonic)
+        rows = DiskBatch(urgent=True)
+        self._remove_ended(rows)
+        split = self._replicas.split
+        if split is not None and (keyspace := self._replicas.metadata.keyspaces.by_id(split.keyspace)) is not None:
+            parents = list(self._follow(rows, split, keyspace))
+            # The record of a new copy is written first. Then all flushes that were not mirrored are on disk, too.
+            if not rows:
+                self._reconcile(out, split, parents)
+                self._report(out, self._build_report(out, split, keyspace, parents), is_heartbeat)
+                self._backfill(out.now.monotonic, rows, split, [parent.copy for parent in parents])
+            if split.stage >= SplitStage.FENCED:
+                self._flush_and_seal(rows, split, parents)
+        if rows:
+            out.rows.extend(rows)
+            self._ticket = self._pending_writes.next_rows
+
+    def _remove_ended(self, rows: DiskBatch) -> None:
+        """Remove the copies of splits that have ended, and of parents whose rows were replaced."""
+        state = self._replicas.metadata_group.state
+        if state is None or self._replicas.closed.unwritten:
+            return
+        for group, copy in list(self._copies.by_parent.items()):
+            record = copy.record
+            replica = self._replicas.causal_partition(group)
+            if replica is None:
+                if has_ended(record.position.split, state.on_disk):  # until then a restart opens the parent again
+                    self._copies.remove(rows, group)
+            elif has_ended(record.position.split, state.now) or replica.state.data != record.data_id:
+                self._copies.remove(rows, group)
+                self._apply_fence(replica)
+
+    def _follow(self, rows: DiskBatch, split: Split, keyspace: Keyspace) -> Iterator[_Parent]:
+        """Bring the parents to the stage of the metadata, and yield them. After a restart, some may be ahead of it."""
+        position = position_of(split)
+        for number, partition in enumerate(keyspace.partitions):
+            replica = self._replicas.causal_partition(partition.group)
+            if replica is None:
+                continue
+            if replica.group not in self._copies.by_parent:
+                self._copies.begin(rows, split, replica, number)
+                self._apply_fence(replica)
+            copy = self._copies.by_parent[replica.group]
+            if copy.record.position.split == split.number and copy.record.position < position:
+                copy.advance(rows, position)
+                self._apply_fence(replica)
+            if copy.record.position == position:
+                yield _Parent(replica, copy)
+
+    def _apply_fence(self, replica: CausalReplica) -> None:
+        self._copies.apply_fence(replica)
+        self._replicas.touch(replica.group)
+
+    def _backfill(self, now: Millis, rows: DiskBatch, split: Split, copies: list[ParentCopy]) -> None:
+        """Count or copy the next slice, if it is due."""
+        unfinished = [copy for copy in copies if not copy.is_backfilled]
+        if not unfinished or split.number in self._failures or self._disk_space.is_full:
+            return
+        if now < self._pacer.pause_until:
+            self.wake_at = self._pacer.pause_until
+            return
+        if uncounted := [copy for copy in unfinished if not copy.is_counted]:
+            uncounted[0].count_some()
+            self.wake_at = Millis(now + 1)
+            return
+        self._pacer.begin_slice(now)
+        try:
+            unfinished[0].backfill(rows, SLICE_PIECES * self._flush_scheduler.piece_rows, self._copies.mirrored)
+        except Corruption as error:
+            self._failures = {split.number: f"{self._identity.me} cannot read its rows ({error}): replace the node"}
+        self._disk_space.measure(rows.size_bytes)
+
+    def _reconcile(self, out: StepOutput, split: Split, parents: list[_Parent]) -> None:
+        """Let each parent exchange its differences once after the copy, and once behind the fence."""
+        for replica, copy in parents:
+            if split.stage == SplitStage.SEALING or self._reconciled.get(replica.group) == copy.record.position:
+                continue
+            if copy.is_backfilled and (split.stage == SplitStage.COPYING or agreement.is_quiet(replica)):
+                self._reconciled[replica.group] = copy.record.position
+                self._replicas.touch(replica.group)
+                agreement.reconcile(out, replica)
+
+    def _flush_and_seal(self, rows: DiskBatch, split: Split, parents: list[_Parent]) -> None:
+        for replica, copy in parents:
+            if replica.is_sealed or not copy.is_backfilled:
+                continue
+            if replica.state.needs_flush or replica.state.is_flushing:
+                self._flush_scheduler.flush_now(replica, is_urgent=True)
+            elif split.stage == SplitStage.SEALING and agreement.is_quiet(replica):
+                copy.seal(rows, agreement.seal_of(replica), replica.state.stamp)
+                self._apply_fence(replica)
+
+    def _build_report(self, out: StepOutput, split: Split, keyspace: Keyspace, parents: list[_Parent]) -> SplitReport:
+        identity = self._identity
+        obstacles = self._split_check.obstacles(out.now.monotonic, keyspace, force=split.is_forced)
+        if parents and self._disk_space.is_full:
+            obstacles.append(f"the disk of {identity.me} is full: it needs room for a second copy of the keyspace")
+        if split.number in self._failures:
+            obstacles.append(self._failures[split.number])
+        return SplitReport(
+            identity.me,
+            identity.incarnation,
+            identity.boot,
+            split.number,
+            split.attempt,
+            split.stage,
+            parents=tuple(_report_of(parent, split.stage) for parent in parents),
+            has_hints=self._has_hints(keyspace),
+            obstacle="; ".join(obstacles),
+        )
+
+    def _has_hints(self, keyspace: Keyspace) -> bool:
+        return any(partition.group in self._replicas.hint_stores for partition in keyspace.partitions)
+
+    def _report(self, out: StepOutput, report: SplitReport, is_heartbeat: bool) -> None:
+        if is_heartbeat or report != self._reported:
+            self._reported = report
+            self._report_sender.send(out, report)
+
+
+def _report_of(parent: _Parent, stage: SplitStage) -> ParentReport:
+    replica, copy = parent
+    seal = copy.record.seal
+    if stage == SplitStage.FENCED and copy.is_backfilled and agreement.is_quiet(replica):
+        seal = agreement.seal_of(replica)
+    if stage == SplitStage.COPYING:
+        is_done = copy.is_backfilled and agreement.is_intact(replica) and agreement.is_close_to_peers(replica)
+    else:
+        is_done = seal is not None
+    return ParentReport(replica.group, is_done, copy.record.rows_copied, copy.rows_total, seal.digest if seal else b"")

@@ -1,0 +1,120 @@
+"""Divides the rows of one replica, the parent, among its children, while the parent serves clients.
+
+Two kinds of writes fill the children. The *backfill* reads the parent's rows once, in slices. The *mirror* repeats
+every flush of the parent for the children, in the same commit. So no changes accumulate, however fast clients write,
+and after every commit this holds:
+
+    each row before the cursor is equal in the parent and in its children
+
+A value goes to the child of its key. The outcomes of operations name no key, so all children get them. Rows are copied
+with their checksums and are not decoded: a damaged row is found and repaired in the child.
+"""
+
+from collections.abc import Container, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from kvstore.node.leader.rows.meta_rows import PartitionMeta
+from kvstore.node.storage.row_sizes import SLICE_BYTES, continue_pass, measure_rows
+from kvstore.node.storage.state_rows import DATA_ID_BYTES
+from kvstore.placement.hashing import partition_of
+from kvstore.storage.engine import DiskBatch, Engine, Row
+from kvstore.storage.keys import OUTCOME, VALUE, table_range
+from kvstore.storage.split_records import CHILD_START, SplitPosition, SplitRecord, SplitSeal, put_split_record
+
+COPIED_TABLES: Final = (OUTCOME, VALUE)
+"""In the order of their keys."""
+PREFIX_BYTES: Final = 1 + DATA_ID_BYTES
+"""A row's key begins with its table and its data id."""
+
+
+class ParentCopy:
+    """The copy of one parent. Its record is written together with the rows, so it continues after a restart."""
+
+    def __init__(self, engine: Engine, record: SplitRecord) -> None:
+        self._engine = engine
+        self.record = record
+        self._ends: dict[bytes, bytes] = {}
+        """Where the backfill of each table stops. It might never catch up with a writer of ascending keys."""
+        self._counting = self._count()
+        self._rows_counted = 0
+        self.is_counted = self.is_backfilled
+
+    @property
+    def is_backfilled(self) -> bool:
+        return self.record.cursor is None
+
+    @property
+    def rows_total(self) -> int:
+        """An estimate of the values that the backfill copies."""
+        if self.is_backfilled:
+            return self.record.rows_copied
+        return max(self.record.rows_copied, self._rows_counted)
+
+    def count_some(self) -> None:
+        """Count the next slice of values, for the report of progress."""
+        self.is_counted = continue_pass(self._counting)
+
+    def _count(self) -> Iterator[tuple[int, int]]:
+        for rows, size_bytes in measure_rows(self._engine, VALUE, self.record.data_id):
+            self._rows_counted += rows
+            yield rows, size_bytes
+
+    def copy_row(self, batch: DiskBatch, key: bytes, row: bytes | None) -> None:
+        """Write a row of the parent to its children. None deletes it there."""
+        division = self.record.division
+        table = key[:1]
+        name = key[PREFIX_BYTES:]
+        if table == VALUE:
+            data_ids = [division.children[partition_of(name, division.partitions, division.hash_tags)]]
+        else:
+            data_ids = list(division.children.values())
+        for data_id in data_ids:
+            child_key = table + data_id.to_bytes(DATA_ID_BYTES, "big") + name
+            if row is None:
+                batch.delete(child_key)
+            else:
+                batch.put(child_key, row)
+
+    def backfill(self, batch: DiskBatch, rows_max: int, mirrored: Container[bytes]) -> None:
+        """Copy rows until the batch has `rows_max`. Raises Corruption if the engine cannot read them.
+
+        `mirrored` has the keys of the latest flush. The engine may still show older rows for them, so they are skipped.
+        """
+        cursor = None
+        rows_copied = self.record.rows_copied
+        for key, row in self._uncopied_rows():
+            if len(batch.operations) >= rows_max or batch.size_bytes >= SLICE_BYTES:
+                cursor = key
+                break
+            if key not in mirrored:
+                self.copy_row(batch, key, row)
+            rows_copied += key.startswith(VALUE)
+        self.store(batch, replace(self.record, cursor=cursor, rows_copied=rows_copied))
+
+    def _uncopied_rows(self) -> Iterator[Row]:
+        cursor = self.record.cursor
+        assert cursor is not None, "the backfill is not complete"
+        for table in COPIED_TABLES:
+            start, end = table_range(table, self.record.data_id)
+            if table not in self._ends:
+                last_rows = self._engine.scan(start, end, reverse=True)
+                self._ends[table] = next((key + b"\0" for key, _ in last_rows), start)
+            if cursor < self._ends[table]:
+                yield from self._engine.scan(max(start, cursor), self._ends[table])
+
+    def advance(self, batch: DiskBatch, position: SplitPosition) -> None:
+        """Enter a later stage or attempt. The seal of an earlier attempt is void."""
+        self.store(batch, replace(self.record, position=position, seal=None))
+
+    def seal(self, batch: DiskBatch, seal: SplitSeal, stamp: int) -> None:
+        """Complete the children of a parent that is flushed and applies nothing more. `stamp` is its largest."""
+        assert self.is_backfilled, "the children lack rows"
+        for data_id in self.record.division.children.values():
+            PartitionMeta(CHILD_START, stamp).put(batch, data_id)
+        self.store(batch, replace(self.record, seal=seal))
+
+    def store(self, batch: DiskBatch, record: SplitRecord) -> None:
+        self.record = record
+        put_split_record(batch, record)

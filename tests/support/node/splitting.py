@@ -1,0 +1,105 @@
+"""A simulated cluster whose default keyspace the test splits, stage by stage."""
+
+from kvstore.node.requests.cluster_requests import CancelSplitRequest, SplitRequest
+from kvstore.placement.split import SplitStage
+from kvstore.storage.group_metadata import load_all_metadata, load_partitions
+from kvstore.storage.keys import DELETING, SPLIT, STATE_TABLES
+from kvstore.testing import SimCluster
+
+SETTINGS = {"storage": {"flush_interval_ms": 50, "flush_slice_rows": 10}}
+"""A slice of the copy has 20 rows, so that a few keys take many steps."""
+
+
+class SplittingCluster(SimCluster):
+    def __init__(self, mode, nodes=3, *, keys=60, partitions=1, settings=SETTINGS, **options):
+        super().__init__(nodes, mode=mode, partitions=partitions, settings=settings, **options)
+        self.machines = self._cluster.machines
+        self.db = self.client()
+        self.values = {b"key:%04d" % number: b"%d" % number for number in range(keys)}
+        self.db.put_many(self.values)
+        self.sleep(0.3)
+        self.parent = self.keyspace.partitions[0]
+
+    @property
+    def metadata(self):
+        return max((machine.node.replicas.metadata for machine in self._cluster.up()), key=lambda each: each.epoch)
+
+    @property
+    def keyspace(self):
+        return self.metadata.keyspaces.get("default")
+
+    @property
+    def follower(self):
+        """A node of the first parent that does not lead the metadata group."""
+        return next(name for name in self.parent.replicas if name != self._cluster.leader_of(0))
+
+    def replica_on(self, name):
+        return self.machines[name].node.replicas.causal_partition(self.parent.group)
+
+    def record_on(self, name):
+        copy = self.machines[name].node.split_copies.by_parent.get(self.parent.group)
+        return copy and copy.record
+
+    def wait(self, is_done, seconds=60):
+        assert self._run_until(is_done, seconds), (self.metadata.split, self.metadata.last_split)
+
+    def begin(self, partitions=4, **options):
+        self._cluster.ask_leader(0, SplitRequest("default", partitions, **options))
+        self.wait(lambda: self.metadata.split, 5)
+
+    def cancel(self):
+        self.wait(lambda: self.machines[self._cluster.leader_of(0)].node.replicas.metadata_group.can_propose)
+        self._cluster.ask_leader(0, CancelSplitRequest(self.metadata.split.number))
+
+    def wait_for_end(self):
+        """Return why the split was cancelled; nothing if it has switched."""
+        self.wait(lambda: self.metadata.split is None)
+        return self.metadata.last_split.reason
+
+    def split(self, partitions=4, **options):
+        self.begin(partitions, **options)
+        assert not self.wait_for_end()
+
+    def isolate_at_switch(self, name):
+        """Cut a node off after its last report, so that only the others learn of the switch."""
+        self.wait(lambda: self.metadata.split.stage is SplitStage.SEALING)
+        group = self.machines[self._cluster.leader_of(0)].node.replicas.metadata_group
+        self.wait(lambda: not group.can_propose)
+        self.partition([name])
+        assert not self.wait_for_end()
+
+    def put(self, key, value, **options):
+        self.db.put(key, value, **options)
+        self.values[key] = value
+
+    def check(self):
+        """Check the values, that each replica has exactly its keys, and that nothing of the split is left."""
+        self.wait_until_clean()
+        assert dict(self.client().scan()) == self.values
+        keyspace = self.keyspace
+        for number, partition in enumerate(keyspace.partitions):
+            expected = {key for key in self.values if keyspace.partitions_of([key]) == [number]}
+            for name in partition.replicas:
+                state = self.machines[name].node.replicas.causal_partition(partition.group).state
+                records, _ = state.page(b"", b"", 0, 1 << 30)
+                assert {key for key, _ in records if state.known(key).values} == expected, (name, number)
+
+    def wait_until_clean(self):
+        for _ in range(120):
+            self.sleep(0.5)
+            assert not [machine.failure for machine in self.machines.values() if machine.failure]
+            if not self.metadata.changes and all(map(self._is_clean, self.machines.values())):
+                return
+        raise AssertionError([name for name, machine in self.machines.items() if not self._is_clean(machine)])
+
+    def _is_clean(self, machine):
+        node = machine.node
+        if node is None or node.replicas.metadata.epoch != self.metadata.epoch:
+            return False
+        engine = machine.disk.engine
+        groups = dict(load_all_metadata(engine))
+        used = {row.data_id for row in groups.values()} | {row.data_id for _, row in load_partitions(engine)}
+        stored = {int.from_bytes(key[1:5]) for table in STATE_TABLES for key, _ in engine.scan(table, table + b"\xff")}
+        left = [key for table in (SPLIT, DELETING) for key, _ in engine.scan(table, table + b"\xff")]
+        is_open = groups.keys() == {replica.group for replica in node.replicas.all()}
+        return is_open and stored <= used and not left and node.lifecycle.have_all_recovered()
