@@ -153,6 +153,8 @@ class Ancestor(msgspec.Struct, frozen=True, array_like=True):
     partitions: int
     split: int = 0
     """The number of the split that replaced it. Clients do not know it."""
+    attempt: int = 0
+    """The attempt of that split which switched. The seals of earlier ones are void."""
 
     @property
     def groups(self) -> range:

@@ -155,7 +155,7 @@ def _successor(state: Metadata, keyspace: Keyspace, split: Split) -> Keyspace:
     """Return the keyspace after a split. It keeps its revision, which tells that its quorums may have been others."""
     children_each = split.partitions // len(keyspace.partitions)
     rows = [row for row in keyspace.rows() for _ in range(children_each)]
-    ancestor = Ancestor(keyspace.id, keyspace.first_partition, len(keyspace.partitions), split.number)
+    ancestor = Ancestor(keyspace.id, keyspace.first_partition, len(keyspace.partitions), split.number, split.attempt)
     return replace(
         keyspace,
         id=KeyspaceId(state.next_keyspace),
