@@ -42,6 +42,7 @@ REMEDIES = {
     "Unauthenticated": "log in with --user USER (in the shell: \\login USER), or set KVSTORE_TOKEN",
     "PermissionDenied": "kvstore whoami shows your rights; an administrator adds one with kvstore grant",
     "ChangeIncomplete": "kvstore status shows nodes that are down and moves in progress",
+    "SplitCancelled": "the same command begins it again",
     "InvalidRequest": "see: kvstore help {command}",
     "EmptyKey": "a key has at least one byte",
     "KeyTooLarge": "a key has at most 480 bytes",

@@ -21,6 +21,7 @@ status of the command line.
     ├── DeadlineExceeded                (also TimeoutError)
     ├── OutcomeUnknown                  the write was in progress when leadership changed
     ├── ChangeIncomplete                a change of a keyspace or of the members has not reached its end
+    ├── SplitCancelled                  a keyspace did not get more partitions, and is as it was
     ├── Overloaded                      `.retry_after_ms`
     ├── Unauthenticated · PermissionDenied
     ├── InvalidRequest                  (also ValueError)
@@ -231,6 +232,10 @@ class OutcomeUnknown(KvError, definite=False, retryable=True, exit_code=6):
 
 class ChangeIncomplete(KvError, definite=False, exit_code=5):
     """A change of the cluster has not reached its end. The steps so far remain, and are safe."""
+
+
+class SplitCancelled(KvError, definite=True, exit_code=5):
+    """The split of a keyspace was cancelled before its switch; nothing was changed."""
 
 
 class Overloaded(KvError, definite=True, retryable=True, exit_code=5):

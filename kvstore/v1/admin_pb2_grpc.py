@@ -51,6 +51,21 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.AlterKeyspaceRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_ring__pb2.RingKeyspace.FromString,
                 _registered_method=True)
+        self.SplitKeyspace = channel.unary_unary(
+                '/kvstore.v1.Admin/SplitKeyspace',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.SplitKeyspaceRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.SplitReply.FromString,
+                _registered_method=True)
+        self.ShowSplit = channel.unary_unary(
+                '/kvstore.v1.Admin/ShowSplit',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.ShowSplitRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.SplitReply.FromString,
+                _registered_method=True)
+        self.CancelSplit = channel.unary_unary(
+                '/kvstore.v1.Admin/CancelSplit',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.CancelSplitRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.SplitReply.FromString,
+                _registered_method=True)
         self.AcceptKeyspace = channel.unary_unary(
                 '/kvstore.v1.Admin/AcceptKeyspace',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceRequest.SerializeToString,
@@ -209,6 +224,24 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def AlterKeyspace(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SplitKeyspace(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ShowSplit(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CancelSplit(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -399,6 +432,21 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.AlterKeyspace,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.AlterKeyspaceRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_ring__pb2.RingKeyspace.SerializeToString,
+            ),
+            'SplitKeyspace': grpc.unary_unary_rpc_method_handler(
+                    servicer.SplitKeyspace,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.SplitKeyspaceRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.SplitReply.SerializeToString,
+            ),
+            'ShowSplit': grpc.unary_unary_rpc_method_handler(
+                    servicer.ShowSplit,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.ShowSplitRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.SplitReply.SerializeToString,
+            ),
+            'CancelSplit': grpc.unary_unary_rpc_method_handler(
+                    servicer.CancelSplit,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.CancelSplitRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.SplitReply.SerializeToString,
             ),
             'AcceptKeyspace': grpc.unary_unary_rpc_method_handler(
                     servicer.AcceptKeyspace,
@@ -622,6 +670,87 @@ class Admin:
             '/kvstore.v1.Admin/AlterKeyspace',
             kvstore_dot_v1_dot_admin__pb2.AlterKeyspaceRequest.SerializeToString,
             kvstore_dot_v1_dot_ring__pb2.RingKeyspace.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SplitKeyspace(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/SplitKeyspace',
+            kvstore_dot_v1_dot_admin__pb2.SplitKeyspaceRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.SplitReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ShowSplit(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/ShowSplit',
+            kvstore_dot_v1_dot_admin__pb2.ShowSplitRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.SplitReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CancelSplit(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/CancelSplit',
+            kvstore_dot_v1_dot_admin__pb2.CancelSplitRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.SplitReply.FromString,
             options,
             channel_credentials,
             insecure,

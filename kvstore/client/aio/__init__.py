@@ -8,5 +8,6 @@
 `locked_update`                 the attempts of `update` that lock its key
 `parameters`                    a parameter server: arrays to which workers add
 `crdt_values`, `conflicts`      handles of CRDTs; values that were dropped in conflicts
+`cluster_admin`, `split_admin`  changes of the members; more partitions for a keyspace
 `watch`, `group_watch`          streams of changes, for one consumer or a group
 """

@@ -1,6 +1,7 @@
 """AsyncClient: the asyncio client of a cluster. `Client` runs it on a thread."""
 
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from os import fspath
@@ -9,10 +10,11 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from google.protobuf.message import Message
 
-from kvstore.client import codecs
+from kvstore.client import codecs, deadlines
 from kvstore.client.aio.access_admin import AsyncAccessAdmin
 from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.aio.split_admin import AsyncSplitAdmin
 from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
 from kvstore.client.config import Target, configured_target, parse_url
 from kvstore.client.deadlines import seconds_of
@@ -295,6 +297,7 @@ class AsyncClient(AsyncSpace[bytes]):
         self,
         name: str,
         *,
+        partitions: int | None = None,
         hash_tags: bool | None = None,
         value_bytes_max: int | None = None,
         history_versions: int | None = None,
@@ -310,13 +313,14 @@ class AsyncClient(AsyncSpace[bytes]):
         ttl: Ttl | None = None,
         quota_bytes: int | None = None,
         force: bool = False,
-        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+        timeout: float | str | None = None,
     ) -> KeyspaceInfo:
         """Change settings of a keyspace while it is in use, and return all of them. See `create_keyspace`.
 
             await db.alter_keyspace("users", history_seconds=600, acks="all")
+            await db.alter_keyspace("carts", partitions=8)
 
-        The mode and the partitions never change; `cluster.set_replicas` changes the number of replicas. A longer
+        The mode never changes; `cluster.set_replicas` changes the number of replicas. A longer
         history begins with the change. `conflicts` can change between `siblings` and merge functions, and from one CRDT
         type to all. A new `ttl` applies to later puts; 0 removes it, or the quota. `hash_tags` can change while the
         keyspace has one partition.
@@ -326,7 +330,13 @@ class AsyncClient(AsyncSpace[bytes]):
         is needed to give the guarantee up.
 
         Raises UnknownKeyspace, InvalidRequest, UnknownMergeFunction, or ChangeIncomplete if a step needs a node that is
-        down; then call it again.
+        down; then call it again. The default `timeout` is 60 s.
+
+        `partitions`, a larger power of two, splits a leaderless or multileader keyspace for good. Atomic batches and
+        causal order then hold only within each new partition. Of the other settings only `hash_tags` can change with
+        it. The call returns at the switch, by default after any time; `cluster.wait` waits until the partitions are
+        spread. It raises InvalidRequest if the split is refused, and SplitCancelled if it ends without a change.
+        After ChangeIncomplete it continues: see `splits`. `force` disregards older clients that have disconnected.
         """
         counts = {
             "value_bytes_max": value_bytes_max,
@@ -352,6 +362,11 @@ class AsyncClient(AsyncSpace[bytes]):
         for field, count in counts.items():
             if count is not None:
                 setattr(request, field, check_count(field, count))
+        if partitions is not None:
+            info = await self._split(request, partitions, hash_tags, timeout)
+            if hash_tags in (None, info.hash_tags):  # else it had that many partitions, and no split has set them
+                return info
+        timeout = MAINTENANCE_TIMEOUT_S if timeout is None else timeout
         deadline = self._deadline(timeout)
         if acks and not write_quorum:
             check_acks_apply((await self.describe_keyspace(name, timeout=timeout)).mode)
@@ -360,6 +375,21 @@ class AsyncClient(AsyncSpace[bytes]):
         changed = await call_admin(self._runtime, request, deadline, repeatable=True)
         await fetch_ring(self._runtime, deadline, latest=True)
         return KeyspaceInfo.of(changed)
+
+    async def _split(
+        self,
+        request: admin_pb2.AlterKeyspaceRequest,
+        partitions: int,
+        hash_tags: bool | None,
+        timeout: float | str | None,
+    ) -> KeyspaceInfo:
+        if others := {field.name for field, _ in request.ListFields()} - {"name", "hash_tags", "force"}:
+            raise InvalidRequest(f"change partitions and {format_names(others)} in separate calls; nothing was changed")
+        with nullcontext() if timeout is None else deadlines.timeout(timeout):
+            started = await self.splits.start(request.name, partitions, hash_tags=hash_tags, force=request.force)
+            async for _ in self.splits.follow(started):
+                pass
+        return self._runtime.cluster_map.route(request.name).info
 
     async def list_keyspaces(self, *, latest: bool = False, timeout: float | str | None = None) -> list[KeyspaceInfo]:
         """Return all keyspaces, sorted by name.
@@ -542,6 +572,14 @@ class AsyncClient(AsyncSpace[bytes]):
         await db.cluster.drain("n2")
         """
         return AsyncClusterAdmin(self._runtime, self._deadline)
+
+    @property
+    def splits(self) -> AsyncSplitAdmin:
+        """The splits that give keyspaces more partitions.
+
+        print((await db.splits.show()).running)
+        """
+        return AsyncSplitAdmin(self._runtime, self._deadline)
 
     @property
     def access(self) -> AsyncAccessAdmin:

@@ -19,6 +19,7 @@ from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairRes
 from kvstore.client.sync.access_admin import AccessAdmin
 from kvstore.client.sync.cluster_admin import ClusterAdmin
 from kvstore.client.sync.space import Space
+from kvstore.client.sync.split_admin import SplitAdmin
 from kvstore.placement.nodes import NodeInfo
 
 if TYPE_CHECKING:
@@ -138,6 +139,7 @@ class BaseClient(Space[bytes]):
         self,
         name: str,
         *,
+        partitions: int | None = None,
         hash_tags: bool | None = None,
         value_bytes_max: int | None = None,
         history_versions: int | None = None,
@@ -153,13 +155,14 @@ class BaseClient(Space[bytes]):
         ttl: Ttl | None = None,
         quota_bytes: int | None = None,
         force: bool = False,
-        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+        timeout: float | str | None = None,
     ) -> KeyspaceInfo:
         """Change settings of a keyspace while it is in use, and return all of them. See `create_keyspace`.
 
             db.alter_keyspace("users", history_seconds=600, acks="all")
+            db.alter_keyspace("carts", partitions=8)
 
-        The mode and the partitions never change; `cluster.set_replicas` changes the number of replicas. A longer
+        The mode never changes; `cluster.set_replicas` changes the number of replicas. A longer
         history begins with the change. `conflicts` can change between `siblings` and merge functions, and from one CRDT
         type to all. A new `ttl` applies to later puts; 0 removes it, or the quota. `hash_tags` can change while the
         keyspace has one partition.
@@ -169,11 +172,18 @@ class BaseClient(Space[bytes]):
         is needed to give the guarantee up.
 
         Raises UnknownKeyspace, InvalidRequest, UnknownMergeFunction, or ChangeIncomplete if a step needs a node that is
-        down; then call it again.
+        down; then call it again. The default `timeout` is 60 s.
+
+        `partitions`, a larger power of two, splits a leaderless or multileader keyspace for good. Atomic batches and
+        causal order then hold only within each new partition. Of the other settings only `hash_tags` can change with
+        it. The call returns at the switch, by default after any time; `cluster.wait` waits until the partitions are
+        spread. It raises InvalidRequest if the split is refused, and SplitCancelled if it ends without a change.
+        After ChangeIncomplete it continues: see `splits`. `force` disregards older clients that have disconnected.
         """
         return self._thread.run(
             self._inner.alter_keyspace(
                 name,
+                partitions=partitions,
                 hash_tags=hash_tags,
                 value_bytes_max=value_bytes_max,
                 history_versions=history_versions,
@@ -361,6 +371,14 @@ class BaseClient(Space[bytes]):
         db.cluster.drain("n2")
         """
         return ClusterAdmin(self._inner.cluster, self._thread)
+
+    @property
+    def splits(self) -> SplitAdmin:
+        """The splits that give keyspaces more partitions.
+
+        print((db.splits.show()).running)
+        """
+        return SplitAdmin(self._inner.splits, self._thread)
 
     @property
     def access(self) -> AccessAdmin:

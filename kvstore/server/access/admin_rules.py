@@ -22,6 +22,7 @@ ADMIN = Right.ADMIN
 CREATE_WATCH_GROUPS: Final = pb.CreateKeyspaceRequest(name=WATCH_GROUPS, mode="leader", partitions=1, if_absent=True)
 WITH_KNOWN_RIGHTS: Final = frozenset(
     {"get_ring", "status", "why_not_gc", "read_replica", "list_conflicts", "count_conflicts", "list_access", "who_am_i"}
+    | {"show_split"}
 )
 """Calls that only show something, and are checked like reads of keys. The others need the latest metadata."""
 WITHOUT_METADATA_LEADER: Final = frozenset(
@@ -67,8 +68,15 @@ def _alter_keyspace(caller: Caller, node: Node, request: pb.AlterKeyspaceRequest
         caller.require(ADMIN)
 
 
-def _accept_keyspace(caller: Caller, node: Node, request: pb.AcceptKeyspaceRequest) -> None:
+def _keyspace_admin(
+    caller: Caller, node: Node, request: pb.AcceptKeyspaceRequest | pb.SplitKeyspaceRequest | pb.CancelSplitRequest
+) -> None:
     caller.require(ADMIN, request.name)
+
+
+def _show_split(caller: Caller, node: Node, request: pb.ShowSplitRequest) -> None:
+    if not caller.allows(READ):
+        caller.require(ADMIN, request.name)
 
 
 def _drop_keyspace(caller: Caller, node: Node, request: pb.DropKeyspaceRequest) -> None:
@@ -162,7 +170,10 @@ RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
     "Status": _status,
     "CreateKeyspace": _create_keyspace,
     "AlterKeyspace": _alter_keyspace,
-    "AcceptKeyspace": _accept_keyspace,
+    "SplitKeyspace": _keyspace_admin,
+    "ShowSplit": _show_split,
+    "CancelSplit": _keyspace_admin,
+    "AcceptKeyspace": _keyspace_admin,
     "DropKeyspace": _drop_keyspace,
     "Repair": _repair,
     "WhyNotGc": _read_key,

@@ -3,6 +3,7 @@
 api.py             all requests, and their adapters for gRPC and for clients in the same process
 users.py           users, roles and tokens
 alter_keyspace.py  changes the settings of a keyspace in steps
+splits.py          begins, shows and cancels the split of a keyspace
 drop_keyspace.py   waits for open transactions before a keyspace is dropped
 plan_actions.py    translates requested changes of the members
 maintenance.py     requests that query several nodes and combine their answers

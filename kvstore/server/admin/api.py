@@ -73,6 +73,7 @@ from kvstore.server.admin.maintenance import (
 )
 from kvstore.server.admin.plan_actions import decode_action
 from kvstore.server.admin.recovery import Recovery
+from kvstore.server.admin.splits import SplitCall
 from kvstore.server.admin.stop_check import stop_obstacles
 from kvstore.server.admin.users import AccessApi
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
@@ -185,6 +186,27 @@ class AdminApi(AccessApi, BackupApi):
         keyspace = await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).run(request)
         await self._wait_for_all_nodes(deadline_ms)
         return encode_keyspace(keyspace, self._host.node.leader_of)
+
+    async def split_keyspace(self, request: pb.SplitKeyspaceRequest, deadline_ms: int) -> pb.SplitReply:
+        view = await self._split_call(request.name, deadline_ms).begin(request)
+        return pb.SplitReply(view_json=msgspec.json.encode(view))
+
+    async def show_split(self, request: pb.ShowSplitRequest, deadline_ms: int) -> pb.SplitReply:
+        view = await self._split_call(request.name, deadline_ms).show()
+        if view.last is not None and view.last.split.number == request.number:
+            await self.wait_for_ring(lambda ring: ring.epoch >= view.epoch, deadline_ms)
+            await self._wait_for_all_nodes(deadline_ms)
+        return pb.SplitReply(view_json=msgspec.json.encode(view))
+
+    async def cancel_split(self, request: pb.CancelSplitRequest, deadline_ms: int) -> pb.SplitReply:
+        await self._wait_for_latest_ring(deadline_ms)
+        keyspace = self._ring().keyspace(request.name)
+        view = await self._split_call(keyspace.name, deadline_ms).cancel(request.number)
+        return pb.SplitReply(view_json=msgspec.json.encode(view))
+
+    def _split_call(self, name: str, deadline_ms: int) -> SplitCall:
+        require_level(Feature.SPLITS, self._settled_level())  # older nodes would drop the requests
+        return SplitCall(self._host, self._submit, name, deadline_ms)
 
     async def accept_keyspace(self, request: pb.AcceptKeyspaceRequest, deadline_ms: int) -> None:
         require_level(Feature.ALTERING_KEYSPACES, self._settled_level())

@@ -103,6 +103,7 @@ _STATUS: Final[Mapping[type, HTTPStatus]] = {  # the nearest base class counts
     errors.SiblingsExceeded: HTTPStatus.CONFLICT,
     errors.TransactionError: HTTPStatus.CONFLICT,
     errors.KeyspaceExists: HTTPStatus.CONFLICT,
+    errors.SplitCancelled: HTTPStatus.CONFLICT,
     errors.WrongType: HTTPStatus.CONFLICT,
     errors.HistoryGone: HTTPStatus.GONE,
     errors.OperationExpired: HTTPStatus.GONE,

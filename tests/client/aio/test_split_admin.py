@@ -1,0 +1,69 @@
+"""`alter_keyspace(partitions=N)` and `db.splits`, on simulated clusters."""
+
+import asyncio
+
+import pytest
+
+import kvstore
+from kvstore.core.errors import ChangeIncomplete, InvalidRequest, SplitCancelled, UnknownKeyspace
+from kvstore.testing import SimCluster
+
+
+@pytest.fixture
+def cluster():
+    with SimCluster(seed=1) as cluster:
+        db = cluster.client()
+        db.create_keyspace("carts", mode="leaderless")
+        db.keyspace("carts").put("a", b"1")
+        yield cluster
+
+
+def test_refusals_name_their_reason_and_change_nothing(cluster):
+    db = cluster.client()
+    for name, arguments, reason in [
+        ("carts", {"partitions": 3}, "power of two"),
+        ("carts", {"partitions": 0}, "power of two"),
+        ("carts", {"partitions": "8"}, "partitions"),
+        ("carts", {"partitions": 8, "sloppy": False}, "partitions and sloppy in separate calls"),
+        ("default", {"partitions": 16}, "leader"),
+        ("cards", {"partitions": 8}, "no keyspace"),
+    ]:
+        with pytest.raises(InvalidRequest, match=reason):
+            db.alter_keyspace(name, **arguments)
+    assert db.splits.plan("carts", 8).refusals == ()
+    cluster.kill("n3")
+    cluster.sleep(5)
+    assert "n3" in db.splits.plan("carts", 8).refusals[0]
+    with pytest.raises(InvalidRequest, match="n3"):
+        db.alter_keyspace("carts", partitions=8)
+    view = db.splits.show()
+    assert (view.running, view.last) == (None, None)
+
+
+def test_hash_tags_are_set_although_no_split_is_needed(cluster):
+    assert cluster.client().alter_keyspace("carts", partitions=1, hash_tags=True).hash_tags
+
+
+def test_a_split_outlasts_a_timeout_and_its_cancellation_reaches_the_caller(cluster):
+    db = cluster.client()
+    db.splits.start("carts", 8)
+    cluster.kill("n3")
+    with pytest.raises(ChangeIncomplete, match=r"continues after the timeout: .*n3"):
+        db.alter_keyspace("carts", partitions=8, timeout=6)
+    with pytest.raises(ChangeIncomplete), kvstore.timeout(1):
+        db.alter_keyspace("carts", partitions=8)
+    assert db.splits.show("default").running is None
+    assert not db.splits.cancel("default")
+    with pytest.raises(UnknownKeyspace):
+        db.splits.cancel("")
+
+    async def cancel_during_the_wait(client):
+        waiting = asyncio.create_task(client.alter_keyspace("carts", partitions=8))
+        await asyncio.sleep(1)
+        assert await client.splits.cancel("carts")
+        await waiting
+
+    with pytest.raises(SplitCancelled, match="nothing was changed"):
+        cluster.run(cancel_during_the_wait(cluster.async_client()))
+    assert db.describe_keyspace("carts").partitions == 1
+    assert not db.splits.cancel("carts")
