@@ -19,6 +19,12 @@ class Guarantee(NamedTuple):
     text: str
 
 
+_HASH_TAGS = Guarantee(
+    "hash tags", True, "Keys with the same text in braces, such as {ann}:cart and {ann}:orders, always share a "
+    "partition, so one atomic batch can write them. Its replicas bear the whole load of that tag."
+)  # fmt: skip
+
+
 def guarantees_of(settings: Settings) -> list[Guarantee]:
     """Return the guarantees of settings whose `replicas` is known, the most important first.
 
@@ -26,7 +32,8 @@ def guarantees_of(settings: Settings) -> list[Guarantee]:
     ['freshness', 'going back', 'conditions', 'transactions', 'retries']
     """
     kinds = {"leaderless": _leaderless, "multileader": _multileader}
-    return kinds.get(settings.mode, _leader)(settings)
+    guarantees = kinds.get(settings.mode, _leader)(settings)
+    return [*guarantees, _HASH_TAGS] if settings.hash_tags else guarantees
 
 
 def warnings_of(settings: Settings) -> list[str]:
@@ -240,9 +247,12 @@ def _causal_order(settings: Settings) -> list[Guarantee]:
     )  # fmt: skip
     if settings.partitions == 1 or settings.replicas == 1:
         return [within]
+    remedy = "A keyspace with --partitions 1 orders all its keys, and one with --hash-tags the keys of each tag."
+    if settings.hash_tags:
+        remedy = "Give related keys the same hash tag."
     across = Guarantee(
         "partitions", False, f"The {settings.partitions} partitions replicate independently, so a write may be visible "
-        "before its cause in another one. A keyspace with --partitions 1 orders all its keys."
+        f"before its cause in another one. {remedy}"
     )  # fmt: skip
     return [within, across]
 

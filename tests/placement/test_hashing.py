@@ -10,7 +10,18 @@ from hypothesis import strategies as st
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import PARTITIONS_MAX
-from kvstore.placement.hashing import check_partitions, key_hash, partition_of, partition_of_hash, record_digest
+from kvstore.core.ranges import is_within, range_after
+from kvstore.placement.hashing import (
+    check_partitions,
+    hashed_part,
+    key_hash,
+    partition_of,
+    partition_of_hash,
+    partitions_in,
+    partitions_of,
+    placement_hash,
+    record_digest,
+)
 
 VECTORS = Path(__file__).parents[3] / "shared" / "data" / "hashing" / "murmur3_x64_128.json"
 SMHASHER = VECTORS.with_name("smhasher_verification.json")
@@ -92,3 +103,45 @@ def test_a_digest_is_of_a_record_and_its_key() -> None:
     assert record_digest(7, b"record") == mmh3.mmh3_x64_128_utupledigest(b"record", 7)[0]
     assert record_digest(7 + (1 << 32), b"record") == record_digest(7, b"record") != record_digest(8, b"record")
     assert record_digest(7, b"") == 0
+
+
+BRACED = st.lists(st.sampled_from([b"{", b"}", b"{a}", b"a", b"~", b"|", b"\0", b"\xff"]), max_size=5).map(b"".join)
+"""Short keys with many braces, and with the bytes next to them."""
+
+
+@pytest.mark.parametrize(
+    ("key", "part"),
+    [
+        (b"{user1000}.following", b"user1000"),
+        (b"foo{}{bar}", b"foo{}{bar}"),
+        (b"foo{{bar}}zap", b"{bar"),
+        (b"foo{bar}{zap}", b"bar"),
+        (b"}{bar}", b"bar"),
+        (b"}{bar", b"}{bar"),
+    ],
+)
+def test_tags_follow_the_rule_of_redis_cluster(key, part):
+    assert hashed_part(key) == part
+
+
+@given(BRACED, st.booleans())
+def test_all_functions_place_a_key_alike(key, hash_tags):
+    expected = partition_of(hashed_part(key) if hash_tags else key, 64, hash_tags=False)
+    assert partition_of(key, 64, hash_tags) == expected
+    assert partitions_of([key], 64, hash_tags) == [expected]
+    assert partition_of_hash(placement_hash(key, hash_tags), 64) == expected
+
+
+@given(BRACED, st.lists(BRACED, min_size=2, max_size=8), st.booleans())
+def test_the_partitions_of_a_range_have_all_its_keys(prefix, suffixes, hash_tags):
+    keys = [prefix, range_after(prefix), *suffixes, *(prefix + suffix for suffix in suffixes)]
+    for start in keys:
+        for end in keys:
+            needed = partitions_of([key for key in keys if is_within(key, start, end)], 64, hash_tags)
+            assert set(needed) <= set(partitions_in(start, end, 64, hash_tags))
+
+
+@given(BRACED)
+def test_a_prefix_has_one_partition_if_it_has_a_whole_tag(prefix):
+    found = partitions_in(prefix, range_after(prefix), 64, hash_tags=True)
+    assert len(found) == (64 if hashed_part(prefix) == prefix else 1)

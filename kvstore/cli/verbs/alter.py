@@ -103,6 +103,8 @@ def _notes(before: "KeyspaceInfo", after: "KeyspaceInfo") -> list[str]:
     notes = [each for each in keyspaces.warnings_of(after) if each not in keyspaces.warnings_of(before)]
     if after.history_seconds > before.history_seconds or after.history_versions > before.history_versions:
         notes.append("the longer history begins now")
+    if after.hash_tags and not before.hash_tags:
+        notes.append("clients of releases without hash tags are now refused in this keyspace")
     if after.ttl_ms != before.ttl_ms:
         notes.append("stored values keep their expiry, or lack of one")
     if quorums_overlap(settings_of(after)) and not quorums_overlap(settings_of(before)):

@@ -47,6 +47,7 @@ from kvstore.core.errors import (
     Unavailable,
     UnknownKeyspace,
 )
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, stamp_at, wall_of
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
@@ -331,11 +332,12 @@ class RestoreRun:
                 self._total_bytes += _size_of(layers)
 
     def _request_for(self, keyspace: KeyspaceCopy) -> pb.CreateKeyspaceRequest:
-        """Raises BackupError or InvalidRequest."""
+        """Raises BackupError, InvalidRequest or NotYetAvailable."""
         name = self._names[keyspace.id]
         nodes = [node.id for node in self._runtime.cluster_map.nodes.values() if node.may_hold_replicas]
         if self._options.replicas > len(nodes):
             raise InvalidRequest(f"{self._options.replicas} replicas: the cluster has only {len(nodes)} nodes")
+        self._check_hash_tags(keyspace, name)
         settings = fitted_settings(keyspace, nodes, self._options.replicas)
         for setting in ("replicas", "sloppy", "hub"):
             if settings[setting] != keyspace.settings[setting] and not (
@@ -347,6 +349,15 @@ class RestoreRun:
             return pb.CreateKeyspaceRequest(name=name, is_incomplete=True, **settings)  # type: ignore[arg-type]
         except ValueError as error:
             raise BackupError(f"{keyspace.name} has a setting of a newer version of kvstore: {error}") from error
+
+    def _check_hash_tags(self, keyspace: KeyspaceCopy, name: str) -> None:
+        """Rows return to the partitions that they came from, so the keyspace must get the setting of the backup."""
+        cluster_map = self._runtime.cluster_map
+        if keyspace.hash_tags:
+            require_level(Feature.HASH_TAGS, cluster_map.level)
+        if cluster_map.id_of(name) is not None and cluster_map.route(name).info.hash_tags != keyspace.hash_tags:
+            state = "on" if keyspace.hash_tags else "off"
+            self._warnings.append(f"{name}: hash tags are now {state}, as in the backup")
 
     def _check_repetition(self) -> None:
         """Raise BackupError if the newest backup was taken after an interrupted restore, and cannot repeat it."""

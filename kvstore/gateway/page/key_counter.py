@@ -1,7 +1,8 @@
 """Counts the keys, bytes and conflicts of the keyspaces that open pages show, one at a time in the background.
 
 Nodes keep no counts. A scan with the client of the user gives exact ones for small keyspaces. For larger ones, the
-rows of a few partitions on this node show the size of the others, because keys are hashed.
+rows of a few partitions on this node show the size of the others, because keys are hashed. With hash tags the
+partitions can differ widely, so their rows are only added up.
 """
 
 import asyncio
@@ -132,18 +133,20 @@ class KeyCounter:
     async def _estimate(self, keyspace: Keyspace) -> KeyCount:
         """Extrapolate from the rows on this node's disk. They include tombstones, and lack the latest writes."""
         node, rows, size, estimate = self._runtime.node, 0, 0, NO_KEYS
+        is_even = not keyspace.settings.hash_tags
         found = (node.replicas.data_id_of(partition.group) for partition in keyspace.partitions)
         for measured, data in enumerate(
             islice((data for data in found if data is not None), SAMPLED_PARTITIONS_MAX), 1
         ):
-            factor = len(keyspace.partitions) / measured
+            factor = len(keyspace.partitions) / measured if is_even else 1
             for more_rows, more_bytes in measure_rows(node.engine, VALUE, data):
                 rows, size = rows + more_rows, size + more_bytes
                 await asyncio.sleep(SLICE_PAUSE_S if more_rows else 0)
                 if rows >= SAMPLED_ROWS_MAX or size >= SAMPLED_BYTES_MAX:
                     return KeyCount(round(rows * factor), round(size * factor), "at least")
-            estimate = KeyCount(round(rows * factor), round(size * factor), "about")
-            if rows >= SCANNED_KEYS_MAX:
+            covers_all = is_even or measured == len(keyspace.partitions)
+            estimate = KeyCount(round(rows * factor), round(size * factor), "about" if covers_all else "at least")
+            if is_even and rows >= SCANNED_KEYS_MAX:
                 break
         return estimate
 

@@ -3,6 +3,7 @@
 Each node reads the current values of its own replicas in passes, a part at each heartbeat. Keys are hashed, so these
 show the size of the other partitions, too. A pass can take minutes, and clients can write faster than it reads, so the
 meter also counts what each flush adds and replaces. The next pass corrects for all other changes, such as snapshots.
+With hash tags the partitions can differ in size, so a node that has the larger ones refuses writes early.
 
 Expired values do not count: they stay as long as old versions, or until all replicas are up. Neither do the tombstones
 of leaderless and multileader keyspaces: deletes would make no room while a replica is down.

@@ -135,6 +135,16 @@ def test_pause_resume_drain_and_balance(kvstore):
     assert [kvstore("cluster", "balance", *words).text for words in ([], ["off"], [])] == ["on\n", "off\n", "off\n"]
 
 
+def test_hash_tags(kvstore):
+    assert document(kvstore, "keyspace", "create", "shop", "--partitions", "1", "--hash-tags")["hash_tags"]
+    for words in (["keyspace", "list"], ["keyspace", "describe", "shop"], ["explain", "shop"]):
+        assert "hash tags" in kvstore(*words, "-o", "table").text.lower()
+    assert "hash tags yes → no" in kvstore("keyspace", "alter", "shop", "--no-hash-tags", "-o", "table").text
+    assert "are now refused" in kvstore("keyspace", "alter", "shop", "--hash-tags", "-o", "table").err
+    assert kvstore("keyspace", "alter", "shop", "--hash-tags", "--no-hash-tags").code == 2
+    assert "one partition, and default has 2" in kvstore("keyspace", "alter", "default", "--hash-tags").err
+
+
 def test_alter(cluster, kvstore):
     run = kvstore("keyspace", "alter", "default", "--history", "1h", "--ttl", "10min", "--quota", "100", "-o", "table")
     assert "history 1 min → 1 h, ttl none → 10 min, quota none → 100 B" in run.text

@@ -10,6 +10,7 @@ import pytest_asyncio
 from kvstore.core.edits import SetFields
 from kvstore.gateway.page import key_counter, keyspaces, overview
 from kvstore.node.config import StorageConfig
+from kvstore.placement.hashing import partition_of
 from kvstore.server.admin.api import AdminApi
 from tests.support.gateway.api_client import api_of
 from tests.support.server.real_nodes import TIMEOUT_S, running_cluster, until
@@ -131,6 +132,17 @@ async def test_an_opened_key_has_the_type_of_its_value(api):
     assert [(each["type"], each["record"]["value"]) for each in opened] == [
         (t, '{"a":"1"}') for t in ("hash", "string")
     ]
+
+
+async def test_a_large_hash_tag_is_not_extrapolated(api, monkeypatch):
+    monkeypatch.setattr(key_counter, "SCANNED_KEYS_MAX", 20)
+    monkeypatch.setattr(key_counter, "SLICE_KEYS", 5)
+    await api.db.create_keyspace("tagged", partitions=2, hash_tags=True)
+    tag = next(tag for tag in (b"{%d}" % number for number in range(9)) if partition_of(tag, 2, hash_tags=True) == 0)
+    await api.db.keyspace("tagged").put_many({tag + b"%d" % number: b"" for number in range(100)})
+    row = await polled(api, "/page/keyspaces/tagged", lambda row: row["count"] and row["count"]["keys"] >= 100)
+    assert row["hash_tags"] and row["count"]["keys"] == 100
+    await api.db.drop_keyspace("tagged")
 
 
 async def test_a_large_keyspace_is_estimated(api, monkeypatch):

@@ -1,0 +1,62 @@
+"""Rules of keyspaces with hash tags."""
+
+from collections.abc import Callable, Collection, Sequence
+
+from msgspec.structs import replace
+
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wrap_with
+from kvstore.client.backup.restore import RestoreRun
+from kvstore.client.rpc import routing
+from kvstore.core.change_feed import Cursor
+from kvstore.node.metadata.commands import keyspaces
+from kvstore.placement import hashing
+from kvstore.placement.keyspaces import Keyspace, Settings
+from kvstore.server.admin import alter_keyspace
+
+
+def _ignore_end(partitions_in: Callable[..., Sequence[int]]) -> Callable[..., Sequence[int]]:
+    return lambda start, end, partitions, hash_tags: partitions_in(start, start, partitions, hash_tags)
+
+
+def _ignore_partitions(check: Callable[..., None]) -> Callable[..., None]:
+    return lambda self, timeline, keyspace, groups: check(self, timeline, keyspace, ())
+
+
+def _ignore_hash_tags(check: Callable[..., None]) -> Callable[..., None]:
+    def broken(keyspace: Keyspace, after: Settings, nodes: Collection[str]) -> None:
+        check(keyspace, replace(after, hash_tags=keyspace.settings.hash_tags), nodes)
+
+    return broken
+
+
+RULES = (
+    Rule(
+        "a-tag-has-one-partition",
+        "The keys of a hash tag share a partition, and so its causal order.",
+        replace_with(hashing, "hash_tag", lambda key: b""),
+        mode="multileader",
+    ),
+    Rule(
+        "ranges-beyond-a-tag-ask-all",
+        "A scan asks only one partition if its range also ends within the hash tag in which it begins.",
+        wrap_with(routing, "partitions_in", _ignore_end),
+    ),
+    Rule(
+        "cursors-cover-their-watch",
+        "A watch refuses the cursor of a hash tag if it needs other partitions.",
+        wrap_with(Cursor, "check", _ignore_partitions),
+    ),
+    Rule(
+        "tags-change-in-one-partition",
+        "Hash tags are turned on or off only while no key would change its partition.",
+        combine(
+            wrap_with(alter_keyspace, "check_alteration", _ignore_hash_tags),
+            wrap_with(keyspaces, "check_alteration", _ignore_hash_tags),
+        ),
+    ),
+    Rule(
+        "restores-check-tags-first",
+        "A restore drops no keyspace if the cluster cannot have the hash tags of the backup.",
+        replace_with(RestoreRun, "_check_hash_tags", do_nothing),
+    ),
+)
