@@ -10,6 +10,9 @@ copied than the latter gain. A partition costs the mean size of its keyspace's p
 take from all keyspaces alike: keys are hashed, so a node that has its share of each keyspace has its share of the load.
 `target_load.py` corrects the layout where that is not so.
 
+A keyspace that an operator has given more partitions is a pool of its own, if it has enough of them for all nodes.
+Otherwise it would stay on the nodes of its former partition as long as other keyspaces fill the rest.
+
 A node gets only what its disk has room for (`disk_room.py`). If a replica must move and fits nowhere, the layout has
 it all the same, as a *shortfall*: such a plan cannot be committed, and such a move does not begin.
 """
@@ -38,6 +41,8 @@ NEW_NODE_SHARE: Final = 0.25
 """A node with less than this fraction of its share counts as new."""
 GROUPS_PER_NODE_MAX: Final = 3
 """Bundles are not split for balance beyond this number in a pool: every group has a log, which costs CPU."""
+OWN_POOL_REPLICAS_MIN: Final = 2
+"""Replicas for each node that a keyspace needs to be a pool of its own. With fewer, its shares would be too uneven."""
 BUSY_OPERATIONS: Final = 1_000
 """Operations per second from which a group or a node counts as busy."""
 _EPSILON: Final = 1e-3
@@ -73,6 +78,16 @@ class Goal:
             for name, node in ring.nodes.items()
             if node.may_hold_replicas or (node.standing is MembershipState.JOINING and name in self.successors.values())
         )
+
+
+class PoolId(NamedTuple):
+    """What the bundles of a pool have in common."""
+
+    is_shared: bool
+    replicas: int
+    """How many they should have."""
+    keyspace: int
+    """0, unless the pool is that of one keyspace."""
 
 
 class Item(NamedTuple):
@@ -141,10 +156,16 @@ def final_replicas(ring: Ring) -> dict[GroupId, tuple[NodeId, ...]]:
     return {change.group: change.before if change.is_cancelled else change.after for change in ring.changes}
 
 
-def present_bundles(ring: Ring, goal: Goal) -> dict[tuple[bool, int], list[Bundle]]:
-    """Return the bundles as they are after the changes in progress, by their pool: whether their groups are shared,
-    and the number of replicas that they should have.
-    """
+def pool_of(ring: Ring, goal: Goal, bundle: Bundle, replicas: int) -> PoolId:
+    keyspace = ring.keyspace_by_id(bundle.items[0].keyspace)
+    if keyspace is None or not keyspace.ancestors:
+        return PoolId(bundle.is_shared, replicas, 0)
+    fills_nodes = len(keyspace.partitions) * replicas >= OWN_POOL_REPLICAS_MIN * len(goal.receivers(ring))
+    return PoolId(bundle.is_shared, replicas, keyspace.id if fills_nodes else 0)
+
+
+def present_bundles(ring: Ring, goal: Goal) -> dict[PoolId, list[Bundle]]:
+    """Return the bundles as they are after the changes in progress, by their pool."""
     changing = final_replicas(ring)
     found: dict[tuple[GroupId, bool, int], tuple[tuple[NodeId, ...], list[Item]]] = {}
     for keyspace in ring.keyspaces:
@@ -153,10 +174,11 @@ def present_bundles(ring: Ring, goal: Goal) -> dict[tuple[bool, int], list[Bundl
         for each in keyspace.partitions:
             key = (each.carrier or each.group, bool(each.carrier), count)
             found.setdefault(key, (each.replicas, []))[1].append(Item(each.group, keyspace.id, cost))
-    pools: dict[tuple[bool, int], list[Bundle]] = {}
+    pools: dict[PoolId, list[Bundle]] = {}
     for (group, is_shared, count), (replicas, items) in found.items():
         row = changing.get(group, replicas)
-        pools.setdefault((is_shared, count), []).append(Bundle(group, is_shared, row, list(row), items))
+        bundle = Bundle(group, is_shared, row, list(row), items)
+        pools.setdefault(pool_of(ring, goal, bundle, count), []).append(bundle)
     return pools
 
 
@@ -172,13 +194,14 @@ def plan_layout(ring: Ring, goal: Goal, domains: FailureDomains, room: DiskRoom)
     for bundles in pools.values():
         for bundle in bundles:
             total.update(dict.fromkeys(bundle.row, bundle.cost))
-    for (_, count), bundles in sorted(pools.items()):
+    for pool_id, bundles in sorted(pools.items()):
+        count = pool_id.replicas
         if count <= len(receivers) or (receivers and not is_leaving):
             pool = _Pool(ring, goal, domains, bundles, min(count, len(receivers)), total, room)
             pool.repair()
             if goal.balance:
                 pool.spread_over_domains()
-                pool.balance()
+                pool.balance(prefers_new=not pool_id.keyspace)
             join_equal_bundles(bundles)
         else:
             for bundle in bundles:
@@ -347,13 +370,14 @@ class _Pool:
         least = min(overlaps.values(), default=self._overlap(row))
         return [swap for swap, overlap in overlaps.items() if overlap == least < self._overlap(row)]
 
-    def balance(self) -> None:
+    def balance(self, *, prefers_new: bool) -> None:
         """Move replicas from the fullest nodes to the emptiest. Each move lowers the sum of the squared loads.
 
-        If there are new nodes, only these receive: a join does not also copy between the others.
+        With `prefers_new`, only new nodes receive if there are any: a join does not also copy between the others.
         """
         unit = min(item.cost for bundle in self._bundles for item in bundle.items)
-        if not self._fill({node for node, share in self._share.items() if share >= unit and self._is_new(node)}):
+        new = {node for node, share in self._share.items() if share >= unit and self._is_new(node)}
+        if not (prefers_new and self._fill(new)):
             self._fill(self._share)
 
     def _fill(self, takers: Container[NodeId]) -> bool:

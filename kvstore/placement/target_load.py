@@ -5,7 +5,7 @@ to a quiet one, and takes idle ones in return if the bytes require that. So the 
 back when the load ends.
 """
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import filterfalse, product
 from typing import Final, NamedTuple
@@ -21,7 +21,9 @@ from kvstore.placement.target_layout import (
     Bundle,
     Goal,
     Item,
+    PoolId,
     join_equal_bundles,
+    pool_of,
 )
 
 LOAD_TOLERANCE: Final = 0.1
@@ -77,9 +79,11 @@ class _Exchanges:
         self._load: defaultdict[NodeId, float] = defaultdict(float)
         self._share: defaultdict[NodeId, float] = defaultdict(float)
         self._pools: list[_Pool] = []
-        for is_shared, count in Counter((bundle.is_shared, len(bundle.row)) for bundle in bundles):
-            members = [each for each in bundles if (each.is_shared, len(each.row)) == (is_shared, count)]
-            self._add_pool(members, domains.shares(self._nodes, count))
+        by_pool: defaultdict[PoolId, list[Bundle]] = defaultdict(list)
+        for bundle in bundles:
+            by_pool[pool_of(ring, goal, bundle, len(bundle.row))].append(bundle)
+        for pool_id, members in by_pool.items():
+            self._add_pool(members, domains.shares(self._nodes, pool_id.replicas))
 
     def _add_pool(self, bundles: list[Bundle], fractions: dict[NodeId, float]) -> None:
         self._pools.append(_Pool(bundles, fractions))

@@ -68,8 +68,10 @@ class RowBytes:
 class KeyspaceSize:
     """The size of one keyspace's rows on this node."""
 
-    def __init__(self, keyspace: Keyspace, wall: Millis) -> None:
+    def __init__(self, keyspace: Keyspace, wall: Millis, inherited_bytes: int = 0) -> None:
         self.keyspace = keyspace
+        self.inherited_bytes = inherited_bytes
+        """The size of one copy before a split. It counts until the new partitions are measured."""
         self.scans: dict[bytes, TableScan] = {}
         """The partitions of the latest pass, by the prefix of their rows."""
         self._last_pass_partitions = 0
@@ -85,6 +87,8 @@ class KeyspaceSize:
     def end_pass(self) -> None:
         self._last_pass = self._this_pass
         self._last_pass_partitions = len(self.scans)
+        if self.scans:
+            self.inherited_bytes = 0
 
     def on_read(self, key: bytes, row: bytes) -> None:
         self._this_pass.add(len(key) + len(row), self._expiry_of(row))
@@ -106,7 +110,7 @@ class KeyspaceSize:
         total = len(self.keyspace.partitions)
         by_last_pass = self._last_pass.at(wall) * total // max(here, self._last_pass_partitions)
         by_this_pass = self._this_pass.at(wall) * total // here
-        return max(0, by_last_pass, by_this_pass)
+        return max(self.inherited_bytes, by_last_pass, by_this_pass)
 
     def _expiry_of(self, row: bytes) -> int:
         if self.keyspace.settings.mode == "leader":
@@ -178,6 +182,7 @@ class QuotaMeter:
 
     def _follow_keyspaces(self) -> None:
         keyspaces = self._replicas.metadata.keyspaces
+        used_before = dict(self.used_bytes)
         for before, after in keyspaces.changes_since(self._known):
             if after is None or not quota_of(after.name, after.settings.quota_bytes):
                 if before is not None and before.id in self._sizes:
@@ -186,7 +191,8 @@ class QuotaMeter:
             elif after.id in self._sizes:
                 self._sizes[after.id].keyspace = after
             else:
-                size = self._sizes[after.id] = KeyspaceSize(after, self._now.wall)
+                inherited_bytes = sum(used_before.get(ancestor.id, 0) for ancestor in after.ancestors)
+                size = self._sizes[after.id] = KeyspaceSize(after, self._now.wall, inherited_bytes)
                 self._passes.append((size, self._measure(size)))
         self._known = keyspaces
 
@@ -227,6 +233,8 @@ class QuotaMeter:
         for size in self._changed:
             if size.scans:
                 self.used_bytes[size.keyspace.id] = size.of_one_copy(self._now.wall)
+            elif size.inherited_bytes:
+                self.used_bytes[size.keyspace.id] = size.inherited_bytes
             else:
                 self.used_bytes.pop(size.keyspace.id, None)
         self._changed.clear()

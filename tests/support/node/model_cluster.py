@@ -8,18 +8,21 @@ from random import Random
 
 from kvstore.core.ids import METADATA_GROUP, ClusterId, TimelineId
 from kvstore.core.log_entries import Seal
+from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata import keyspace_planning
 from kvstore.node.metadata.commands.apply import apply_change, decode_change, encode_change
 from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel, SetNode
 from kvstore.node.metadata.commands.hand_overs import AdvanceHandOver
 from kvstore.node.metadata.commands.keyspaces import CreateKeyspace
 from kvstore.node.metadata.commands.replicas import AdvanceChange, BeginChange
+from kvstore.node.metadata.commands.splits import AdvanceSplit
 from kvstore.node.metadata.plan_actions import command_for
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_tasks import MOVES_PER_NODE_MAX
 from kvstore.node.metadata.plan_view import show_plan
+from kvstore.node.metadata.splits.planning import plan_split
 from kvstore.node.metadata.state import Metadata
-from kvstore.node.requests.cluster_requests import NodeReport
+from kvstore.node.requests.cluster_requests import NodeReport, SplitRequest
 from kvstore.placement.cluster_plan import CommitPlan, StageChange
 from kvstore.placement.disk_room import NEARLY_FULL_BYTES, DiskUsage
 from kvstore.placement.keyspaces import Settings
@@ -89,6 +92,22 @@ class ModelCluster:
         self.metadata = apply_change(self.metadata, BeginChange(group, row))
         while changes := self.metadata.changes:
             self.apply(AdvanceChange(changes[0].number, changes[0].step))
+
+    def plan_split(self, name, partitions=8, **options):
+        return plan_split(self.metadata, SplitRequest(name, partitions, **options), self.down, LimitsConfig())
+
+    def begin_split(self, name, partitions=8, **options):
+        plan, command = self.plan_split(name, partitions, **options)
+        assert not plan.refusals
+        self.apply(command)
+
+    def end_split(self):
+        """Advance the split to its switch, as if all nodes had reported."""
+        split = self.metadata.split
+        parents = len(self.ring.keyspace_by_id(split.keyspace).partitions)
+        self.sizes[self.metadata.next_keyspace] = self.sizes[split.keyspace] * parents // split.partitions
+        while self.metadata.split:
+            self.apply(AdvanceSplit(self.metadata.split))
 
     def _check_begin(self, change):
         self.begun.append(change)
