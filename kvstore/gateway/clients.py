@@ -7,11 +7,11 @@ silent leader as it does over the network.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.transport import Listener
-from kvstore.core.errors import Corruption, NotConnected, Overloaded, QuorumNotMet, QuorumUnreachable
+from kvstore.core.errors import Corruption, KvError, NotConnected, Overloaded, QuorumNotMet, QuorumUnreachable
 from kvstore.gateway.commit_delay import CommitDelay
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
@@ -24,6 +24,19 @@ T = TypeVar("T")
 URL = "kv://this-node:1/"
 CLOSE_AFTER_S = 1.0
 """Seconds for which the client of an ended login stays open, so that its running calls fail with the reason."""
+_NOT_AWAITED = (Corruption, Overloaded, QuorumNotMet, QuorumUnreachable)
+
+
+class _Kind(NamedTuple):
+    """What the users of one client have in common."""
+
+    caller: Caller
+    final_errors: tuple[type[KvError], ...] = ()
+
+
+class _LocalClient(NamedTuple):
+    client: AsyncClient
+    delay: CommitDelay
 
 
 class LocalClients:
@@ -31,10 +44,7 @@ class LocalClients:
 
     def __init__(self, runtime: NodeRuntime) -> None:
         self._runtime = runtime
-        self._clients: dict[Caller, AsyncClient] = {}
-        self._failing_fast: dict[Caller, AsyncClient] = {}
-        self.delays: dict[Caller, CommitDelay] = {}
-        """That of each client."""
+        self._clients: dict[_Kind, _LocalClient] = {}
         self._closing: set[asyncio.Task[None]] = set()
         runtime.gate.watch(self._drop_refused)
 
@@ -43,44 +53,41 @@ class LocalClients:
 
         Raises Unauthenticated if the caller's login has ended.
         """
-        if caller.is_refused:
-            raise caller.refusal()
-        client = self._clients.get(caller)
-        if client is None:
-            self.delays[caller] = CommitDelay(self._runtime)
-            client = self._clients[caller] = self._new_client(caller, self.delays[caller])
-        return client
+        return self._find(_Kind(caller)).client
 
     def failing_fast(self, caller: Caller) -> AsyncClient:
         """Like `of`, but the client waits for no quorum, capacity or repair, so its caller can try another node."""
-        if caller.is_refused:
-            raise caller.refusal()
-        client = self._failing_fast.get(caller)
-        if client is None:
-            client = self._failing_fast[caller] = self._new_client(caller, CommitDelay(self._runtime))
-            client._runtime.final_errors = (Corruption, Overloaded, QuorumNotMet, QuorumUnreachable)
-        return client
+        return self._find(_Kind(caller, _NOT_AWAITED)).client
 
-    def _new_client(self, caller: Caller, delay: CommitDelay) -> AsyncClient:
-        return AsyncClient(URL, link=lambda address: LocalTransport(self._runtime, caller, address, delay))
+    def delay_of(self, caller: Caller) -> CommitDelay:
+        """Return the delay of the client that `of` returns."""
+        return self._find(_Kind(caller)).delay
+
+    def _find(self, kind: _Kind) -> _LocalClient:
+        if kind.caller.is_refused:
+            raise kind.caller.refusal()
+        found = self._clients.get(kind)
+        if found is None:
+            delay = CommitDelay(self._runtime)
+            client = AsyncClient(URL, link=lambda address: LocalTransport(self._runtime, kind.caller, address, delay))
+            client._runtime.final_errors = kind.final_errors
+            found = self._clients[kind] = _LocalClient(client, delay)
+        return found
 
     def _drop_refused(self) -> None:
-        for clients in (self._clients, self._failing_fast):
-            for caller in [caller for caller in clients if caller.is_refused]:
-                self.delays.pop(caller, None)
-                closing = self._runtime.loop.create_task(_close_later(clients.pop(caller)))
-                self._closing.add(closing)
-                closing.add_done_callback(self._closing.discard)
+        for kind in [kind for kind in self._clients if kind.caller.is_refused]:
+            closing = self._runtime.loop.create_task(_close_later(self._clients.pop(kind).client))
+            self._closing.add(closing)
+            closing.add_done_callback(self._closing.discard)
 
     async def close(self) -> None:
         self._runtime.gate.unwatch(self._drop_refused)
         for closing in self._closing:
             closing.cancel()
         await asyncio.gather(*self._closing, return_exceptions=True)
-        for clients in (self._clients, self._failing_fast):
-            while clients:
-                _, client = clients.popitem()
-                await client.close()
+        while self._clients:
+            _, local = self._clients.popitem()
+            await local.client.close()
 
 
 async def _close_later(client: AsyncClient) -> None:

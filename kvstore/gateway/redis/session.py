@@ -88,7 +88,7 @@ class Session:
 
     async def database_named(self, keyspace: str) -> Database:
         client = await self.client()
-        self.delay = self.server.clients.delays[self.caller]
+        self.delay = self.server.clients.delay_of(self.caller)
         if keyspace not in self.databases:
             self.databases[keyspace] = Database(client, keyspace, self.written.setdefault(keyspace, {}))
         return self.databases[keyspace]
