@@ -2,7 +2,7 @@
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.client.rpc.write_attempts import SlowWrites
+from kvstore.client.rpc.write_attempts import SeenPositions
 from kvstore.node.requests.forwards import Forwards
 from kvstore.replication import attempts
 from kvstore.replication.attempts import Attempt
@@ -19,7 +19,7 @@ RULES = (
     Rule(
         "reads-wait-for-slow-writes",
         "A client that leaves a slow leader reads the write which that leader has just acknowledged.",
-        replace_with(SlowWrites, "add_requirement", do_nothing),
+        replace_with(SeenPositions, "add_requirement", do_nothing),
         mode="multileader",
     ),
     Rule(

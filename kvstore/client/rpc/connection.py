@@ -30,7 +30,7 @@ from kvstore.client.rpc.transport import (
     Transport,
     decode_error,
 )
-from kvstore.client.rpc.write_attempts import WAITING_READ_MS_MIN, SlowCoordinator, attempt_s
+from kvstore.client.rpc.write_attempts import SlowCoordinator, attempt_s
 from kvstore.core.errors import InvalidRequest, KvError, WrongCluster, WrongTimeline
 from kvstore.core.format_levels import CLIENT_LEVEL
 from kvstore.core.remote_clock import RemoteClock
@@ -240,10 +240,7 @@ class NodeConnection:
         if batch.route.is_causal:
             if batch.is_write:
                 self._time_attempt(batch, call, now)
-            else:
-                self._runtime.slow_writes.add_requirement(now, call)
-            if now < self._proximity.moves_until and call.deadline_ms > WAITING_READ_MS_MIN:
-                self._proximity.add_requirement(call)
+            self._runtime.seen_positions.add_requirement(now, call)
 
     def expect_reply(self, batch: RequestBatch) -> None:
         """Count an encoded batch as in flight."""
@@ -381,7 +378,7 @@ class NodeConnection:
         """Record how long a write without a single leader took."""
         waited_s = batch.answered_after_s = self.last_message_at - batch.last_sent
         self.slowness.on_write_answered(self.last_message_at, waited_s)
-        self._runtime.slow_writes.on_write_answered(self.last_message_at, waited_s, answer.receipt)
+        self._runtime.seen_positions.on_write_answered(self.last_message_at, waited_s, answer.receipt)
 
     def _on_welcome(self, welcome: pb.SessionWelcome) -> None:
         self.node, self.state = welcome.node, ConnectionState.OPEN

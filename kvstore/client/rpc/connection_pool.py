@@ -397,6 +397,7 @@ class RingUpdater:
     def update(self, ring: ring_pb2.Ring, *, is_latest: bool = False) -> None:
         """Update the cluster map from a ring; see `ClusterMap.update`."""
         nodes = self._cluster_map.nodes
+        epoch = self._cluster_map.epoch
         change = self._cluster_map.update(ring, is_latest=is_latest)
         if self._cluster_map.nodes is not nodes:
             self._pool.on_nodes_changed({node.client_address for node in nodes.values()})
@@ -404,7 +405,9 @@ class RingUpdater:
         for route in change.dropped:
             route.invalidate()
         if change.has_split:
-            self._runtime.dispatcher.on_split()
+            self._runtime.seen_positions.on_move(self._clock())  # nodes open the new partitions one after another
+        if self._cluster_map.epoch > epoch:
+            self._runtime.dispatcher.on_new_epoch()
         self._runtime.dispatcher.on_new_leaders(change.new_leaders)
 
     def refresh(self) -> None:

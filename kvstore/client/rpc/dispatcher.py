@@ -24,6 +24,7 @@ from kvstore.client.rpc.retry_policy import (
     closed_error,
     expired_error,
     interrupted_error,
+    is_caused_by_split,
     more_informative,
     retry_decision,
 )
@@ -262,6 +263,8 @@ class RequestDispatcher:
         others = batch.avoid if isinstance(error, MergeFunctionMissing) else ()
         is_of_replica = batch.route.is_causal and isinstance(error, StorageFull | ClockTooFarAhead)
         batch.avoid = (*others, batch.node) if is_of_replica or isinstance(error, TRY_OTHER_NODE) else ()
+        if is_caused_by_split(error):
+            self._runtime.seen_positions.on_move(self._clock())
         if isinstance(error, NotLeader):
             if error.leader:
                 self._cluster_map.set_leader(batch.group, error.leader)
@@ -336,12 +339,13 @@ class RequestDispatcher:
 
     # --- splits -------------------------------------------------------------------------------------------------------
 
-    def on_split(self) -> None:
-        """Let the batches for former partitions continue at once. Writes that were sent wait for their answers."""
-        for batch in [batch for batch in self.pending if batch.route.successor is not None]:
-            if batch.state in (QUEUED, WAITING) or (batch.state is SENT and not batch.is_write):
-                _withdraw(batch)
-                self._retry(batch)
+    def on_new_epoch(self) -> None:
+        """Let the batches that a split has held up continue at once: it may have switched, or lifted its fence."""
+        for batch in list(filter(_waits_for_split, self.pending)):
+            batch.failed_attempts = 0  # its node may get this ring a little later, so the next delays are short
+            batch.avoid = ()
+            _withdraw(batch)
+            self._retry(batch)
 
     def _follow_split(self, batch: RequestBatch) -> None:
         """Replace a batch for a former partition. One without keys fails, and its caller continues by itself."""
@@ -426,6 +430,13 @@ class RequestDispatcher:
         for batch in list(self.pending):
             self.fail(batch, closed_error(batch.is_write and (batch.state is SENT or batch.maybe_applied)))
         self.deadline_timer.stop()
+
+
+def _waits_for_split(batch: RequestBatch) -> bool:
+    """Return whether a batch waits at a fence, or for a former partition. A write that was sent needs its answer."""
+    if batch.route.successor is None:
+        return batch.state is WAITING and batch.last_error is not None and is_caused_by_split(batch.last_error)
+    return batch.state in (QUEUED, WAITING) or (batch.state is SENT and not batch.is_write)
 
 
 def _withdraw(batch: RequestBatch) -> None:

@@ -6,9 +6,6 @@ than it uses. The result is a *rank* for each node. `routing.py` spreads the loa
 
 The distance of a node is the shortest round trip since its connection was opened. Load cannot raise that minimum, so
 clients do not move back and forth between busy nodes.
-
-A client that moves to another leader of a multileader keyspace may arrive there before its own last writes. So for a
-short time its requests wait for what it has seen, as those of a session do.
 """
 
 from asyncio import gather
@@ -17,6 +14,7 @@ from math import inf
 from typing import Final
 
 from kvstore.client.rpc.routing import ClusterMap
+from kvstore.client.rpc.write_attempts import SeenPositions
 from kvstore.v1 import kv_pb2 as pb
 
 NEAR_S: Final = 0.010
@@ -28,8 +26,6 @@ SURVEY_INTERVAL_S: Final = 30.0
 """A survey needs this many slow answers, and this many seconds since the last one."""
 PINGS_MAX: Final = 4
 """Pings of a distant node in each round of a survey."""
-MOVE_S: Final = 2.0
-"""Seconds after a change of the ranks in which requests wait for what the client has seen."""
 
 Ping = Callable[[str], Awaitable[float | None]]
 """Pings a node, and returns its shortest round trip in seconds; None if it does not answer."""
@@ -55,28 +51,24 @@ def ranks_of(round_trips_s: Mapping[str, float]) -> dict[str, int]:
 class Proximity:
     """Connections report slow answers. The pool begins a survey with the next request, if one `is_due`."""
 
-    def __init__(self, cluster_map: ClusterMap, clock: Callable[[], float]) -> None:
+    def __init__(self, cluster_map: ClusterMap, seen_positions: SeenPositions, clock: Callable[[], float]) -> None:
         self._cluster_map = cluster_map
+        self._seen_positions = seen_positions
         self._clock = clock
         self.is_due = False
-        self.moves_until = -inf
-        """Until when calls have to pass `add_requirement`."""
         self._next_survey_at = -inf
         self._slow_answers = 0
         self._slow_nodes: set[str] = set()
         self._replicas: set[str] = set()
         """The nodes that could have given the slow answers."""
         self._round_trips_s: dict[str, float] = {}
-        self._positions: dict[int, bytes] = {}
-        """By multileader partition: the leader's vector in the last slow answer."""
 
     def on_slow_answer(self, now: float, node: str, group: int, receipt: pb.Receipt) -> None:
         """Handle an answer that any replica could have given and that took longer than `NEAR_S`, on any thread."""
         cluster_map = self._cluster_map
         if cluster_map.only_node or cluster_map.is_in_own_zone(node):
             return
-        if receipt.mode == "multileader" and receipt.position:
-            self._positions[group] = receipt.position
+        self._seen_positions.on_slow_answer(receipt)
         self._slow_answers += 1
         self._slow_nodes.add(node)
         self._replicas.update(cluster_map.replicas_of(group))
@@ -93,7 +85,7 @@ class Proximity:
             await self._measure(sorted(self._replicas), ping)
             ranks = ranks_of(self._round_trips_s)
             if ranks != self._cluster_map.ranks:
-                self.moves_until = self._clock() + MOVE_S
+                self._seen_positions.on_move(self._clock())
                 self._cluster_map.set_ranks(ranks)
         self._slow_answers = 0
         self._next_survey_at = self._clock() + SURVEY_INTERVAL_S
@@ -110,11 +102,3 @@ class Proximity:
             self._round_trips_s[node] = round_trip_s
             if round_trip_s <= NEAR_S:
                 return
-
-    def add_requirement(self, call: pb.Call) -> None:
-        """Let a call wait for what the client has seen, unless it has a session."""
-        position = self._positions.get(call.group)
-        kind = call.WhichOneof("body")
-        if position is not None and kind in ("read", "write", "page"):
-            body = getattr(call, kind)
-            body.after = body.after or position

@@ -125,6 +125,11 @@ def more_informative(before: KvError | None, error: KvError) -> KvError:
     return before if isinstance(before, QuorumUnreachable | NoLeader) and isinstance(error, NotConnected) else error
 
 
+def is_caused_by_split(error: KvError) -> bool:
+    """Return whether a node has refused a request because its keyspace is being split, or has been."""
+    return "split" in error.facts
+
+
 def interrupted_error(is_write: bool, why: str, node: str) -> KvError:
     """Return the error for a response that will not come: OutcomeUnknown for a write, which may have been executed,
     else NotConnected.

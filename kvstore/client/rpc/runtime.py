@@ -44,7 +44,7 @@ from kvstore.client.rpc.proximity import Proximity
 from kvstore.client.rpc.request_timeouts import TimeoutMonitor
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.client.rpc.transport import DirectNode, Transport
-from kvstore.client.rpc.write_attempts import SlowWrites
+from kvstore.client.rpc.write_attempts import SeenPositions
 from kvstore.client.rpc.write_requests import OperationIdAllocator
 from kvstore.core.errors import ClientClosed, InvalidRequest
 from kvstore.core.ids import ClientId
@@ -135,7 +135,7 @@ class ClientRuntime:
         self.final_errors: tuple[type[Exception], ...] = ()
         """Errors that are not retried although they may pass."""
         self.closed = False
-        self.slow_writes = SlowWrites()
+        self.seen_positions = SeenPositions()
         self.dispatched_stamp = 0
         """The largest stamp in the receipts that the dispatcher has received."""
         self.scan_bytes = 0
@@ -183,7 +183,7 @@ class ClientRuntime:
 
     def _start(self) -> None:
         self.loop: AbstractEventLoop = get_running_loop()
-        self.proximity = Proximity(self.cluster_map, self.clock)
+        self.proximity = Proximity(self.cluster_map, self.seen_positions, self.clock)
         self.pool = ConnectionPool(self, self._endpoints)
         self.rings = RingUpdater(self)
         self.dispatcher = RequestDispatcher(self)

@@ -1,4 +1,4 @@
-"""Retries of a write while leaders change.
+"""Retries of a write while leaders change, or its keyspace is split.
 
 This project's client knows all nodes and follows leaders by itself. A client in another language, or grpcurl, has one
 node and one call, so the node retries for it until the call's deadline (`retry`). This is safe because every write has
@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from kvstore.client.rpc.retry_policy import is_caused_by_split
 from kvstore.core.errors import NoLeader, NotConnected, NotLeader, NotReady, OutcomeUnknown, reason_of
 from kvstore.core.ids import Millis
 from kvstore.node.requests.messages import Answer, Failure, WriteRequest
@@ -31,13 +32,18 @@ def reply_reserve_s(timeout_s: float) -> float:
 
 
 async def retry(
-    send: Callable[[int], Awaitable[Answer]], deadline_ms: int, stopping: Callable[[], bool], *, once: bool = False
+    send: Callable[[int], Awaitable[Answer]],
+    deadline_ms: int,
+    stopping: Callable[[], bool],
+    *,
+    once: bool = False,
+    wait: Callable[[float], Awaitable[bool | None]] = asyncio.sleep,
 ) -> Answer:
     """Call `send` with the remaining milliseconds until it succeeds, fails permanently, or no time is left.
 
     Between two attempts there is a random delay below a bound that doubles ("full jitter"). A node that is `stopping`
     makes one attempt only, as other nodes will serve. With `once`, a request that may have been applied is not
-    repeated.
+    repeated. If `wait` returns True, it has ended a delay early because of news, and the delays are short again.
     """
     end = seconds() + deadline_ms / 1000
     reply_s = reply_reserve_s(deadline_ms / 1000)
@@ -51,12 +57,12 @@ async def retry(
         if not _is_transient(answer) or stopping() or left_s < reply_s or (once and not answer.definite):
             return _as_unknown_outcome(answer, maybe_applied)
         maybe_applied = maybe_applied or not answer.definite
-        await asyncio.sleep(min(random.uniform(0, bound_s), left_s / 2))
-        bound_s = min(2 * bound_s, BACKOFF_S_MAX)
+        has_news = await wait(min(random.uniform(0, bound_s), left_s / 2))
+        bound_s = BACKOFF_S_MIN if has_news else min(2 * bound_s, BACKOFF_S_MAX)
 
 
 def _is_transient(failure: Failure) -> bool:
-    return failure.code in TRANSIENT_ERRORS or "split" in failure.error().facts
+    return failure.code in TRANSIENT_ERRORS or is_caused_by_split(failure.error())
 
 
 def _as_unknown_outcome(failure: Failure, maybe_applied: bool) -> Failure:

@@ -1,8 +1,10 @@
 """Submits the writes that may have an operation id of the caller. The node checks them as those of any session."""
 
+import asyncio
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from itertools import count
 
@@ -48,13 +50,30 @@ class Writer:
         runtime = self._runtime
         arrived = time.perf_counter()
         send = self._sender_of(call, request, key)
-        answer = await retry(send, remaining_ms(call.context), lambda: runtime.node.open_requests.stopping, once=once)
+        answer = await retry(
+            send,
+            remaining_ms(call.context),
+            lambda: runtime.node.open_requests.stopping,
+            once=once,
+            wait=self._wait_for_ring,
+        )
         runtime.metrics.request_seconds.labels("write").observe(time.perf_counter() - arrived)
         if isinstance(answer, Failure):
             runtime.metrics.errors.labels("write", answer.code).inc()
             raise write_error(answer, repeatable=repeatable and not once)
         assert isinstance(answer, Written), f"{answer} is no answer to a write"
         return decode_results(answer.results)[0], encode_receipt(answer.receipt)
+
+    async def _wait_for_ring(self, wait_s: float) -> bool:
+        """Wait for a change of the ring, for this many seconds at most. Return whether there was one."""
+        changed = asyncio.Event()
+        self._runtime.watch_ring(changed.set)
+        try:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(changed.wait(), wait_s)
+        finally:
+            self._runtime.unwatch_ring(changed.set)
+        return changed.is_set()
 
     def _sender_of(self, call: Call, request: WriteRequest, key: bytes) -> Callable[[int], Awaitable[Answer]]:
         """Return the function that makes one attempt, given the remaining milliseconds."""
