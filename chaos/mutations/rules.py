@@ -23,6 +23,7 @@ from chaos.mutations.clients import (
     parameters,
     redis_port,
     shared_searches,
+    split_requests,
 )
 from chaos.mutations.cluster import (
     backup,
@@ -78,6 +79,7 @@ RULES: dict[str, Rule] = {
         leaderless_moves,
         moved_feeds,
         shared_searches,
+        split_requests,
         crdt,
         merge_functions,
         client_guarantees,

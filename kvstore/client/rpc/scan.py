@@ -250,6 +250,7 @@ class ScanCursor:
         was_open = bool(self._partitions)
         self.close()
         self.route = self.route.latest
+        self._groups_in_range = self.route.groups_in(self._range.start, self._range.end)
         if self._last_key:
             self._range = replace(self._range, start=self._last_key + b"\0")
         if was_open and not self._range.is_empty:

@@ -188,7 +188,7 @@ class FakeCluster:
 
     def group_of(self, key: bytes, keyspace: str = "default") -> FakeGroup:
         partitions = self.keyspaces[keyspace].partitions
-        return self.groups[partitions[partition_of(key, len(partitions), hash_tags=False)].group]
+        return self.groups[partitions[partition_of(key, len(partitions), self.keyspaces[keyspace].hash_tags)].group]
 
     def leader_of(self, key: bytes) -> FakeNode:
         return self.nodes[self.group_of(key).leader]

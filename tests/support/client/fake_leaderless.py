@@ -19,6 +19,7 @@ from kvstore.core.causality import (
 from kvstore.core.commands import Command, Kind, Result, Status, decode_batch
 from kvstore.core.commands import encode as encode_results
 from kvstore.core.crdt.state import Refusal
+from kvstore.core.errors import WrongPartition
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.replication.leaderless.crdt_updates import replacement_for
 from kvstore.replication.leaderless.writes import expiry_of
@@ -86,9 +87,9 @@ class FakeLeaderlessCluster(FakeCluster):
     starts = 0
     """The number of restarts; after each one the nodes are new actors."""
 
-    def __init__(self, conflicts: str = "siblings") -> None:
+    def __init__(self, conflicts: str = "siblings", partitions: int = 4) -> None:
         self._conflicts = conflicts
-        super().__init__()
+        super().__init__(partitions=partitions)
 
     def add_keyspace(
         self, name: str, partitions: int = 4, value_bytes_max: int = 1 << 20, conflicts: str = ""
@@ -98,6 +99,22 @@ class FakeLeaderlessCluster(FakeCluster):
         for partition in keyspace.partitions:
             self.groups[partition.group] = LeaderlessGroup(partition.group, list(partition.replicas), "")
         return keyspace
+
+    def split(self, partitions: int, *, hash_tags: bool = False) -> None:
+        """Split the default keyspace at once, without telling the clients. Children have their parent's outcomes."""
+        before = self.keyspaces["default"]
+        after = self.add_keyspace("default", partitions)
+        after.hash_tags = hash_tags or before.hash_tags
+        parents = [self.groups.pop(each.group) for each in before.partitions]
+        after.ancestors.extend(before.ancestors)
+        after.ancestors.add(id=before.id, first_partition=parents[0].number, partitions=len(parents))
+        for number, partition in enumerate(after.partitions):
+            parent = parents[number * len(parents) // partitions]
+            child = self.groups[partition.group]
+            child.known = {key: row for key, row in parent.known.items() if self.group(key) is child}
+            child.answers = dict(parent.answers)
+            child.stamp = parent.stamp
+        self.starts += 1
 
     def group(self, key: bytes, keyspace: str = "default") -> LeaderlessGroup:
         group = self.group_of(key, keyspace)
@@ -117,6 +134,8 @@ class FakeLeaderlessCluster(FakeCluster):
         return [call for request in self.nodes[node].requests for call in request.calls]
 
     def serve(self, node: FakeNode, call: pb.Call) -> Answer:
+        if call.group not in self.groups:
+            return WrongPartition.of_split()
         group = self.groups[call.group]
         group.leader = node.name  # any node may answer
         try:

@@ -1,0 +1,56 @@
+"""Rules by which the requests of clients and gateways follow a split of their keyspace."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
+from kvstore.client.rpc.dispatcher import RequestDispatcher
+from kvstore.client.rpc.request_batch import KeysBatch, RequestBatch
+from kvstore.client.rpc.write_requests import WriteCall
+from kvstore.core.errors import KvError
+from kvstore.core.session_token import SessionState
+
+Follow = Callable[[KeysBatch], Sequence[RequestBatch]]
+
+
+def _with_new_numbers(original: Follow) -> Follow:
+    def follow_split(self: KeysBatch) -> Sequence[RequestBatch]:
+        if isinstance(self, WriteCall):
+            self.first = 0
+        return original(self)
+
+    return follow_split
+
+
+async def _divide_unasked(self: RequestDispatcher, batch: WriteCall, refusal: KvError, deadline: float) -> None:
+    self._divide(batch)
+
+
+async def _refuse_unasked(self: RequestDispatcher, batch: WriteCall, refusal: KvError, deadline: float) -> None:
+    self.fail(batch, refusal)
+
+
+_rule = partial(Rule, mode="leaderless")
+
+RULES = (
+    _rule(
+        "divided-writes-keep-their-ids",
+        "The writes of a batch that a split has divided keep their operation ids.",
+        wrap_with(KeysBatch, "follow_split", _with_new_numbers),
+    ),
+    _rule(
+        "unknown-atomic-batch-stays-whole",
+        "An atomic batch with an unknown outcome is not divided among the new partitions.",
+        replace_with(RequestDispatcher, "_resolve_atomic", _divide_unasked),
+    ),
+    _rule(
+        "unknown-atomic-batch-is-looked-up",
+        "An atomic batch that a split has overtaken is refused only if no replica has executed it.",
+        replace_with(RequestDispatcher, "_resolve_atomic", _refuse_unasked),
+    ),
+    _rule(
+        "session-keys-follow-a-split",
+        "A session keeps what it has seen of a key that a split has moved to a new partition.",
+        replace_with(SessionState, "move_key", do_nothing),
+    ),
+)
