@@ -24,6 +24,7 @@ from chaos.mutations.clients import (
     redis_port,
     shared_searches,
     split_requests,
+    split_watches,
 )
 from chaos.mutations.cluster import (
     backup,
@@ -78,6 +79,7 @@ RULES: dict[str, Rule] = {
         tombstone_gc,
         leaderless_moves,
         moved_feeds,
+        split_watches,
         shared_searches,
         split_requests,
         crdt,

@@ -31,6 +31,9 @@ When a replica moves, the feed of the new one continues that of an old one (`nod
 request also has {actor: index} for the other sources of the partition that were read without a gap. A new replica that
 can continue from one of them is complete at once; otherwise it begins anew. Until that is known, the positions of
 former replicas stay in the cursor.
+
+After a split, the feed of each child continues that of its parent (`node/feeds/split_feeds.py`). So a child *inherits*
+the positions of its parent unchanged. A replica that lacks any change after such a position answers FeedCompacted.
 """
 
 import zlib
@@ -147,6 +150,15 @@ _BODY = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, str, bytes]], bytes |
 
 Source = tuple[GroupId, str]
 """The source of a feed: (partition, ""): any replica of the partition, or (partition, node)."""
+Positions = dict[Source, bytes]
+ByPartition = dict[GroupId, Positions]
+
+
+def by_partition(positions: Positions) -> ByPartition:
+    found: ByPartition = {}
+    for source, position in positions.items():
+        found.setdefault(source[0], {})[source] = position
+    return found
 
 
 class Cursor(NamedTuple):
@@ -160,6 +172,16 @@ class Cursor(NamedTuple):
     def with_position(self, source: Source, position: bytes) -> "Cursor":
         """Return a cursor with a new position of one source."""
         return self._replace(positions={**self.positions, source: position})
+
+    def inherited_by(self, keyspace: int, parents: Mapping[GroupId, GroupId]) -> "Cursor":
+        """Return the cursor for the keyspace after a split. `parents` has the former partition of each present one."""
+        former = by_partition(self.positions)
+        positions = {
+            (child, node): position
+            for child, parent in parents.items()
+            for (_, node), position in former.get(parent, {}).items()
+        }
+        return self._replace(keyspace=keyspace, positions=positions)
 
     def check(self, timeline: TimelineId, keyspace: int, groups: Iterable[GroupId]) -> None:
         """Check that the cursor has a position for all these partitions. Raises WrongTimeline or InvalidRequest."""

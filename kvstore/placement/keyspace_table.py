@@ -96,6 +96,11 @@ class KeyspaceTable:
         index = bisect_left(page, keyspace, key=_ID)
         return page[index] if index < len(page) and page[index].id == keyspace else None
 
+    def by_any_id(self, keyspace: KeyspaceId) -> Keyspace | None:
+        """Return the keyspace that has this id, or had it before a split."""
+        split = (each for each in self.with_own_replicas for ancestor in each.ancestors if ancestor.id == keyspace)
+        return self.by_id(keyspace) or next(split, None)
+
     def place_of(self, partition: GroupId) -> Place | None:
         """Return the partition with this number; None if no keyspace has it."""
         return self._places.get(partition) or self._search(partition)

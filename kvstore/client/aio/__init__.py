@@ -10,4 +10,5 @@
 `crdt_values`, `conflicts`      handles of CRDTs; values that were dropped in conflicts
 `cluster_admin`, `split_admin`  changes of the members; more partitions for a keyspace
 `watch`, `group_watch`          streams of changes, for one consumer or a group
+`group_leases`                  the owners and positions of a consumer group's partitions
 """

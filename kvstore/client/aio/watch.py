@@ -3,6 +3,9 @@
 With `snapshot=True` a scan returns the existing rows. It starts after the position of every partition was recorded, and
 only replicas that have reached these positions serve it. Changes are returned concurrently with the scan, so the log
 need not be kept until the scan ends. The scan skips keys that have already changed, because its rows may be older.
+
+When the keyspace is split, the new partitions inherit the positions of the former ones (`core.change_feed`). The same
+happens to a stored cursor from before a split.
 """
 
 from asyncio import get_running_loop
@@ -22,14 +25,15 @@ from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.options import Undecodable
 from kvstore.client.records import expiry_time
 from kvstore.client.results import Event, EventKind
+from kvstore.client.rpc.connection_pool import fetch_ring
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.read_requests import FeedPage, Row
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import Versions
-from kvstore.core.change_feed import Cursor, FeedChange, RecentWrites, Source, session_position
-from kvstore.core.errors import CodecError, FeedCompacted, InvalidRequest, KvError
+from kvstore.core.change_feed import Cursor, FeedChange, Positions, RecentWrites, Source, session_position
+from kvstore.core.errors import CodecError, FeedCompacted, InvalidRequest, KvError, WrongPartition
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import ClientId, GroupId, OperationId
 from kvstore.core.ranges import range_after
@@ -93,6 +97,8 @@ class AsyncWatch(KeyspaceView[V]):
         """The client id with which the polls were created. A forked process creates new ones."""
         self._cursor: Cursor | None = None
         """Position after all events that were queued."""
+        self._inherited_positions: Positions = {}
+        """The positions from before a split, with which the new partitions began."""
         self._events: deque[Event[V]] = deque()
         self._last_event: Event[V] | None = None
         self._scan: ScanCursor | None = None
@@ -143,17 +149,59 @@ class AsyncWatch(KeyspaceView[V]):
         client, self._is_closed = self._runtime.operation_ids.client, False
         if self._polls is not None and self._client == client:
             return
-        self._route_found = route = await self._route(self._deadline(None))
-        groups = [route.group_of(self._key_or_prefix)] if self._is_key else route.groups_under(self._key_or_prefix)
-        polls = self._polls_of(route, groups)
+        route = await self._first_route()
         if self._cursor is not None and self._client != client:
             self._scan = None  # after a fork both processes continue from the parent's position
+            self._continue_from(self._cursor, route)
         elif self._since is not None:
-            self._since.check(route.timeline, route.info.id, groups)
-            self._cursor = self._since
+            self._continue_from(self._since, route)
         else:
+            await self._begin_at_present(route)
+        self._client = client
+
+    async def _first_route(self) -> Route:
+        """Return the route. The cursor may come from a client that has learned of a split earlier than this one."""
+        route = await self._route(self._deadline(None))
+        if self._since is not None and route.is_causal and self._since.keyspace > route.info.id:
+            await fetch_ring(self._runtime, self._deadline(None), latest=True)
+        return route.latest
+
+    async def _begin_at_present(self, route: Route) -> None:
+        self._route_found = route
+        polls = self._polls_of(route, self._watched_groups(route))
+        try:
             self._cursor = await self._current_cursor(polls, b"" if self._snapshot else None)
-        self._polls, self._client = polls, client
+            self._polls = polls
+        except WrongPartition:
+            if not polls.was_split:
+                raise
+            await self._begin_at_present(route.latest)
+
+    def _continue_from(self, cursor: Cursor, route: Route) -> None:
+        polls = self._polls_of(route, self._watched_groups(route))
+        self._cursor = self._fitted(cursor, route)
+        self._route_found = route
+        self._polls = polls
+
+    def _fitted(self, cursor: Cursor, route: Route) -> Cursor:
+        """Return a cursor for the partitions of a route. Raises WrongTimeline or InvalidRequest."""
+        groups = self._watched_groups(route)
+        for generation, ancestor in enumerate(route.ancestors):
+            if ancestor.id == cursor.keyspace:
+                parents = {group: route.former_groups(group)[generation] for group in groups}
+                cursor = cursor.inherited_by(route.info.id, parents)
+                self._inherited_positions = cursor.positions
+        cursor.check(route.timeline, route.info.id, groups)
+        return cursor
+
+    async def _follow_split(self, polls: LongPolls) -> None:
+        """Continue in the new partitions. All events of the former ones that have arrived were returned."""
+        assert self._cursor is not None, "it has begun"
+        polls.close()
+        self._continue_from(self._cursor, self._route_found.latest)
+
+    def _watched_groups(self, route: Route) -> list[GroupId]:
+        return [route.group_of(self._key_or_prefix)] if self._is_key else route.groups_under(self._key_or_prefix)
 
     def _polls_of(self, route: Route, groups: list[GroupId]) -> LongPolls:
         return LongPolls(
@@ -180,15 +228,17 @@ class AsyncWatch(KeyspaceView[V]):
                 "a watch begins only now and lacks the changes since watch() was called: enter it with `async with`"
             )
         await self.begin()
-        polls = self._polls
-        assert polls is not None, "it has begun"
         began = self._runtime.clock()
         while not self._events:
             if self._is_closed:
                 return False
             if self._failure is not None:
                 raise self._failure
-            assert self._cursor is not None, "it has begun"
+            polls = self._polls
+            assert polls is not None and self._cursor is not None, "it has begun"
+            if polls.has_ended_at_split:
+                await self._follow_split(polls)
+                continue
             polls.request_all(self._cursor)
             is_scanning = self._cursor.scanned is not None
             if is_scanning and self._is_scan_next:
@@ -214,7 +264,7 @@ class AsyncWatch(KeyspaceView[V]):
         try:
             answered = polls.pop_response()
         except FeedCompacted as error:
-            await self._restart(polls, error)
+            await self._on_compacted(polls, cursor, error)
             return
         if answered is None:
             return
@@ -226,6 +276,20 @@ class AsyncWatch(KeyspaceView[V]):
             events = self._events_of(polls, cursor, source, page)
             self._cursor = cursor.with_position(source, polls.for_cursor(source, page.position))
             self._events.extend(events)
+
+    async def _on_compacted(self, polls: LongPolls, cursor: Cursor, error: FeedCompacted) -> None:
+        unchanged = cursor.positions.items() & self._inherited_positions.items()
+        if any(group == error.facts["group"] for (group, _), _ in unchanged):
+            error = FeedCompacted(
+                f"keyspace {self._keyspace!r} was split, and its new partitions do not have all changes since this "
+                "cursor: watch again with a snapshot",
+                **error.facts,
+            )
+        try:
+            await self._restart(polls, error)
+        except WrongPartition:
+            if not polls.was_split:  # otherwise the new partitions report the gap again
+                raise
 
     async def _restart(self, polls: LongPolls, error: FeedCompacted) -> None:
         """Start again with a snapshot after lost changes. Raises the error if the watch has no snapshots."""

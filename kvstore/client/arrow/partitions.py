@@ -48,9 +48,13 @@ class _PlanCursor(ScanCursor):
         self._plan = plan
 
     def _groups(self) -> list[GroupId]:
-        if not self._plan.positions.keys() <= set(self.route.groups):
-            raise UnknownKeyspace(f"keyspace {self.route.info.name!r} was dropped and created again: read it anew")
-        return list(self._plan.positions)
+        """Return the partitions of the plan, or those that have their keys after a split."""
+        route = self.route
+        planned = self._plan.positions.keys()
+        groups = [group for group in route.groups if not planned.isdisjoint([group, *route.former_groups(group)])]
+        if not groups:
+            raise UnknownKeyspace(f"keyspace {route.info.name!r} was dropped and created again: read it anew")
+        return groups
 
     def _page(self, group: GroupId, start: bytes) -> pb.Page:
         page = super()._page(group, start)

@@ -7,7 +7,7 @@ from math import inf
 from typing import Any, Final, TypeVar
 
 from kvstore.client.backup.batches import Batches, Call
-from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import (
     Corruption,
@@ -17,6 +17,7 @@ from kvstore.core.errors import (
     StorageFull,
     Unavailable,
     UnknownKeyspace,
+    WrongPartition,
 )
 from kvstore.core.format_levels import CLIENT_LEVEL
 from kvstore.v1 import admin_pb2 as pb
@@ -155,6 +156,8 @@ class Calls:
                 raise
             if isinstance(error, Corruption) and self._is_only_copy(call):
                 raise
+            if isinstance(error, WrongPartition):
+                await self._check_not_split(call.group)
             if not error.facts.get("is_behind"):
                 self._failing_since.setdefault(node, began)
             return error
@@ -164,6 +167,13 @@ class Calls:
             writes = reply.count if isinstance(call, pb.BackupLogRequest) else 0
             self._throttle.on_reply(node, reply.operations, writes)
         return reply
+
+    async def _check_not_split(self, group: int) -> None:
+        """Raise UnknownKeyspace if a split has replaced the partition. To a backup, its keyspace is then a new one."""
+        if self.runtime.cluster_map.replicas_of(group):
+            await fetch_ring(self.runtime, self.runtime.clock() + self.patience_s, latest=True)
+        if not self.runtime.cluster_map.replicas_of(group):
+            raise UnknownKeyspace("the keyspace was split")
 
     def _is_only_copy(self, call: Call) -> bool:
         """Return whether the call reads rows that no other replica could restore."""

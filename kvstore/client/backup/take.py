@@ -287,8 +287,8 @@ class BackupRun:
     async def _follow_until(self, end: float) -> None:
         """Add checkpoints until a time.
 
-        End earlier if a keyspace is created or dropped, or a log has a gap. The backup could continue then, but could
-        no longer restore its instants so far.
+        End earlier if a keyspace is created, dropped or split, or a log has a gap. The backup could continue then, but
+        could no longer restore its instants so far.
         """
         interval_s = max(CHECKPOINT_S, len(self._jobs) / CHECKPOINT_PARTITIONS_PER_S)
         while (left_s := end - self._runtime.clock()) > 0:
@@ -348,7 +348,7 @@ class BackupRun:
 
     @contextmanager
     def _handling_errors(self, job: PartitionJob, copier: Copier) -> Iterator[None]:
-        """Drop a copier that is lost, or whose keyspace was dropped. Other errors end the backup."""
+        """Drop a copier that is lost, or whose keyspace was dropped or split. Other errors end the backup."""
         try:
             yield
         except (FeedCompacted, InvalidRequest) as error:
@@ -390,7 +390,10 @@ class BackupRun:
             job.info = routes[job.info.id].info
 
     async def _update_keyspaces(self) -> None:
-        """Add the keyspaces that were created, and leave out those that were dropped. Raises UnknownKeyspace."""
+        """Add the keyspaces that were created, and leave out those that were dropped. Raises UnknownKeyspace.
+
+        A split counts as both, because it gives the keyspace a new id.
+        """
         routes = await self._routes()
         for dropped in self._keyspaces.keys() - routes.keys():
             await cancel([job.follower for job in self._keyspaces.pop(dropped) if job.follower is not None])

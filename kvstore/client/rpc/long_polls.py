@@ -4,7 +4,8 @@ Each source has one request in flight. Its response comes when there are changes
 is sent when the response was read, so that at most one response per source is buffered. If a watch is not read and the
 responses exceed UNREAD_BYTES_MAX, its pending requests are cancelled: there may be thousands of partitions.
 
-`core.change_feed` decides which sources a watch needs, and what to do when one fails.
+`core.change_feed` decides which sources a watch needs, and what to do when one fails. After a split of the keyspace no
+more polls are sent. The watch reads the responses that have arrived, and then creates polls for the new partitions.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ RETRY_WINDOW_S: Final = 2.0
 TRANSFER_S_MAX: Final = 5.0
 """Seconds allowed for transferring a request and its response."""
 RING_CHECK_S: Final = 1.0
-"""Leaderless: seconds after which a waiting watch checks whether replicas have moved."""
+"""Seconds after which a waiting watch checks the ring, if no failing request would show it a move or a split."""
 FAILURE_CHECK_S: Final = 0.2
 """Seconds after which a new watch checks whether it only waits for replicas that fail."""
 UNREAD_BYTES_MAX: Final = 16 << 20
@@ -78,9 +79,19 @@ class LongPolls:
         """All sources: a partition, and in leaderless mode one of its replicas."""
         return self._sources.all
 
+    @property
+    def was_split(self) -> bool:
+        """Whether the keyspace has other partitions by now. Then every request fails with WrongPartition."""
+        return self._route.successor is not None
+
+    @property
+    def has_ended_at_split(self) -> bool:
+        """Whether the keyspace was split, and all responses were read."""
+        return self.was_split and not self._ready
+
     def sources_of(self, group: GroupId) -> list[Source]:
         """Return the sources of a partition's changes: its leader, or all replicas in leaderless mode."""
-        if self._route.info.mode != "leaderless":
+        if self._route.info.mode != "leaderless" or self.was_split:
             return [(group, "")]
         return [(group, node) for node in self._runtime.cluster_map.replicas_of(group)]
 
@@ -122,7 +133,7 @@ class LongPolls:
     def _follow_replicas(self, positioned: Collection[Source]) -> None:
         """Leaderless: adopt the replicas of the present ring."""
         self._epoch = self._runtime.cluster_map.epoch
-        if self._route.info.mode != "leaderless" or not self._route.is_valid:
+        if self._route.info.mode != "leaderless" or not self._route.is_valid or self.was_split:
             return
         groups = dict.fromkeys(group for group, _ in self.sources)
         present = [source for group in groups for source in self.sources_of(group)]
@@ -166,6 +177,8 @@ class LongPolls:
 
     def request_all(self, cursor: Cursor) -> None:
         """Send requests to all sources that have none in flight, unless too much is unread."""
+        if self.was_split:
+            return
         if self._epoch != self._runtime.cluster_map.epoch:
             self._follow_replicas(cursor.positions)
         for source in self._without_request() if self._unread < UNREAD_BYTES_MAX else ():
@@ -220,7 +233,8 @@ class LongPolls:
                 if lost is not None:
                     return lost, None
             except KvError as error:
-                self._sources.on_failure(source, error, self._runtime.clock())
+                if not self.was_split:
+                    self._sources.on_failure(source, error, self._runtime.clock())
             else:
                 self._unread -= response.size
                 self._sources.on_response(source)
@@ -234,9 +248,11 @@ class LongPolls:
         time has passed.
         """
         self._changed.clear()
-        if self._ready or self._error or len(self._pending) + len(self._sources.lost) < len(self.sources):
+        has_request_to_send = len(self._pending) + len(self._sources.lost) < len(self.sources)
+        if self._ready or self._error or has_request_to_send or self.was_split:
             return True
-        checks_ring = self._route.info.mode == "leaderless" and (wait_s is None or wait_s > RING_CHECK_S)
+        may_miss_change = self._route.info.mode == "leaderless" or (self._route.is_causal and not self.sources)
+        checks_ring = may_miss_change and (wait_s is None or wait_s > RING_CHECK_S)
         try:
             async with asyncio.timeout(RING_CHECK_S if checks_ring else wait_s):
                 return await self._changed.wait()

@@ -4,9 +4,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import TypeVar
 
-from kvstore.client.aio.group_watch import (
-    AsyncGroupWatch,
-)
+from kvstore.client.aio.group_watch import AsyncGroupWatch
 from kvstore.client.results import Event
 from kvstore.client.sync.watch import Watch
 from kvstore.core.errors import ClientClosed

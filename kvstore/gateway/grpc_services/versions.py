@@ -8,10 +8,9 @@ from kvstore.core.crdt.state import Refusal, error_of
 from kvstore.core.errors import InvalidRequest, KvError, PreconditionFailed, SiblingsExceeded, WrongMode
 from kvstore.core.hybrid_clock import Stamp, last_stamp_at
 from kvstore.core.ids import GroupId, Millis, TimelineId
-from kvstore.core.ranges import range_after
 from kvstore.core.text_format import quoted
 from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
-from kvstore.placement.hashing import key_hash, partitions_in
+from kvstore.placement.hashing import key_hash
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.v1 import kv_pb2 as pb
 
@@ -30,12 +29,6 @@ class KeyspaceVersions:
 
     def group_of(self, key: bytes) -> GroupId:
         return self.keyspace.partitions[self.keyspace.partition_of(key)].group
-
-    def groups_under(self, prefix: bytes) -> list[GroupId]:
-        """Return the partitions that may have keys with a prefix."""
-        partitions = self.keyspace.partitions
-        numbers = partitions_in(prefix, range_after(prefix), len(partitions), self.keyspace.settings.hash_tags)
-        return [partitions[number].group for number in numbers]
 
     def is_older_than(self, context: str) -> bool:
         """Return whether a context may be from a split that this node has not applied. Raises InvalidRequest."""

@@ -41,10 +41,7 @@ _ADVICE: Final = "continue from the last cursor, at another node if possible"
 
 async def watch(call: Call, request: pb.WatchRequest) -> AsyncGenerator[pb.WatchReply]:
     versions = call.versions_of(request.keyspace)
-    groups = versions.groups_under(request.prefix)
-    if request.HasField("key"):
-        groups = [versions.group_of(request.key)]
-    contact = _Contact(call.runtime, groups)
+    contact = _Contact(call.runtime)
     progress_s = request.progress_ms / 1_000 or inf
     async with _MeasuredWatch(call, request) as changes:
         yield pb.WatchReply(cursor=changes.cursor)
@@ -57,7 +54,7 @@ async def watch(call: Call, request: pb.WatchRequest) -> AsyncGenerator[pb.Watch
                 replied_at = monotonic()
             wants_progress = events[-1].kind == EventKind.PROGRESS and monotonic() - replied_at >= progress_s
             if wants_progress or contact.is_check_due:
-                is_complete = contact.check(changes.unavailable_s())
+                is_complete = contact.check(changes.groups, changes.unavailable_s())
                 if wants_progress and is_complete:
                     yield pb.WatchReply(cursor=changes.cursor)
                     replied_at = monotonic()
@@ -84,6 +81,11 @@ class _MeasuredWatch(AsyncWatch[bytes]):
         self.behind_ms = round(page.behind_s * 1_000)
         return super()._events_of(polls, cursor, source, page)
 
+    @property
+    def groups(self) -> list[GroupId]:
+        """The watched partitions. A split replaces them."""
+        return self._watched_groups(self._route_found)
+
     def unavailable_s(self) -> float:
         assert self._polls is not None, "it has begun"
         return self._polls.unavailable_s()
@@ -92,19 +94,18 @@ class _MeasuredWatch(AsyncWatch[bytes]):
 class _Contact:
     """Whether this node can know all changes of the watched partitions."""
 
-    def __init__(self, runtime: NodeRuntime, groups: list[GroupId]) -> None:
+    def __init__(self, runtime: NodeRuntime) -> None:
         self._node = runtime.node
-        self._groups = groups
         self._checked_at = self._connected_at = monotonic()
 
     @property
     def is_check_due(self) -> bool:
         return monotonic() - self._checked_at >= CHECK_INTERVAL_S
 
-    def check(self, unavailable_s: float) -> bool:
+    def check(self, groups: list[GroupId], unavailable_s: float) -> bool:
         """Return whether it can. Raises QuorumUnreachable or NotConnected after `OUTAGE_S` without."""
         self._checked_at = monotonic()
-        if not all(map(self._has_majority, self._groups)):
+        if not all(map(self._has_majority, groups)):
             if self._checked_at - self._connected_at > OUTAGE_S:
                 raise QuorumUnreachable(
                     f"this node has had no contact with a majority of the replicas for {OUTAGE_S:g} s and may miss "

@@ -17,8 +17,9 @@ Reading changes from a log:
     causal_feeds.py       the base of `leaderless_feed.py` and `multileader_feed.py`
     decoded_entries.py    a cache of decoded entries
 
-Moves of leaderless and multileader replicas:
+Moves and splits of leaderless and multileader replicas:
 
     feed_copy.py          brings the new replica the end of the old feed
-    feed_history.py       holds it there
+    split_feeds.py        divides the end of a parent's feed among its children
+    feed_history.py       holds either one
 """

@@ -5,7 +5,8 @@ with `after`, from the *position* of their last answer. The subclasses define th
 
 When a replica moves, the log of the new one does not reach back to the positions of running watches. So its feed begins
 with a *history*, the end of an old replica's feed that `FeedCopies` has fetched, and continues in its own log. A watch
-that has read the old feed beyond that end continues there too, and gets some changes again.
+that has read the old feed beyond that end continues there too, and gets some changes again. The child of a split
+has a history as well, from the feed of its parent.
 """
 
 from abc import ABC, abstractmethod
@@ -81,6 +82,16 @@ class CausalFeed(ABC, Generic[P]):
         yield ChangeBatch(encode_context(history.continues_at), self.stamp, [])
         yield from self.after(history.continues_at)
 
+    def newest_first(self) -> Iterator[ChangeBatch]:
+        """Yield the feed backwards. A batch without rows marks the end of each entry. Raises Corruption."""
+        history = self.usable_history()
+        joins_at = -1 if history is None or history.continues_at is None else history.continues_at[LOG]
+        first = max(joins_at, self._complete_after)
+        yield from self._log_back_to(first)
+        if history is not None and first == joins_at:
+            for reached, rows in history.newest_first():
+                yield ChangeBatch(reached, self.stamp, [self._row(key, record) for key, record in rows])
+
     def _row(self, key: bytes, record: bytes) -> tuple[bytes, msgspec.Raw]:
         """Return the row of a change, with one value if there is a merge function."""
         if record and self._merger is not None:
@@ -117,6 +128,15 @@ class CausalFeed(ABC, Generic[P]):
     @abstractmethod
     def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
         """Yield the changes after the result of `offset_in_log`."""
+
+    @abstractmethod
+    def _log_back_to(self, first: int) -> Iterator[ChangeBatch]:
+        """Yield the log as `newest_first` does, down to the end of this entry."""
+
+    @property
+    @abstractmethod
+    def _complete_after(self) -> int:
+        """The entry after which the log has every change."""
 
     @abstractmethod
     def _first_in_log(self) -> Context:

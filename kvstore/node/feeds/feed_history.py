@@ -1,7 +1,8 @@
 """The end of an old replica's change feed, which lets watches continue at a new leaderless or multileader replica.
 
 `FeedCopies` fetches this *history* from the old replica, the *source*, and appends it page by page. It stays in memory.
-The feed of the new replica reads it for a watch that is further behind than its own log reaches.
+The feed of the new replica reads it for a watch that is further behind than its own log reaches. The child of a
+split gets its history from its parent on the same node (`split_feeds.py`).
 
 A *page* is an encoded list of batches. Each batch has changed records and the *position* after them, by which a watch
 says how far it has read. Batches keep the positions that the source gave them, and may in turn come from its history. A
@@ -40,6 +41,15 @@ class FeedHistory:
         """The position in this replica's own log that follows the history; None: the history is not usable."""
         self._pages: deque[bytes] = deque()
 
+    @classmethod
+    def of(cls, page: bytes, continues_at: Context) -> "FeedHistory":
+        """Return a complete history that needs no copy."""
+        history = cls(None, Millis(0), Millis(0))
+        history.is_copying = False
+        history.continues_at = continues_at
+        history.append(page)
+        return history
+
     def append(self, page: bytes) -> None:
         """Add the next page, and drop the oldest ones above the limit."""
         self._pages.append(page)
@@ -59,6 +69,10 @@ class FeedHistory:
     def first_position(self) -> Context:
         position, _ = decode_records(self._pages[0])[0]
         return decode_context(position)
+
+    def newest_first(self) -> Iterator[tuple[bytes, list[tuple[bytes, bytes]]]]:
+        for page in reversed(self._pages):
+            yield from reversed(decode_records(page))
 
     def after(self, is_read: Callable[[Context], bool]) -> Iterator[tuple[bytes, list[tuple[bytes, bytes]]]] | None:
         """Return the positions and records after the last position that a watch has read; None if it has read none."""

@@ -84,6 +84,16 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
             yield from (self.decoded.get(entry.index) or self._read(entry))[delivered:]
             delivered = 0
 
+    @property
+    def _complete_after(self) -> int:
+        return self.partition.tail.begins
+
+    def _log_back_to(self, first: int) -> Iterator[ChangeBatch]:
+        for entry in reversed(list(self.partition.tail.after(first))):
+            yield ChangeBatch(encode_context(self._position(entry.index)), self.stamp, [])
+            yield from reversed(self._read(entry))
+        yield ChangeBatch(encode_context(self._position(first)), self.stamp, [])
+
     def _read(self, entry: Entry) -> list[ChangeBatch]:
         records, _ = read_payload(entry.payload)
         batches = [

@@ -110,6 +110,21 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
                 vector = step.vector
                 delivered = 0
 
+    @property
+    def _complete_after(self) -> int:
+        log = self.partition.replica.log
+        return log.floor_for(log.step.vector)
+
+    def _log_back_to(self, first: int) -> Iterator[ChangeBatch]:
+        log = self.partition.replica.log
+        step = log.step
+        for index in range(log.last, first, -1):
+            yield ChangeBatch(encode_context(self._position(index, step.vector)), self.stamp, [])
+            before = log.at(Index(index - 1))
+            yield from reversed(self._read(Index(index), step, before.vector))
+            step = before
+        yield ChangeBatch(encode_context(self._position(first, step.vector)), self.stamp, [])
+
     def _read(self, number: Index, step: LoggedStep, before: Context) -> list[ChangeBatch]:
         """Decode an entry: its writes, then the records merged from another leader's state. Each is a batch."""
         changes = [change for logged in step.commits for change in decode_commit(logged.data).changes]

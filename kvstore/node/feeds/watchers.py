@@ -20,8 +20,9 @@ from msgspec.structs import replace
 from kvstore.core.causality import encode_context
 from kvstore.core.change_feed import encode_feed
 from kvstore.core.errors import KvError, NotReady, WrongMode
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, decode_position
+from kvstore.node.feeds.causal_feeds import CausalFeed
 from kvstore.node.feeds.change_search import BEHIND_MS_MAX, FoundChanges
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.feeds.feed import Feed, KeyFilter
@@ -32,6 +33,7 @@ from kvstore.node.feeds.watched_log import FeedId, WatchedLog
 from kvstore.node.feeds.watched_partition import IDLE_MS, WatchedPartition
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.members.liveness import Liveness
+from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.kinds import AnyPartition
 from kvstore.node.replicas.registry import Replicas
@@ -40,6 +42,7 @@ from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
 from kvstore.node.status.readiness import reaches_majority
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
+from kvstore.placement.split import SplitStage
 
 STEP_WRITES_MAX = 4_000
 """Writes that a step examines for requests, in some 20 ms. The others wait in the backlog."""
@@ -88,7 +91,7 @@ class WaitingPoll(NamedTuple):
     key_filter: KeyFilter
     until: Millis
     cursor: int
-    """Its position in the log of a partition in leader mode."""
+    """The log entry of its position."""
 
 
 class Feeds:
@@ -178,6 +181,22 @@ class Feeds:
                 if (watched := self._watched[feed_id]).waiting:
                     self._send_changes(out, watched)
             log.on_visited(replica)
+        if self.polls and METADATA_GROUP in replicas.touched:
+            self._advance_cursors_at_fence(out, replicas.metadata)
+
+    def _advance_cursors_at_fence(self, out: StepOutput, metadata: Metadata) -> None:
+        """Give the present position to the polls of a keyspace that is about to be split.
+
+        A poll that no write has matched may have a position of a minute ago, and children get only the last changes.
+        """
+        split = metadata.split
+        if split is None or split.stage is SplitStage.COPYING:
+            return
+        for handle, poll in list(self.polls.items()):
+            feed = self._watched[poll.feed_id].feed
+            is_fenced = isinstance(feed, CausalFeed) and feed.partition.keyspace.id == split.keyspace
+            if is_fenced and poll.cursor != feed.end:
+                self._end_wait(out, handle)
 
     def on_heartbeat(self, out: StepOutput, partition_of: Callable[[GroupId], AnyPartition | None]) -> None:
         """At every heartbeat: answer requests that have waited long enough, or whose partition is gone."""

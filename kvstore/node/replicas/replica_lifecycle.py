@@ -27,6 +27,7 @@ from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import NodeConfig
 from kvstore.node.config.founders import check_founders
+from kvstore.node.feeds.split_feeds import SplitFeeds
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.level1.sealed_rows import Level1SealedRows
@@ -71,6 +72,7 @@ class ReplicaLifecycle:
         self._replicas = replicas
         self._usage = usage
         self._split_copies = split_copies
+        self._split_feeds = SplitFeeds(me, replicas)
         self._snapshots = replicas.snapshots
         self._factory = replicas.factory
         self._closed = replicas.closed
@@ -223,6 +225,7 @@ class ReplicaLifecycle:
             self._replicas.add(partition, replica_set, place)
             if isinstance(partition, CausalReplica):
                 self._split_copies.apply_fence(partition)
+                self._split_feeds.on_opened(partition, place)
             if isinstance(partition, MultileaderPartition):
                 partition.replica.has_kept_log = self._kept.has_copy_of(group)
             if isinstance(partition, LeaderlessPartition) and not partition.replica.configuration.is_current:
@@ -275,7 +278,10 @@ class ReplicaLifecycle:
         changes = metadata.keyspaces.changes_since(NO_KEYSPACES if older is None else older.keyspaces)
         self._replicas.ring = ring = metadata.ring()
         keyspaces: Iterable[Keyspace] = [after for _, after in changes if after]
-        self._closed.ahead |= self._adopt_children(out.batch, metadata)
+        children = self._adopt_children(out.batch, metadata)
+        self._closed.ahead |= children
+        if older is not None:
+            self._split_feeds.on_switch(children, older)
         if self._closed.ahead or older is None or not _has_same_replica_sets(older, ring):
             self._follow_replica_sets(out, ring)
             self._resolve_ahead(out, ring)

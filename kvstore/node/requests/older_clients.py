@@ -10,7 +10,6 @@ except in a consumer group: it would not find the positions from before the spli
 Sessions and backups count. For single gRPC calls, HTTP and Redis, the node itself finds the partitions.
 """
 
-import re
 from collections.abc import Callable
 from math import ceil
 from typing import Final, NamedTuple
@@ -20,7 +19,7 @@ from kvstore.core.format_levels import Feature
 from kvstore.core.ids import GroupId, KeyspaceId, Millis
 from kvstore.core.text_format import format_names, quoted
 from kvstore.core.transaction_messages import partitions_of_commit
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
 from kvstore.node.requests.messages import DataRequest, PageRequest, WriteRequest
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace
@@ -29,7 +28,6 @@ REMEMBERED_MINUTES: Final = 15
 """For this long after the end of its connection, a client may be about to connect again."""
 DISCONNECTED_MAX: Final = 8
 """How many disconnected clients are remembered for each keyspace. The latest one determines how long a split waits."""
-_WATCHED_ID: Final = re.compile(rb"(\d{1,10})/")
 _MINUTE_MS: Final = 60_000
 
 
@@ -98,8 +96,8 @@ class OlderSession:
         place = keyspaces.place_of(page.group)
         if place is None or place.keyspace.name != WATCH_GROUPS:
             return
-        found = _WATCHED_ID.match(page.start)
-        watched = keyspaces.by_id(KeyspaceId(int(found[1]))) if found else None
+        state = parse_state_key(page.start)
+        watched = keyspaces.by_id(state.keyspace) if state else None
         if watched is None or not self._sees(watched.name):
             return
         if watched.ancestors:

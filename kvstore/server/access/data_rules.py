@@ -8,13 +8,12 @@ Whatever makes an answer depend on a stored value or version needs `read`, also 
 whole: nothing is silently left out.
 """
 
-import re
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.core.commands import Command, CommandBatch, Kind, PutBatch
 from kvstore.core.errors import InvalidRequest, PermissionDenied
-from kvstore.core.ids import GroupId, KeyspaceId
+from kvstore.core.ids import GroupId
 from kvstore.core.rights import ALL_RIGHTS, NO_RIGHTS, Right
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
@@ -26,7 +25,7 @@ from kvstore.core.transaction_messages import (
     decode_lock_request,
     latest_earlier_stamp,
 )
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
 from kvstore.node.requests.messages import (
     DataRequest,
     FeedRequest,
@@ -54,8 +53,6 @@ COMMAND_READS: Final[dict[int, bool]] = {
 }
 """For each kind of command, whether its result depends on the stored value."""
 _ALL_KEYS: Final = ((b"", b""),)
-_GROUP_STATE: Final = re.compile(rb"(\d{1,10})/([^/]+)/")
-"""The id of the watched keyspace and the name of the group."""
 
 
 class DataRules:
@@ -107,11 +104,11 @@ class DataRules:
         That is so if the caller may read the group's name as a prefix of the watched keyspace. Names have no slashes,
         so a colon stands for one.
         """
-        parts = _GROUP_STATE.match(key) if keyspace == WATCH_GROUPS else None
-        if parts is None:
+        state = parse_state_key(key) if keyspace == WATCH_GROUPS else None
+        if state is None:
             return False
-        watched = self._groups.metadata.keyspaces.by_id(KeyspaceId(int(parts[1])))
-        names = (parts[2], parts[2].replace(b":", b"/"))
+        watched = self._groups.metadata.keyspaces.by_any_id(state.keyspace)
+        names = (state.group, state.group.replace(b":", b"/"))
         return watched is not None and any(self._caller.allows(READ, watched.name, name) for name in names)
 
     # ── reads ──

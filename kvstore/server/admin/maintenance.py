@@ -17,7 +17,7 @@ from kvstore.core.causality import Sibling
 from kvstore.core.commands import check_key
 from kvstore.core.dropped_values import Reason
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, WrongMode
-from kvstore.core.ids import GroupId, Instant, NodeId, OperationId
+from kvstore.core.ids import Instant, NodeId, OperationId
 from kvstore.node.causal.conflict_ledger import LedgerEntry, LedgerPage
 from kvstore.node.config import NodeConfig
 from kvstore.node.node import Node
@@ -353,7 +353,9 @@ async def _fetch_page(handle: NodeHandle, request: ConflictsRequest, left_ms: in
 
 
 def _groups(keyspace: Keyspace) -> list[int]:
-    return [partition.group for partition in keyspace.partitions]
+    """Return the present and former partitions. An entry from before a split names one of that time."""
+    former = [group for ancestor in keyspace.ancestors for group in ancestor.groups]
+    return former + [partition.group for partition in keyspace.partitions]
 
 
 def _parse_operation(text: str) -> OperationId:
@@ -370,7 +372,7 @@ def _encode_value(keyspace: Keyspace, value: NodeLedgerEntry) -> pb.LostValue:
         operation=str(lost.id),
         key=lost.key,
         reason=lost.reason,
-        partition=_groups(keyspace).index(GroupId(entry.group)),
+        partition=keyspace.partition_of(lost.key),
         node=value.node,
         noted=entry.stamp,
         loser=_encode_version(lost.loser),

@@ -9,6 +9,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import InvalidRequest, NotFound, Unavailable
 from kvstore.core.hybrid_clock import stamp_at
 from kvstore.core.ids import ClientId, Millis, OperationId
+from kvstore.testing import SimCluster
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.fake_leaderless import FakeLeaderlessCluster
 from tests.support.client.lost_values import WALL, lost
@@ -91,3 +92,19 @@ def test_in_leader_mode_a_restore_is_an_ordinary_put() -> None:
             await db.conflicts.restore("7f3a-2")
 
     play(scenario)
+
+
+def test_values_that_were_dropped_before_a_split_are_still_listed_and_restored() -> None:
+    with SimCluster(3, mode="multileader", partitions=1, conflicts="lww") as cluster:
+        clients = [cluster.client(near=node) for node in ("n1", "n2")]
+        cluster.partition(["n1"], ["n2", "n3"])
+        for db, value in zip(clients, (b"loser", b"winner"), strict=True):
+            db.put("k", value)
+            cluster.sleep(1)
+        cluster.heal()
+        cluster.sleep(5)
+        db.alter_keyspace("default", partitions=8)
+        (found,) = db.conflicts.list()
+        assert found.partition == db.where("k").partition and db.conflicts.count().total == 1
+        db.conflicts.restore(found)
+        assert db.get("k") == b"loser"

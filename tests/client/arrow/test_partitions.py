@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from dataclasses import replace
 
 import pytest
 
@@ -178,3 +179,15 @@ def test_without_pyarrow_the_error_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "pyarrow", None)
     with kvstore.Client("kv://127.0.0.1:1") as db, pytest.raises(errors.InvalidRequest, match="pip install pyarrow"):
         db.to_arrow()
+
+
+@pytest.mark.usefixtures("served_by")
+def test_the_parts_of_a_plan_have_each_key_once_after_a_split():
+    with SimCluster(1, mode="leaderless", partitions=2) as cluster:
+        db = cluster.client()
+        db.put_many(OLD)
+        plan = plan_of(db)
+        running, later = (read_chunks(db, replace(plan, positions=dict([each]))) for each in plan.positions.items())
+        first = next(running)
+        db.alter_keyspace("default", partitions=8)
+        assert sorted(key for _, rows in [first, *running, *later] for key, _ in rows) == list(OLD)

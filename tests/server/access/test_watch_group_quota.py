@@ -31,3 +31,18 @@ def test_the_state_of_watch_groups_has_a_quota_that_an_administrator_can_raise(m
         cluster.client().alter_keyspace(WATCH_GROUPS, quota_bytes=50_000)
         cluster.sleep(0.2)
         put(3)
+
+
+def test_the_right_to_a_group_includes_its_state_from_before_a_split():
+    with GatedCluster(1, mode="leaderless", partitions=1) as cluster:
+        cluster.lock(*may("r", "default"))
+        node = cluster["n1"]
+        cluster.run(node.call("app", CREATE_WATCH_GROUPS))
+        former = node.node.ring.keyspace("default").id
+        cluster.client().alter_keyspace("default", partitions=2)
+        key = b"%d/mailer/partition/1" % former
+        request = WriteRequest(
+            node.node.ring.partition_of(WATCH_GROUPS, key).group, encode(PutBatch(7, 0, 1, [key], [b"v"]))
+        )
+        cluster.run(node.submit("app", request))
+        assert cluster.client().keyspace(WATCH_GROUPS).get(key) == b"v"

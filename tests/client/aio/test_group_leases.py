@@ -1,0 +1,95 @@
+"""A consumer group continues across a split from its stored positions."""
+
+import asyncio
+
+import pytest
+
+from kvstore.client.aio.group_leases import consumer_groups
+from kvstore.client.results import EventKind
+from kvstore.node.feeds import split_feeds
+from kvstore.testing import SimCluster
+from tests.support.client.split_watches import Reader, Writer, both_modes, drain, keys_of, pairs
+
+BEFORE = pairs(b"before", 20)
+AFTER = pairs(b"after", 20)
+
+
+def consume(db, group="mailer"):
+    with db.watch(group=group, progress=1) as events:
+        return drain(events)
+
+
+@both_modes
+def test_running_consumers_share_the_new_partitions(mode):
+    async def scenario(db):
+        readers = [Reader(cluster.async_client().watch(group="mailer")) for _ in range(2)]
+        await asyncio.sleep(8)
+        writer = Writer(db)
+        await db.alter_keyspace("default", partitions=4)
+        await writer.stop()
+        await asyncio.sleep(8)
+        await db.put_many(AFTER)
+        await asyncio.sleep(1)
+        first, second = [set(await reader.stop()) for reader in readers]
+        assert first | second == {*AFTER, *writer.keys}
+        assert first & AFTER.keys() and second & AFTER.keys() and not first & second & AFTER.keys()
+
+    with SimCluster(3, mode=mode, partitions=1) as cluster:
+        cluster.run(scenario(cluster.async_client()))
+
+
+@both_modes
+@pytest.mark.detects("group-inherits-positions")
+def test_a_stopped_group_gets_the_events_from_both_sides_of_splits(mode):
+    with SimCluster(1, mode=mode, partitions=2) as cluster:
+        db = cluster.client()
+        assert consume(db) == consume(db, "late") == []
+        db.put_many(BEFORE)
+        db.alter_keyspace("default", partitions=4)
+        assert keys_of(consume(db)) == list(BEFORE)
+        db.put_many(AFTER)
+        db.alter_keyspace("default", partitions=8)
+        assert keys_of(consume(db)) == list(AFTER)
+        assert keys_of(consume(db, "late")) == [*AFTER, *BEFORE]
+        assert consume(db) == consume(db, "new") == []
+
+
+@both_modes
+def test_a_group_that_is_too_far_behind_is_told(mode, monkeypatch):
+    monkeypatch.setattr(split_feeds, "CHANGES_MAX", 5)
+    with SimCluster(1, mode=mode, partitions=1) as cluster:
+        db = cluster.client()
+        consume(db)
+        db.put_many(BEFORE)
+        db.alter_keyspace("default", partitions=2)
+        assert [event.kind for event in consume(db)] == [EventKind.COMPACTED] * 2
+        db.put_many(AFTER)
+        assert keys_of(consume(db)) == list(AFTER)
+
+
+def test_children_wait_for_the_consumer_that_still_handles_their_parent():
+    with SimCluster(1, mode="multileader", partitions=1) as cluster:
+        db = cluster.client()
+        with db.watch(group="mailer") as busy:
+            db.put_many(BEFORE)
+            handled = next(busy)
+            db.alter_keyspace("default", partitions=2)
+            assert consume(cluster.client()) == []
+        assert keys_of([handled, *consume(db)]) == list(BEFORE)
+
+
+def test_the_groups_of_a_keyspace_are_listed_also_from_before_a_split():
+    with SimCluster(1, mode="leaderless", partitions=1) as cluster:
+        db = cluster.client()
+        runtime = db._inner._runtime
+
+        def listed():
+            return cluster.run(consumer_groups(runtime, "default", runtime.clock() + 5))
+
+        db.create_keyspace("other")
+        assert listed() == []
+        consume(db.keyspace("other"), "foreign")
+        consume(db)
+        db.alter_keyspace("default", partitions=2)
+        consume(db, "billing")
+        assert listed() == ["billing", "mailer"]
