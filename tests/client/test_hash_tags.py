@@ -2,7 +2,7 @@
 
 import json
 from contextlib import suppress
-from itertools import count, islice
+from itertools import count
 
 import pytest
 
@@ -76,7 +76,12 @@ def log_entries(cluster):
 
 
 def changed_keys(events, number):
-    return {event.key for event in islice((event for event in events if event.key), number)}
+    """Return the next keys with events. A leaderless watch may repeat some."""
+    keys = set()
+    while len(keys) < number:
+        if key := next(events).key:
+            keys.add(key)
+    return keys
 
 
 # ── what the keys of a tag share ─────────────────────────────────────────────────────────────────────────────────────
@@ -121,7 +126,7 @@ def test_braces_mean_nothing_without_the_setting(create):
 @pytest.mark.detects("a-tag-has-one-partition")
 def test_no_answer_appears_before_its_question():
     with SimCluster(3, mode="multileader", partitions=8, hash_tags=True) as cluster:
-        asker, answerer, reader = (cluster.client(near=node) for node in cluster.nodes)
+        asker, answerer, reader = (cluster.client(zone=cluster.zone_of(node)) for node in cluster.nodes)
         cluster.inject(Partition("one link", (("n1", "n3"), ("n3", "n1"))))
         asker.put("{chat}:question", b"?")
         while answerer.get("{chat}:question") is None:
@@ -238,6 +243,32 @@ def test_running_clients_follow_a_change_in_one_partition(cluster, create, mode)
         cluster.sleep(0.1)
         assert (shop.where("{ann}:1").hashed == shop.where("ann").hashed) == hash_tags
         assert shop.get_many(ROWS) == ROWS
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+@pytest.mark.parametrize("before", [{"partitions": 1}, {"partitions": 2, "hash_tags": True}], ids=["plain", "tagged"])
+def test_a_tag_stays_together_in_a_split(asked, mode, before):
+    with SimCluster(3) as cluster:
+        admin = cluster.client()
+        admin.create_keyspace("shop", mode=mode, **before)
+        shop = cluster.client().keyspace("shop")
+        shop.put_many(OTHERS)
+        held = shop.put("{ann}:0", b"old")
+        cluster.sleep(1)
+        with shop.watch(prefix="{ann}") as events, shop.watch(prefix="{ann}", group="mailer") as group:
+            cursor = events.cursor
+            admin.alter_keyspace("shop", partitions=8, hash_tags=True)
+            with shop.batch(atomic=True) as batch:
+                for key, value in ANN.items():
+                    batch.put(key, value, context=held if key == b"{ann}:0" else None)
+            assert changed_keys(events, len(ANN)) == changed_keys(group, len(ANN)) == ANN.keys()
+        assert shop.get_many(ROWS) == ROWS
+
+        asked.clear()
+        assert dict(shop.scan("{ann}")) == ANN
+        with shop.watch(prefix="{ann}", since=cursor) as events:
+            assert changed_keys(events, len(ANN)) == ANN.keys()
+        assert asked == {shop.where("ann").group}
 
 
 @pytest.mark.detects("tags-change-in-one-partition")
