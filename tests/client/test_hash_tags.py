@@ -126,7 +126,9 @@ def test_braces_mean_nothing_without_the_setting(create):
 @pytest.mark.detects("a-tag-has-one-partition")
 def test_no_answer_appears_before_its_question():
     with SimCluster(3, mode="multileader", partitions=8, hash_tags=True) as cluster:
-        asker, answerer, reader = (cluster.client(zone=cluster.zone_of(node)) for node in cluster.nodes)
+        asker, answerer, reader = clients = [cluster.client() for _ in cluster.nodes]
+        for client, node in zip(clients, cluster.nodes, strict=True):
+            client.route_to(node=node)
         cluster.inject(Partition("one link", (("n1", "n3"), ("n3", "n1"))))
         asker.put("{chat}:question", b"?")
         while answerer.get("{chat}:question") is None:
