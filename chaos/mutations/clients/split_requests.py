@@ -3,6 +3,12 @@
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from msgspec.structs import replace
+
+from kvstore.client.rpc.write_attempts import SeenPositions
+from kvstore.core.commands import decode_batch, encode
+from kvstore.gateway.grpc_services.writer import Writer
+from kvstore.node.requests.messages import WriteRequest
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.request_batch import KeysBatch, RequestBatch
@@ -22,6 +28,17 @@ def _with_new_numbers(original: Follow) -> Follow:
     return follow_split
 
 
+def _with_new_client_id(original: Callable[..., WriteRequest]) -> Callable[..., WriteRequest]:
+    def follow_split(self: Writer, request: WriteRequest, key: bytes) -> WriteRequest:
+        moved = original(self, request, key)
+        if moved is request:
+            return request
+        batch = decode_batch(moved.commands)
+        return replace(moved, commands=encode(replace(batch, client=batch.client + 1)))
+
+    return follow_split
+
+
 async def _divide_unasked(self: RequestDispatcher, batch: WriteCall, refusal: KvError, deadline: float) -> None:
     self._divide(batch)
 
@@ -37,6 +54,17 @@ RULES = (
         "divided-writes-keep-their-ids",
         "The writes of a batch that a split has divided keep their operation ids.",
         wrap_with(KeysBatch, "follow_split", _with_new_numbers),
+    ),
+    _rule(
+        "gateway-retries-keep-their-ids",
+        "A single gRPC call that the node sends again after a split keeps the operation id of its caller.",
+        wrap_with(Writer, "_follow_split", _with_new_client_id),
+    ),
+    Rule(
+        "moved-clients-wait-for-their-writes",
+        "A client that changes leaders at the fence or the switch of a split reads its last write there.",
+        replace_with(SeenPositions, "on_move", do_nothing),
+        mode="multileader",
     ),
     _rule(
         "unknown-atomic-batch-stays-whole",

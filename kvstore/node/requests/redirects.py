@@ -5,7 +5,7 @@ answer. A `Place` is a partition with its keyspace, and a `CausalReplica` this n
 multileader partition. The `forward_...` methods return whether they have forwarded the request.
 """
 
-from kvstore.core.errors import NoLeader, NotLeader, QuorumUnreachable
+from kvstore.core.errors import NoLeader, NotLeader, NotReady, QuorumUnreachable
 from kvstore.core.ids import NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -45,7 +45,10 @@ class Redirects:
         """Return a replica that is up.
 
         If there is none, raises QuorumUnreachable in a mode without elections, and NoLeader if all were removed.
+        Raises NotReady for the child of a split that this node is about to open: the others are no further.
         """
+        if place.partition.group in self._replicas.closed.unwritten:
+            raise NotReady(f"{self._me} is opening the partitions of a split; nothing was done", split=True)
         replicas = place.partition.replicas
         found = self.preferred_replica(out, replicas)
         if found is not None:
