@@ -5,16 +5,16 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from kvstore.client.rpc.write_attempts import SeenPositions
-from kvstore.core.commands import decode_batch, encode
-from kvstore.gateway.grpc_services.writer import Writer
-from kvstore.node.requests.messages import WriteRequest
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.request_batch import KeysBatch, RequestBatch
+from kvstore.client.rpc.write_attempts import SeenPositions
 from kvstore.client.rpc.write_requests import WriteCall
+from kvstore.core.commands import decode_batch, encode
 from kvstore.core.errors import KvError
 from kvstore.core.session_token import SessionState
+from kvstore.gateway.grpc_services.writer import Writer
+from kvstore.node.requests.messages import WriteRequest
 
 Follow = Callable[[KeysBatch], Sequence[RequestBatch]]
 

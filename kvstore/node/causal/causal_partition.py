@@ -134,7 +134,7 @@ class CausalPartition(EventDrivenReplica):
 
     def check_not_fenced(self) -> None:
         if self.is_fenced:
-            raise NotReady(f"{self.keyspace.name} is switching to more partitions; nothing was done")
+            raise NotReady(f"{self.keyspace.name} is switching to more partitions; nothing was done", split=True)
 
     def step_replica(self, out: StepOutput, event: Any) -> None:
         """Step the replica and add its effects to the output of the node's step."""

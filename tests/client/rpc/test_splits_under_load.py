@@ -73,8 +73,8 @@ def run_during_splits(cluster, steps, pause_s=0.005):
                 await asyncio.sleep(0.1)
             has_ended.set()
 
+    cluster.sleep(0.5)  # replicas that have just started send their clients to other nodes
     cluster.run(main())
-    print(len(durations), max(durations), cluster.now)
     return max(durations)
 
 
