@@ -16,7 +16,7 @@ from kvstore.node.config import MIB
 from kvstore.node.metadata.state import Metadata, is_changing
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
-from kvstore.placement.disk_room import DiskUsage
+from kvstore.placement.disk_room import DiskUsage, missing_for_copy
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import HISTORY, VALUE
@@ -78,10 +78,10 @@ class KeyspaceSizes:
         used_bytes = self._engine.size_bytes()
         return DiskUsage(free_bytes - free_bytes % MIB, used_bytes - used_bytes % MIB, self._row_bytes)
 
-    @property
-    def unmeasured_bytes(self) -> int:
-        """By how much the disk has grown since `partition_bytes` were measured."""
-        return max(0, self._engine.size_bytes() - self._covered_bytes)
+    def missing_space(self, row_bytes: int) -> int:
+        """Return the free space that the disk lacks for a second copy of rows that had this size in the last pass."""
+        disk = DiskUsage(self._engine.free_bytes(), self._engine.size_bytes())
+        return missing_for_copy(disk, row_bytes, unmeasured_bytes=max(0, disk.used_bytes - self._covered_bytes))
 
     def _inherit_sizes(self, metadata: Metadata) -> None:
         """Give new partitions their share of the size before their split. They may move before a pass has ended."""

@@ -10,7 +10,6 @@ from kvstore.node.members.keyspace_sizes import KeyspaceSizes
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import SplitCheckRequest
 from kvstore.node.requests.older_clients import OlderClients
-from kvstore.placement.disk_room import missing_for_copy
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.split import NodeCheck
 
@@ -31,7 +30,7 @@ class SplitCheck:
         refusals = self.obstacles(now, keyspace, force=request.force)
         parents = sum(self._me in row for row in keyspace.rows())
         row_bytes = parents * self._sizes.partition_bytes.get(keyspace.id, 0)
-        missing_bytes = missing_for_copy(self._sizes.disk_usage(), row_bytes, self._sizes.unmeasured_bytes)
+        missing_bytes = self._sizes.missing_space(row_bytes)
         if parents and missing_bytes:
             refusals.append(
                 f"{self._me} has too little disk space for a second copy of the keyspace: free or add about "

@@ -8,7 +8,7 @@ With hash tags the partitions can differ in size, so a node that has the larger 
 Expired values do not count: they stay as long as old versions, or until all replicas are up. Neither do the tombstones
 of leaderless and multileader keyspaces: deletes would make no room while a replica is down.
 
-The node calls `on_heartbeat` and `on_flush`. `WriteAdmission` compares `used_bytes` with the quota.
+The node calls `on_heartbeat` and `on_flush`. `WriteAdmission` compares `size_of` with the quota.
 """
 
 from collections import defaultdict, deque
@@ -175,6 +175,12 @@ class QuotaMeter:
                 self._changed[size] = None
         self._publish()
 
+    def size_of(self, keyspace: Keyspace) -> int:
+        """Return its `used_bytes`, or 0. From a split until the next heartbeat, they are under its former id."""
+        if keyspace.ancestors and keyspace.id not in self.used_bytes:
+            return self.used_bytes.get(keyspace.ancestors[-1].id, 0)
+        return self.used_bytes.get(keyspace.id, 0)
+
     def usage(self) -> dict[str, tuple[int, int]]:
         """Return the size and the quota of each measured keyspace, by its name."""
         measured = ((self._sizes[number].keyspace, used) for number, used in self.used_bytes.items())
@@ -193,6 +199,7 @@ class QuotaMeter:
             else:
                 inherited_bytes = sum(used_before.get(ancestor.id, 0) for ancestor in after.ancestors)
                 size = self._sizes[after.id] = KeyspaceSize(after, self._now.wall, inherited_bytes)
+                self._changed[size] = None
                 self._passes.append((size, self._measure(size)))
         self._known = keyspaces
 

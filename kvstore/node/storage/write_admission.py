@@ -35,7 +35,7 @@ class WriteAdmission:
                     retry_after_ms=100,
                 )
             return
-        if used_bytes := self._quotas.used_bytes.get(place.keyspace.id):
+        if used_bytes := self._quotas.size_of(place.keyspace):
             _check_quota(place.keyspace, used_bytes)
         space.allocate_for(size_bytes)
         fits = not space.is_full and WRITES_PER_BYTE * size_bytes <= space.free_bytes
