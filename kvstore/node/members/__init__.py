@@ -11,6 +11,7 @@ peer_clocks.py        replaces a clock that is far ahead; otherwise `clock_guard
 report_sender.py      delivers reports to the leader of the metadata group
 change_reports.py     reports the progress of moves
 node_reports.py       reports the load, and the sizes from `keyspace_sizes.py`
+split_check.py        what this node has against a split: disk space, recovery, older clients
 outages.py            times the outage of a peer, for its automatic replacement
 disaster_recovery.py  lets groups continue that have lost their quorum
 """

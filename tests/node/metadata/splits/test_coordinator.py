@@ -64,7 +64,7 @@ def test_a_recovery_lifts_the_fence_of_the_only_survivor(mode):
         cluster.wait(lambda: cluster.replica_on("n1").is_sealed)
         cluster.kill("n2", "n3")
         cluster.sleep(3)
-        cluster.db.cluster.recover(["n2", "n3"], execute=True)
+        cluster.db.cluster.recover("n2", "n3")
         assert "recovered" in cluster.wait_for_end()
         cluster.wait(lambda: not cluster.replica_on("n1").is_fenced, 2)
 
@@ -111,7 +111,8 @@ def test_a_keyspace_at_its_quota_accepts_no_write_after_the_switch():
             with pytest.raises(StorageFull):
                 cluster.db.put("more", b"x")
             cluster.sleep(0.02)
-        cluster.db.delete_many(list(cluster.values))
+        for key in cluster.values:
+            cluster.db.delete(key)
         cluster.sleep(2)
         cluster.db.put("more", b"x")
 
