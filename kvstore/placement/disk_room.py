@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from kvstore.core.ids import KeyspaceId, NodeId
+from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.ring import Ring
 
 NEARLY_FULL_BYTES: Final = 64 << 20
@@ -56,6 +57,17 @@ def missing_for_copy(disk: DiskUsage, row_bytes: int, unmeasured_bytes: int) -> 
     """
     copy_bytes = min(disk.used_bytes, int(OVERHEAD_MAX * row_bytes) + unmeasured_bytes)
     return max(0, copy_bytes + (disk.used_bytes + disk.free_bytes) // NEARLY_FULL_PART - disk.free_bytes)
+
+
+def sizes_after_splits(sizes: Mapping[KeyspaceId, int], keyspaces: KeyspaceTable) -> dict[KeyspaceId, int]:
+    """Return the bytes of one partition of each keyspace. Until it is measured, a child has its share of its parent."""
+    inherited = {
+        keyspace.id: sizes[ancestor.id] * ancestor.partitions // len(keyspace.partitions)
+        for keyspace in keyspaces.with_own_replicas
+        for ancestor in keyspace.ancestors
+        if ancestor.id in sizes
+    }
+    return inherited | dict(sizes)
 
 
 class DiskRoom:

@@ -16,7 +16,7 @@ from kvstore.node.config import MIB
 from kvstore.node.metadata.state import Metadata, is_changing
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
-from kvstore.placement.disk_room import DiskUsage, missing_for_copy
+from kvstore.placement.disk_room import DiskUsage, missing_for_copy, sizes_after_splits
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import HISTORY, VALUE
@@ -56,7 +56,7 @@ class KeyspaceSizes:
     def measure(self, metadata: Metadata) -> None:
         """Read the next slices of the present pass, and begin a pass if one is due."""
         if self._needs_new_pass(metadata):
-            self._inherit_sizes(metadata)
+            self.partition_bytes = sizes_after_splits(self.partition_bytes, metadata.keyspaces)
             self._pass = self._read_all(metadata)
             self._slices = 0
             self._is_hurried = is_changing(metadata)
@@ -83,15 +83,6 @@ class KeyspaceSizes:
         disk = DiskUsage(self._engine.free_bytes(), self._engine.size_bytes())
         return missing_for_copy(disk, row_bytes, unmeasured_bytes=max(0, disk.used_bytes - self._covered_bytes))
 
-    def _inherit_sizes(self, metadata: Metadata) -> None:
-        """Give new partitions their share of the size before their split. They may move before a pass has ended."""
-        sizes = dict(self.partition_bytes)
-        for keyspace in metadata.keyspaces.with_own_replicas:
-            for ancestor in keyspace.ancestors:
-                if ancestor.id in sizes:
-                    sizes[keyspace.id] = sizes.pop(ancestor.id) * ancestor.partitions // len(keyspace.partitions)
-        self.partition_bytes = sizes
-
     def _needs_new_pass(self, metadata: Metadata) -> bool:
         if _plan_identity(metadata) != self._measured_for:
             return True
@@ -117,9 +108,14 @@ class KeyspaceSizes:
             if size:
                 sizes[keyspace.id] = size // partitions
                 row_bytes += sizes[keyspace.id] * sum(self._me in each.replicas for each in keyspace.partitions)
+            elif not partitions and keyspace.id in self.partition_bytes and self._is_here(keyspace):
+                sizes[keyspace.id] = self.partition_bytes[keyspace.id]  # the children of a split are not open yet
             yield 1, 0  # even a keyspace without rows here uses up some of the slice
         self._row_bytes = row_bytes
         self.partition_bytes = dict(nlargest(REPORTED_SIZES_MAX, sizes.items(), key=itemgetter(1)))
+
+    def _is_here(self, keyspace: Keyspace) -> bool:
+        return any(self._me in row for row in keyspace.rows())
 
     def _data_ids(self, keyspace: Keyspace) -> Iterator[int]:
         here = (each.group for each in keyspace.partitions if self._me in each.replicas)

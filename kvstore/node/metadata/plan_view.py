@@ -20,6 +20,7 @@ from kvstore.node.metadata.plan_state import Activity
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement import plan_review
 from kvstore.placement.cluster_plan import ClusterPlan, Member, Move, RunningMove
+from kvstore.placement.disk_room import sizes_after_splits
 from kvstore.placement.keyspace_advice import keyspace_advice
 from kvstore.placement.move_plan import ChangeMembers, HandPartitions, MovePlan, Task, plan_cluster
 from kvstore.placement.nodes import MembershipState
@@ -55,6 +56,7 @@ def show_plan(
     goal = executor.goal(
         replace(future.plan, activity=Activity.BALANCE) if will_balance and not commit else future.plan
     )
+    goal = replace_fields(goal, sizes=sizes_after_splits(goal.sizes, metadata.keyspaces))
     ring = future.ring()
     present = [bundle for pool in present_bundles(ring, goal).values() for bundle in pool]
     tasks: Sequence[Task]

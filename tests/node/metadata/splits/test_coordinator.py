@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from kvstore.errors import InvalidRequest, StorageFull
+from kvstore.core.errors import InvalidRequest, StorageFull
 from kvstore.node.requests.older_clients import OlderClient
 from kvstore.placement.split import SplitStage
 from tests.support.node.splitting import SplittingCluster

@@ -237,6 +237,14 @@ def test_children_spread_over_all_nodes_whatever_else_these_hold(sizes, zones):
     assert not cluster.moves()
 
 
+def test_the_plan_has_the_bytes_of_the_children_before_any_node_has_measured_them():
+    cluster = grown_cluster({"a": 8})
+    cluster.begin_split("a")
+    cluster.end_split()
+    del cluster.sizes[cluster.ring.keyspace("a").id]
+    assert cluster.show().bytes == 12 * MB
+
+
 def test_children_stay_while_balancing_is_off():
     cluster = grown_cluster({"a": 8})
     cluster.act(SetBalancing(False))
