@@ -155,6 +155,8 @@ class Ancestor(msgspec.Struct, frozen=True, array_like=True):
     """The number of the split that replaced it. Clients do not know it."""
     attempt: int = 0
     """The attempt of that split which switched. The seals of earlier ones are void."""
+    has_moved: bool = False
+    """Whether a partition had none of its first replicas left. Later multileader replicas lack some outcomes."""
 
     @property
     def groups(self) -> range:

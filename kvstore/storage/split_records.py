@@ -46,6 +46,8 @@ class SplitSeal(NamedTuple):
     digest: bytes
     vector: Context | None = None
     """In multileader mode: the writes that the parent has applied."""
+    missing_keys: tuple[bytes, ...] = ()
+    """In multileader mode: the keys whose damaged rows are not repaired yet."""
 
 
 class SplitRecord(msgspec.Struct, array_like=True, frozen=True):

@@ -11,17 +11,20 @@ from kvstore.core.errors import OperationExpired
 from kvstore.core.ids import Index, NodeId
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.core.session_token import decode_position
+from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.replica_change import ReplicaSet
 from kvstore.replication.multileader.replica import MultileaderReplica
 
 
-def check_remembers_operations(replicas: ReplicaSet, joined: int, open_for_ms: int) -> None:
+def check_remembers_operations(keyspace: Keyspace, replicas: ReplicaSet, joined: int, open_for_ms: int) -> None:
     """Raise OperationExpired if all replicas that could know a recent operation have been removed.
 
     The oldest replica answers for the others. It does not know its age after a restart, only how long it has been open.
+    The children of a split know no more than their parents.
     """
     is_oldest = joined and joined <= min(replicas.joined_by(node) or 0 for node in replicas.replicas)
-    if is_oldest and open_for_ms < OUTCOME_WINDOW_MS:
+    has_moved = is_oldest or any(ancestor.has_moved for ancestor in keyspace.ancestors)
+    if has_moved and open_for_ms < OUTCOME_WINDOW_MS:
         raise OperationExpired(
             "all replicas of the partition have moved, and the new ones do not know all earlier operations: the "
             "write may have happened; read the key"

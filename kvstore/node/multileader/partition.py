@@ -335,7 +335,9 @@ class MultileaderPartition(CausalPartition):
             outcome = self.state.operations.known_outcome(request.client, request.sequence)
             if outcome is None:
                 open_for_ms = out.now.monotonic - self._opened_at
-                late_joiners.check_remembers_operations(self.replica_set, self.group_metadata.joined, open_for_ms)
+                late_joiners.check_remembers_operations(
+                    self.keyspace, self.replica_set, self.group_metadata.joined, open_for_ms
+                )
             out.reply(handle, OutcomeFound(encode(outcome), self._receipt()))
             return
         self.check_can_serve()

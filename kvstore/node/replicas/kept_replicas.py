@@ -7,8 +7,11 @@ data from its peers again (`storage/older_disk.py`). Until that has succeeded, t
 
 from kvstore.core.ids import GroupId
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.replicas.registry import Replicas
+from kvstore.node.split.unsealed_parents import set_aside_kept
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspaces import Keyspace
 from kvstore.storage.group_metadata import KEPT_BIT, GroupMetadata
 
 
@@ -39,14 +42,24 @@ class KeptReplicas:
                 out, kept_id, row.log_start.index
             ):
                 continue
+            successor = self._replicas.metadata.keyspaces.successor_of(group)
+            if successor is not None and successor.settings.mode == "multileader":
+                children = [each for each in self._replicas_of(successor) if isinstance(each, MultileaderPartition)]
+                set_aside_kept(out, self._replicas.snapshots.engine, group, row, successor, children)
             del self._kept[kept_id]
             self._replicas.closed.delete_rows(out.batch, kept_id, row)
 
+    def _replicas_of(self, keyspace: Keyspace) -> list[CausalReplica]:
+        return [replica for each in keyspace.partitions if (replica := self._replicas.causal_partition(each.group))]
+
     def _has_recovered(self, group: GroupId) -> bool:
-        """Return whether the replica of this group has recovered, or does not exist any more."""
+        """Return whether the replica of this group has recovered, or its children after a split, or is gone."""
         replica = self._replicas.by_id(group)
         if replica is not None:
             return not replica.group_metadata.is_recovering
+        successor = self._replicas.metadata.keyspaces.successor_of(group)
+        if successor is not None and any(each.group_metadata.is_recovering for each in self._replicas_of(successor)):
+            return False
         return (
             not self._replicas.metadata_group.group_metadata.is_recovering
             and self._replicas.ring is not None

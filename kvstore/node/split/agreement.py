@@ -24,15 +24,13 @@ def is_intact(parent: CausalReplica) -> bool:
         return False
     if not parent.has_other_source:
         return True
-    if parent.replica.row_repair:
-        return False
     if isinstance(parent, LeaderlessPartition):
-        return parent.tree.is_complete
+        return parent.tree.is_complete and not parent.replica.row_repair
     return parent.replica.state_transfer is None and not parent.replica.has_kept_log
 
 
 def is_quiet(parent: CausalReplica) -> bool:
-    """Return whether a fenced replica is intact, and has answered all writes that it had begun."""
+    """Return whether a fenced replica is intact, and has answered all reads and writes that it had begun."""
     if parent.has_collected_writes or not is_intact(parent):
         return False
     if isinstance(parent, LeaderlessPartition):
@@ -59,4 +57,4 @@ def seal_of(parent: CausalReplica) -> SplitSeal:
     if isinstance(parent, LeaderlessPartition):
         return SplitSeal(parent.tree.tree.root.to_bytes(8, "big"))
     vector = parent.replica.vector
-    return SplitSeal(encode_context(dict(sorted(vector.items()))), vector)
+    return SplitSeal(encode_context(dict(sorted(vector.items()))), vector, parent.replica.row_repair.keys)

@@ -30,7 +30,9 @@ def create_children(
             child = GroupMetadata(
                 data_id,
                 LogPosition(CHILD_START.term, Index(CHILD_START.index - 1)),
-                missing_keys=tuple(key for key in parent.missing_keys if keyspace.partitions_of([key]) == [number]),
+                missing_keys=tuple(
+                    key for key in record.seal.missing_keys if keyspace.partitions_of([key]) == [number]
+                ),
                 collected_stamp=parent.collected_stamp,
             )
         if is_older_disk:

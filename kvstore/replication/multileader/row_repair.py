@@ -59,6 +59,11 @@ class RowRepair:
     def __len__(self) -> int:
         return len(self._keys)
 
+    @property
+    def keys(self) -> tuple[bytes, ...]:
+        """The keys that cannot be served."""
+        return tuple(sorted(self._keys))
+
     def add(self, key: bytes, vector: Context) -> bool:
         """Record a damaged row, and what is applied now. Return False if it is recorded already."""
         if key in self._keys:

@@ -155,7 +155,12 @@ def _successor(state: Metadata, keyspace: Keyspace, split: Split) -> Keyspace:
     """Return the keyspace after a split. It keeps its revision, which tells that its quorums may have been others."""
     children_each = split.partitions // len(keyspace.partitions)
     rows = [row for row in keyspace.rows() for _ in range(children_each)]
-    ancestor = Ancestor(keyspace.id, keyspace.first_partition, len(keyspace.partitions), split.number, split.attempt)
+    ring = state.ring()
+    replica_sets = [ring.replica_set(partition.group) for partition in keyspace.partitions]
+    has_moved = any(each is not None and all(map(each.joined_by, each.replicas)) for each in replica_sets)
+    ancestor = Ancestor(
+        keyspace.id, keyspace.first_partition, len(keyspace.partitions), split.number, split.attempt, has_moved
+    )
     return replace(
         keyspace,
         id=KeyspaceId(state.next_keyspace),
