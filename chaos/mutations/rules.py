@@ -9,6 +9,7 @@ from chaos.mutations.causal import (
     merge_functions,
     multileader,
     multileader_changes,
+    split_replicas,
     tombstone_gc,
     write_attempts,
 )
@@ -74,6 +75,7 @@ RULES: dict[str, Rule] = {
         leaderless,
         multileader,
         multileader_changes,
+        split_replicas,
         write_attempts,
         dots_and_hints,
         tombstone_gc,

@@ -21,7 +21,7 @@ it from an earlier replica of the same group. A replica that is not simply open 
 
 from collections.abc import Iterable
 
-from kvstore.core.errors import KvError, NoLeader, NotReady, UnknownKeyspace
+from kvstore.core.errors import KvError, NoLeader, NotReady, UnknownKeyspace, WrongPartition
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.voter_status import VoterStatus
@@ -39,6 +39,7 @@ from kvstore.node.replicas.kinds import AnyReplica, CausalReplica
 from kvstore.node.replicas.recovery_floor import load_floor, put_floor
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.split.copies import SplitCopies
+from kvstore.node.split.unsealed_parents import set_aside
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import NO_KEYSPACES
 from kvstore.placement.keyspaces import Keyspace, Partition
@@ -326,17 +327,27 @@ class ReplicaLifecycle:
                 known.update_offline_leaders(place)
 
     def _follow_keyspace(self, out: StepOutput, before: Keyspace, after: Keyspace | None) -> None:
-        """Handle that a keyspace was dropped, has new settings, or has partitions in other Raft groups."""
+        """Handle that a keyspace was dropped or split, has new settings, or has partitions in other Raft groups."""
         if after is None:
             self._usage.discard(before.id)
+            successor = self._replicas.metadata.keyspaces.successor_of(before.first_partition)
             for partition in before.partitions:
-                self._remove_partition(out, partition, UnknownKeyspace(DROPPED))
+                if successor is None:
+                    self._remove_partition(out, partition, UnknownKeyspace(DROPPED))
+                else:
+                    self._remove_parent(out, partition, successor)
             return
         if before.settings != after.settings or before.revision != after.revision:
             self._replicas.follow_settings(after)
         for number, partition in enumerate(before.partitions):
             if after.partitions[number].carrier != partition.carrier:
                 self._remove_partition(out, partition, NoLeader(MOVED))
+
+    def _remove_parent(self, out: StepOutput, partition: Partition, successor: Keyspace) -> None:
+        parent = self._replicas.causal_partition(partition.group)
+        if parent is not None and not parent.has_other_source and not self._split_copies.has_switched(parent.group):
+            set_aside(out, parent.group, parent.state, successor)
+        self._remove_partition(out, partition, WrongPartition.of_split())
 
     def _follow_replica_sets(self, out: StepOutput, ring: Ring) -> None:
         """Pass changes of their sets to the replicas, and close those that have moved to other nodes."""

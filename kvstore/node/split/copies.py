@@ -80,6 +80,10 @@ class SplitCopies:
             copy.store(batch, replace(record, division=record.division._replace(children={})))
         return children
 
+    def has_switched(self, parent: GroupId) -> bool:
+        """Return whether the children of a parent have become replicas, with its rows."""
+        return parent in self.by_parent and not self.by_parent[parent].record.division.children
+
     def remove(self, rows: DiskBatch, parent: GroupId) -> None:
         """Delete the record of a parent, and the children that have not become replicas."""
         for data_id in self.by_parent.pop(parent).record.division.children.values():

@@ -1,6 +1,8 @@
 """A simulated cluster whose default keyspace the test splits, stage by stage."""
 
+from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.node.requests.cluster_requests import CancelSplitRequest, SplitRequest
+from kvstore.node.requests.messages import WriteRequest, Written
 from kvstore.placement.split import SplitStage
 from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import DELETING, SPLIT, STATE_TABLES
@@ -41,7 +43,11 @@ class SplittingCluster(SimCluster):
         return copy and copy.record
 
     def wait(self, is_done, seconds=60):
-        assert self._run_until(is_done, seconds), (self.metadata.split, self.metadata.last_split)
+        """Run up to the very event after which the condition holds."""
+        assert is_done() or self._cluster.run_for(seconds * 1_000_000, is_done), (
+            self.metadata.split,
+            self.metadata.last_split,
+        )
 
     def begin(self, partitions=4, **options):
         self._cluster.ask_leader(0, SplitRequest("default", partitions, **options))
@@ -71,6 +77,23 @@ class SplittingCluster(SimCluster):
     def put(self, key, value, **options):
         self.db.put(key, value, **options)
         self.values[key] = value
+
+    def put_at(self, name, key, value, sequence=1):
+        """Send one put to a node, by that node's own ring. Return whether it was acknowledged."""
+        machine = self.machines[name]
+        keyspace = machine.node.ring.keyspace("default")
+        (number,) = keyspace.partitions_of([key])
+        commands = encode(batch_of(7, 0, [Command(sequence, Kind.PUT.value, key, value)]))
+        answers = []
+        request = WriteRequest(keyspace.partitions[number].group, commands)
+        machine.request(self._cluster.new_handle(), request, 1_000, answers.append)
+        self.wait(lambda: answers)
+        return isinstance(answers[0], Written)
+
+    def restart(self, *names):
+        self.kill(*names)
+        for name in names:
+            self.start(name, wait=False)
 
     def check(self):
         """Check the values, that each replica has exactly its keys, and that nothing of the split is left."""
