@@ -97,6 +97,7 @@ nav:
       - internals/groups.md
       - internals/placement.md
       - internals/moves.md
+      - internals/splits.md
       - internals/formats.md
       - internals/contributing.md
       - internals/testing.md

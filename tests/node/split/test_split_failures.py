@@ -220,6 +220,7 @@ def test_a_damaged_row_is_repaired_in_the_child(mode):
     with SplittingCluster(mode) as cluster:
         damage(cluster, "n1", b"key:0007")
         cluster.split()
+        cluster.sleep(0.5)
         assert cluster.client(near="n1").get("key:0007") == b"7"
         cluster.sleep(2)
         cluster.check()

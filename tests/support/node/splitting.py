@@ -44,17 +44,21 @@ class SplittingCluster(SimCluster):
 
     def wait(self, is_done, seconds=60):
         """Run up to the very event after which the condition holds."""
-        assert is_done() or self._cluster.run_for(seconds * 1_000_000, is_done), (
+        assert is_done() or self._loop.advance(seconds * 1_000_000, is_done), (
             self.metadata.split,
             self.metadata.last_split,
         )
 
+    def _can_propose(self):
+        return any(machine.node.replicas.metadata_group.can_propose for machine in self._cluster.up())
+
     def begin(self, partitions=4, **options):
+        self.wait(self._can_propose)
         self._cluster.ask_leader(0, SplitRequest("default", partitions, **options))
         self.wait(lambda: self.metadata.split, 5)
 
     def cancel(self):
-        self.wait(lambda: self.machines[self._cluster.leader_of(0)].node.replicas.metadata_group.can_propose)
+        self.wait(self._can_propose)
         self._cluster.ask_leader(0, CancelSplitRequest(self.metadata.split.number))
 
     def wait_for_end(self):
@@ -69,8 +73,7 @@ class SplittingCluster(SimCluster):
     def isolate_at_switch(self, name):
         """Cut a node off after its last report, so that only the others learn of the switch."""
         self.wait(lambda: self.metadata.split.stage is SplitStage.SEALING)
-        group = self.machines[self._cluster.leader_of(0)].node.replicas.metadata_group
-        self.wait(lambda: not group.can_propose)
+        self.wait(lambda: not self._can_propose())
         self.partition([name])
         assert not self.wait_for_end()
 
