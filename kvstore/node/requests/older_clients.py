@@ -14,13 +14,14 @@ from collections.abc import Callable
 from math import ceil
 from typing import Final, NamedTuple
 
+from kvstore.core.commands import CommandBatch
 from kvstore.core.errors import InvalidRequest, VersionSkew
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import GroupId, KeyspaceId, Millis
 from kvstore.core.text_format import format_names, quoted
-from kvstore.core.transaction_messages import partitions_of_commit
+from kvstore.core.transaction_messages import decode_any, partitions_of_commit
 from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
-from kvstore.node.requests.messages import DataRequest, PageRequest, WriteRequest
+from kvstore.node.requests.messages import DataRequest, WriteRequest
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace
 
@@ -87,22 +88,23 @@ class OlderSession:
         if isinstance(request, WriteRequest):
             for partition in partitions_of_commit(request.commands):  # they may be in other keyspaces
                 self.use(GroupId(partition))
-        elif isinstance(request, PageRequest):
             self._check_consumer_group(request)
 
-    def _check_consumer_group(self, page: PageRequest) -> None:
-        """Refuse to read the positions of a group, whose keys begin with the id of a keyspace that was split."""
+    def _check_consumer_group(self, write: WriteRequest) -> None:
+        """Refuse a member of a group of a split keyspace. It joins by writing a key that begins with the id."""
         keyspaces = self._keyspaces()
-        place = keyspaces.place_of(page.group)
+        place = keyspaces.place_of(write.group)
         if place is None or place.keyspace.name != WATCH_GROUPS:
             return
-        state = parse_state_key(page.start)
-        watched = keyspaces.by_id(state.keyspace) if state else None
-        if watched is None or not self._sees(watched.name):
-            return
-        if watched.ancestors:
-            raise _refusal(watched, "was split, and a consumer group of this client would skip events")
-        self.use(watched.first_partition)  # also for a member that has no partition to read yet
+        batch = decode_any(write.commands)
+        for command in batch.commands if isinstance(batch, CommandBatch) else ():
+            state = parse_state_key(command.key)
+            watched = keyspaces.by_any_id(state.keyspace) if state else None
+            if watched is None or not self._sees(watched.name):
+                continue
+            if watched.ancestors:
+                raise _refusal(watched, "was split, and a consumer group of this client would skip events")
+            self.use(watched.first_partition)  # also for a member that has no partition to read yet
 
     def use(self, partition: GroupId) -> None:
         """Record a call to a partition. Raises VersionSkew if its keyspace has hash tags."""
@@ -153,7 +155,10 @@ class OlderClients:
             self.disconnect(session, now)
 
     def obstacle(self, keyspace: KeyspaceId, now: Millis, *, force: bool = False) -> str:
-        """Name the older clients that use or have lately used a keyspace, and say what to do. Empty without any."""
+        """Name the older clients that use or have lately used a keyspace, and say what to do. Empty without any.
+
+        With `force`, only connected clients count.
+        """
         connected = [str(session.client) for session in self._sessions if keyspace in session.used]
         if connected:
             return f"clients of an older version use the keyspace: {format_names(connected)}; upgrade them first"
