@@ -30,6 +30,7 @@ from kvstore.node.effects import (
 )
 from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
+from kvstore.node.requests.cluster_requests import JoinRequest
 from kvstore.node.requests.messages import Answer
 from kvstore.placement.ring import Ring
 from kvstore.sim.machine import Machine
@@ -69,8 +70,12 @@ class OtherNode:
         return attribute(self._node, name)
 
     @property
-    def replicas(self) -> "OtherReplicas":
-        return OtherReplicas(attribute(self._node, "replicas"))
+    def replicas(self) -> "OtherComponent":
+        return OtherComponent(attribute(self._node, "replicas"))
+
+    @property
+    def member_tracker(self) -> "OtherMemberTracker":
+        return OtherMemberTracker(attribute(self._node, "member_tracker"))
 
     @property
     def ring(self) -> Ring | None:
@@ -123,14 +128,22 @@ class OtherNode:
                     return
 
 
-class OtherReplicas:
-    """The replicas of a node of the other package, under today's names."""
+class OtherComponent:
+    """A component of a node of the other package, under today's names."""
 
-    def __init__(self, replicas: object) -> None:
-        self._replicas = replicas
+    def __init__(self, component: object) -> None:
+        self._component = component
 
     def __getattr__(self, name: str) -> Any:
-        return attribute(self._replicas, name)
+        return attribute(self._component, name)
+
+
+class OtherMemberTracker(OtherComponent):
+    """Translates the request with which a node of the other package joins."""
+
+    def join_request(self) -> JoinRequest | None:
+        theirs = attribute(self._component, "join_request")()
+        return None if theirs is None else msgspec.convert(msgspec.to_builtins(theirs), JoinRequest)
 
 
 def _encode_event(event: Event) -> bytes:

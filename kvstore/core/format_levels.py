@@ -23,6 +23,7 @@ level. A raised cluster cannot go back to releases without the level.
 CLIENT_LEVEL = 3
 """What this client announces: the newest level whose keyspaces it can use (`node/requests/older_clients.py`)."""
 _MARK = 0xC1
+_HOW_TO_RISE = "`kvstore cluster level` shows what it waits for; in an embedded database call `hold_level(False)`"
 
 
 class Feature(Enum):
@@ -34,14 +35,14 @@ class Feature(Enum):
     )
     BACKUPS = (2, "backups need format level 2: `kvstore cluster level` shows what it waits for")
     EXPIRY_EVENTS = (2, "expirations need format level 2: upgrade all nodes, and do not hold the level back")
-    HASH_TAGS = (3, "hash tags need format level 3: `kvstore cluster level` shows what it waits for")
+    HASH_TAGS = (3, f"hash tags need format level 3: {_HOW_TO_RISE}")
     JOINING = (2, "a node can join from format level 2 on: `kvstore cluster level` shows what the cluster waits for")
     KEYSPACE_LIMITS = (2, "a ttl or a quota needs format level 2: `kvstore cluster level` shows what it waits for")
     MEMBER_CHANGES = (2, "changes of members need format level 2: `kvstore cluster level` shows what it waits for")
     PLANS = (2, "a cluster can change from format level 2 on: see `cluster level`")
     RECOVERY = (2, "a recovery needs format level 2: restore a copy of the lost data directories, or a backup")
     REPLICA_CHANGES = (2, "replicas can change from format level 2 on: see `cluster level`")
-    SPLITS = (3, "more partitions need format level 3: `kvstore cluster level` shows what it waits for")
+    SPLITS = (3, f"more partitions need format level 3: {_HOW_TO_RISE}")
     USERS = (2, "users and roles need format level 2: `kvstore cluster level` shows what it waits for")
 
     def __init__(self, level: int, refusal: str) -> None:

@@ -94,7 +94,7 @@ def write_siblings(db: Any, mode: str = "leaderless") -> Any:
 
 def find_siblings(db: Any, version: Any, mode: str = "leaderless") -> None:
     space = db.keyspace(mode)
-    assert space.get("plain") == b"value" and str(space.read("plain").version) == version
+    assert space.get("plain") == b"value" and space.read("plain").version == kvstore.Version.parse(version)
     cart = space.read("cart")
     assert {one.value for one in cart.siblings} == {b"milk", b"tea"}
     space.put("cart", b"milk, tea", context=cart)

@@ -32,6 +32,12 @@ def single_groups(cluster):
     return [len(list(single_partitions(each.node.ring.keyspaces))) for each in cluster.runtimes.values()]
 
 
+async def split_everything(db):
+    for keyspace in await db.list_keyspaces():
+        if keyspace.mode != "leader":
+            await db.alter_keyspace(keyspace.name, partitions=2 * keyspace.partitions)
+
+
 def find_everything(url, facts):
     with kvstore.Client(url, timeout=TIMEOUT_S) as db:
         for feature, (_, find) in FEATURES.items():
@@ -40,7 +46,7 @@ def find_everything(url, facts):
 
 @pytest.mark.parametrize("end", ENDS)
 @pytest.mark.parametrize("name", SINGLE_GROUPS)
-async def test_a_cluster_reaches_level_2_with_all_its_data(name, end, folder, monkeypatch):
+async def test_a_cluster_reaches_level_3_with_all_its_data(name, end, folder, monkeypatch):
     facts = json.loads((folder / FACTS).read_bytes())
     last = dict.fromkeys(LAST_KEYS, name.encode())
     may_begin = HandOverCoordinator._may_begin
@@ -57,6 +63,9 @@ async def test_a_cluster_reaches_level_2_with_all_its_data(name, end, folder, mo
             monkeypatch.setattr(HandOverCoordinator, "_may_begin", may_begin)
             await until(lambda: not any(single_groups(cluster)), "the migration has not ended")
             assert await db.get_many(LAST_KEYS) == last
+            await until(lambda: all(each.node.ring.level == 3 for each in cluster.runtimes.values()), "no rise")
+            if end == "killed" and name in ("2c0d979", "57729df9-level-2"):
+                await split_everything(db)
         await asyncio.to_thread(find_everything, url, facts)
 
 

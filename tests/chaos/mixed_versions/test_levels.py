@@ -1,105 +1,146 @@
-"""The format level beside nodes of commit 2c0d979, which read only level 1: simulated, and as real processes."""
+"""The format level beside released nodes, which read up to level 1 or 2: simulated, and as real processes."""
 
 import json
-import sys
 import time
-from collections.abc import Iterator
-from dataclasses import replace
-from pathlib import Path
-from typing import Any, cast
 
 import grpc
 import pytest
 
 import kvstore
-from chaos.mixed_versions.nodes import OtherNode
 from chaos.mixed_versions.package import Package
-from chaos.mixed_versions.revisions import checkout, node_command
-from kvstore.core.errors import ConfigError, NotReady
-from kvstore.local.cluster import ProcessCluster
+from chaos.mixed_versions.revisions import node_command
+from kvstore.core.errors import NotReady, NotYetAvailable
+from kvstore.local.cluster import NODE_COMMAND, ProcessCluster
+from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
-from kvstore.node.node import Node
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE
 from kvstore.sim.machine import NodeFailed
 from kvstore.storage.lmdb_engine import DATA_FILE
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
+from tests.support.releases import LEVEL_1, LEVEL_2, SimulatedVersions, released_tree
 
-LEVEL_1 = "2c0d979"
+NODES = ("n1", "n2", "n3")
+MODES = ("leader", "leaderless", "multileader")
+ROWS = {b"key:%d" % number: b"value" for number in range(20)}
 
 
 @pytest.fixture(scope="module")
-def tree() -> Iterator[Path]:
-    try:
-        with checkout(LEVEL_1) as folder:
-            yield folder
-    except ConfigError as error:
-        pytest.skip(str(error))
+def trees():
+    """The releases by their levels."""
+    with released_tree(LEVEL_1) as first, released_tree(LEVEL_2) as second:
+        yield {1: first, 2: second}
 
 
-class Releases:
-    """Which simulated nodes run the old release at their next start."""
-
-    def __init__(self, package: Package, old: set[str]) -> None:
-        self.package, self.old = package, old
-
-    def make_node(self, config: Any, identity: Any, engine: Any, now: Any, rng: Any, *more: Any) -> Node:
-        if config.node.id in self.old:
-            return cast(Node, OtherNode(self.package, config, identity, engine, now, rng))
-        return Node(config, identity, engine, now, rng, *more)
+@pytest.fixture(scope="module")
+def packages(trees):
+    return {level: Package(tree) for level, tree in trees.items()}
 
 
-def restart(cluster: SimCluster, node: str) -> None:
-    cluster.kill(node)
-    cluster.start(node)
+def simulated_formats(cluster):
+    return {machine.format_level for machine in cluster._cluster.machines.values()}
 
 
-def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(tree, monkeypatch):
-    releases = Releases(Package(tree), {"n1"})
+def fill_keyspaces(db):
+    for mode in MODES:
+        db.create_keyspace(mode, mode=mode, partitions=1)
+        db.keyspace(mode).put_many(ROWS)
 
-    def make_node(config, *more):
-        return releases.make_node(replace(config, cluster=replace(config.cluster, hold_level=not releases.old)), *more)
 
-    monkeypatch.setattr(SimCluster, "_make_node", staticmethod(make_node))
+def check_keyspaces(db):
+    for mode in MODES:
+        assert dict(db.keyspace(mode).scan()) == ROWS
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(packages, level, monkeypatch):
+    versions = SimulatedVersions(monkeypatch, packages[level], ["n1"])
+    versions.hold_level = True
     with SimCluster(nodes=1) as cluster:
         db = cluster.client()
-        releases.old.clear()
-        restart(cluster, "n1")
-        db.put("k", b"new")
+        versions.upgrade(cluster, "n1")
+        fill_keyspaces(db)
         cluster.sleep(5)
-        releases.old.add("n1")
-        restart(cluster, "n1")
-        assert db.get("k") == b"new"
+        versions.downgrade(cluster, "n1")
+        check_keyspaces(db)
 
 
-def test_the_level_rises_after_the_last_old_node(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    releases = Releases(Package(tree), {"n1", "n2", "n3"})
-    monkeypatch.setattr(SimCluster, "_make_node", staticmethod(releases.make_node))
-    with SimCluster(nodes=3, seed=11) as cluster:
+@pytest.mark.detects("held-level-does-not-rise")
+@pytest.mark.parametrize("level", [1, 2])
+def test_a_held_cluster_goes_back_with_what_the_new_version_has_written(packages, level, monkeypatch):
+    versions = SimulatedVersions(monkeypatch, packages[level], ["n3"])
+    with SimCluster() as cluster:
         db = cluster.client()
-        machines = cluster._cluster.machines
-        for node in cluster.nodes:
-            assert {machine.format_level for machine in machines.values()} == {1}
-            db.put(node, b"written before its upgrade")
-            releases.old.remove(node)
-            restart(cluster, node)
-            cluster.sleep(5)
-        assert {machine.format_level for machine in machines.values()} == {2}
-        assert [db.get(node) for node in cluster.nodes] == [b"written before its upgrade"] * 3
+        versions.hold_level = True
+        versions.upgrade(cluster, "n3")
+        fill_keyspaces(db)
+        if level == 2:
+            db.alter_keyspace("leader", history_versions=3)
+        versions.downgrade(cluster, *NODES)
+        check_keyspaces(db)
+        assert simulated_formats(cluster) == {level}
 
-        releases.old.add("n3")
+
+@pytest.mark.detects("level-waits-for-all-nodes")
+@pytest.mark.parametrize("level", [1, 2])
+def test_the_level_rises_after_the_last_old_node(packages, level, monkeypatch):
+    versions = SimulatedVersions(monkeypatch, packages[level], NODES)
+    with SimCluster(seed=11) as cluster:
+        db = cluster.client()
+        for node in NODES:
+            assert simulated_formats(cluster) == {level}
+            db.put(node, b"written before its upgrade")
+            versions.upgrade(cluster, node)
+        assert simulated_formats(cluster) == {3}
+        assert [db.get(node) for node in NODES] == [b"written before its upgrade"] * 3
+
+        versions.old.add("n3")
         cluster.kill("n3")
         cluster.wipe("n3")
-        with pytest.raises(NodeFailed, match="n3: VersionSkew: a log entry"):
+        refusals = {1: "a log entry", 2: "a record needs format level 3"}
+        with pytest.raises(NodeFailed, match=f"n3: VersionSkew: {refusals[level]}"):
             cluster.start("n3")
             cluster.sleep(10)
+
+
+@pytest.mark.detects("level-waits-for-all-nodes")
+def test_a_new_leader_raises_the_level_to_that_of_the_oldest_node(packages, monkeypatch):
+    versions = SimulatedVersions(monkeypatch, packages[1], ["n3"])
+    with SimCluster() as cluster:
+        db = cluster.client()
+        cluster.kill("n3")
+        cluster.sleep(3)
+        fill_keyspaces(db)
+        versions.package = packages[2]
+        cluster.start("n3")
+        cluster.sleep(2)
+        assert simulated_formats(cluster) == {2}
+        with pytest.raises(NotYetAvailable, match="format level 3"):
+            db.create_keyspace("carts", hash_tags=True)
+        with pytest.raises(NotYetAvailable, match="format level 3"):
+            db.alter_keyspace("leaderless", partitions=2)
+        check_keyspaces(db)
+
+
+def test_a_released_node_joins_a_held_cluster_and_keeps_it_at_level_2(packages, monkeypatch):
+    versions = SimulatedVersions(monkeypatch, packages[2], ["n1", "n2"])
+    with SimCluster(nodes=1) as cluster:
+        versions.hold_level = True
+        versions.upgrade(cluster, "n1")
+        cluster.add_node()
+        versions.hold_level = False
+        cluster.client().hold_level(False)
+        cluster.sleep(2)
+        assert simulated_formats(cluster) == {2}
+        versions.upgrade(cluster, "n2")
+        assert simulated_formats(cluster) == {3}
 
 
 @pytest.mark.cluster
 @pytest.mark.timeout(300)
 @pytest.mark.heavy
-def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folder(tree: Path) -> None:
-    old, newer = node_command(tree), (sys.executable, "-m", "kvstore", "node", "run", "--config")
+def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folder(trees) -> None:
+    old = node_command(trees[1])
     with (
         ProcessCluster.create(Topology.plain(3, "levels"), command=old) as cluster,
         kvstore.Client(cluster.url, timeout=30) as db,
@@ -110,7 +151,7 @@ def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folde
         db.put("key:later", b"before the upgrade")
         for node in cluster.nodes:
             cluster.stop(node)
-            cluster.start(node, command=newer)
+            cluster.start(node, command=NODE_COMMAND)
             if node == cluster.nodes[1]:
                 with grpc.insecure_channel(cluster.node(1).client) as channel:
                     held = admin_pb2_grpc.AdminStub(channel).HoldLevel(admin_pb2.HoldLevelRequest(held=True))
@@ -130,21 +171,56 @@ def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folde
         db.put("key", b"value", if_version=version)
         with db.watch(prefix="key", since=cursor) as events:
             assert {next(events).value, next(events).value} == {b"before the upgrade", b"value"}
-        assert formats(cluster) == [2, 2, 2]
+        assert formats(cluster) == [3, 3, 3]
 
         cluster.stop(3)
         rows = cluster.data_path(3) / ENGINE_FOLDER / DATA_FILE
         before = rows.read_bytes()
-        with pytest.raises(NotReady, match="format 2, this version of kvstore knows 1: the data was made by a newer"):
+        with pytest.raises(NotReady, match="format 3, this version of kvstore knows 1: the data was made by a newer"):
             cluster.start(3, command=old)
         assert rows.read_bytes() == before
-        cluster.start(3, command=newer)
+        cluster.start(3, command=NODE_COMMAND)
         assert db.get("key") == b"value"
+
+
+@pytest.mark.cluster
+@pytest.mark.timeout(300)
+@pytest.mark.heavy
+def test_real_nodes_go_back_to_level_2_while_it_is_held_and_are_refused_after_the_rise(trees):
+    old = node_command(trees[2])
+    with (
+        ProcessCluster.create(Topology.plain(3, "levels"), command=old) as cluster,
+        kvstore.Client(cluster.url, timeout=60) as db,
+    ):
+        assert db.hold_level() == []
+        roll(cluster, NODE_COMMAND)
+        fill_keyspaces(db)
+        db.alter_keyspace("leader", history_versions=3)
+        roll(cluster, old)
+        check_keyspaces(db)
+        roll(cluster, NODE_COMMAND)
+        assert formats(cluster) == [2, 2, 2]
+        db.hold_level(False)
+        assert wait_until(lambda: levels(db) == [3, 3, 3], 60)
+        db.alter_keyspace("multileader", partitions=4)
+        check_keyspaces(db)
+
+        with pytest.raises(NotReady, match="n4 reads only format level 2, the cluster has level 3"):
+            cluster.add_node()
+        cluster.stop(3)
+        with pytest.raises(NotReady, match="format 3, this version of kvstore knows 2: the data was made by a newer"):
+            cluster.start(3, command=old)
+
+
+def roll(cluster, command):
+    for node in cluster.nodes:
+        cluster.stop(node)
+        cluster.start(node, command=command)
 
 
 def has_migrated(db: kvstore.Client) -> bool:
     known = [report["format_level"] for report in db.status().nodes]
-    return all((each["level"], each["single_groups"], each["hand_over"]) == (2, 0, "") for each in known)
+    return all((each["level"], each["single_groups"], each["hand_over"]) == (3, 0, "") for each in known)
 
 
 def levels(db: kvstore.Client) -> list[int]:

@@ -65,6 +65,7 @@ def test_the_level_rises_when_all_nodes_are_up(cluster: SteppedCluster, release:
     assert all(node.ring is not None and node.ring.level == 2 for node in cluster.nodes.values())
 
 
+@pytest.mark.detects("level-waits-for-all-nodes")
 def test_a_node_of_the_older_release_keeps_the_level(
     cluster: SteppedCluster, release: Callable[[], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -99,6 +100,7 @@ def test_a_node_of_the_older_release_keeps_the_level(
     assert levels(cluster) == [2, 2, 2]
 
 
+@pytest.mark.detects("held-level-does-not-rise")
 def test_a_hold_at_one_node_is_enough_and_outlives_the_process(
     cluster: SteppedCluster, release: Callable[[], None]
 ) -> None:
@@ -194,3 +196,14 @@ def test_an_embedded_database_rises_when_it_is_new_or_released(release: Callable
     assert cluster.answer(N1, HoldLevelRequest(N1, held=False)) == AdminResult()
     embedded(cluster)  # closed at once, and opened again
     assert levels(cluster) == [2]
+
+
+@pytest.mark.detects("release-counts-for-one-level")
+def test_an_embedded_database_is_held_again_before_the_next_level(release, monkeypatch):
+    release()
+    cluster = embedded(SteppedCluster(1))
+    assert cluster.answer(N1, HoldLevelRequest(N1, held=False)) == AdminResult()
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 3)
+    assert levels(embedded(cluster)) == [2]
+    assert cluster.answer(N1, HoldLevelRequest(N1, held=False)) == AdminResult()
+    assert levels(embedded(cluster)) == [3]
