@@ -66,6 +66,7 @@ nav:
       - operate/capacity.md
       - operate/regions.md
       - operate/resize.md
+      - operate/grow.md
       - operate/backup.md
       - operate/recover.md
       - operate/upgrade.md

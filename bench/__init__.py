@@ -13,7 +13,7 @@
     python -m bench idle          memory and CPU of idle nodes, with few and with many keyspaces
     python -m bench calls         calls with a few keys, short scans and locks, beside single gets and puts
     python -m bench fill          cost per put, longest stall, disk space and memory while a keyspace grows
-    python -m bench members       time, copied bytes and the clients' latency of a join, a replacement and a split
+    python -m bench members       time, copied bytes and the clients' latency of a join, a replacement and splits
     python -m bench soak          memory over time under mixed load, with a verdict
     python -m bench spike         latency during and after a sudden overload, with a verdict
     python -m bench stress        the rate at which latency misses its objective, and the recovery, with a verdict

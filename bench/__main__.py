@@ -25,7 +25,7 @@ COMMANDS = {
     "calls": ("bench.scenarios.calls", "Measure calls with a few keys, short scans and locks, beside gets and puts."),
     "fill": ("bench.scenarios.fill", "Measure cost, stalls and disk space while a keyspace grows."),
     "backup": ("bench.scenarios.backup", "Measure backup and restore beside cp and etcd, and their cost for clients."),
-    "members": ("bench.scenarios.members", "Measure a join, a replacement and a split under load."),
+    "members": ("bench.scenarios.members", "Measure a join, a replacement and splits under load."),
     "soak": ("bench.scenarios.soak", "Test that the memory of nodes stays flat under an hour of load."),
     "spike": ("bench.scenarios.spike", "Test that the cluster recovers from a sudden overload."),
     "stress": ("bench.scenarios.stress", "Raise the load until latency misses its objective, and test the recovery."),

@@ -6,34 +6,44 @@ then for as long as the change takes.
 join      a node joins, and gets its share of the replicas; that begins 5 s later
 replace   a node is killed; a new one joins, and is declared its successor
 split     the keyspace is spread over the Raft groups of all nodes, which copies nothing
+
+split-leaderless, split-multileader
+          a keyspace of that mode goes from one partition to eight. The time ends at the switch, the load 5 s later
 """
 
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import click
 import uvloop
 
+from bench.harness.processes import ProcessGone, memory_of
 from bench.harness.report import print_progress_line
 from bench.harness.workload import LoadFailed, OperationSource
 from bench.load import exit_on_failure, folder_option, output_option, partitions_option, print_figures
 from bench.scenarios.fill import LatencyRecorder, wait_for_flushes
 from bench.stores.kvstore_cluster import KvstoreCluster
-from bench.stores.kvstore_load import KEYSPACE, Call, drive, preload, put_or_get
+from bench.stores.kvstore_load import KEYSPACE, LAST_WRITER_WINS, Call, LoadTarget, drive, preload, put_or_get
 from kvstore.client.aio.client import AsyncClient
 from kvstore.local.cluster import ProcessCluster
 
 HEAD: Final = (
     "change", "seconds", "moved MB", "minimum MB", "ratio",
-    "ops/s", "before", "p99 ms", "before", "longest ms", "errors",
+    "ops/s", "before", "p99 ms", "before", "longest ms", "errors", "heap MB", "before",
 )  # fmt: skip
 NODES: Final = 3
 CHANGE_TIMEOUT_S: Final = 1_800.0
 QUIET_S: Final = 2.0
+SPLIT_MODES: Final = {"split-leaderless": "leaderless", "split-multileader": "multileader"}
+SPLIT_PARTITIONS: Final = 8
+AFTER_SWITCH_S: Final = 5.0
+"""The nodes open the new partitions and delete the old one after the switch, which clients may notice."""
+MEMORY_INTERVAL_S: Final = 0.1
 
 
 class Copied(NamedTuple):
@@ -67,6 +77,17 @@ class ChangeResult:
     p99_ms_before: float
     longest_ms: float
     errors: int
+    heap_mb: float
+    """The peak of a node's anonymous memory."""
+    heap_mb_before: float
+
+
+class Load(NamedTuple):
+    """The calls of the clients in some time, and the peak of a node's anonymous memory in it."""
+
+    calls: LatencyRecorder
+    seconds: float
+    heap_mb: float
 
 
 async def join(cluster: ProcessCluster, client: AsyncClient) -> Copied:
@@ -94,8 +115,19 @@ async def split(cluster: ProcessCluster, client: AsyncClient) -> Copied:
     return Copied()
 
 
+async def add_partitions(cluster: ProcessCluster, client: AsyncClient) -> Copied:
+    """Let each replica divide its rows. None of them crosses the network."""
+    await client.alter_keyspace(KEYSPACE, partitions=SPLIT_PARTITIONS, timeout=CHANGE_TIMEOUT_S)
+    return Copied()
+
+
 Change = Callable[[ProcessCluster, AsyncClient], Awaitable[Copied]]
-CHANGES: Final[dict[str, Change]] = {"join": join, "replace": replace, "split": split}
+CHANGES: Final[dict[str, Change]] = {
+    "join": join,
+    "replace": replace,
+    "split": split,
+    **dict.fromkeys(SPLIT_MODES, add_partitions),
+}
 
 
 async def _await_replicas(client: AsyncClient, node: str) -> Copied:
@@ -109,42 +141,75 @@ async def _await_replicas(client: AsyncClient, node: str) -> Copied:
     raise AssertionError("the plans never end")
 
 
+async def _peak_heap_mb(pids: tuple[int, ...], work: asyncio.Task[Any]) -> float:
+    peak_mb = 0.0
+    while not work.done():
+        for pid in pids:
+            with suppress(ProcessGone):  # a replacement kills one
+                peak_mb = max(peak_mb, memory_of([pid]).heap_mb)
+        await asyncio.wait([work], timeout=MEMORY_INTERVAL_S)
+    return peak_mb
+
+
+async def _load_during(
+    work: asyncio.Task[Any], db: LoadTarget, source: OperationSource, outstanding: int, pids: tuple[int, ...]
+) -> Load:
+    def calls() -> Iterator[Call]:
+        for key, value in source.operations():
+            if work.done():
+                return
+            yield put_or_get(db, key, value)
+
+    recorder = LatencyRecorder()
+    began = time.perf_counter()
+    _, heap_mb = await asyncio.gather(drive(calls(), outstanding, recorder), _peak_heap_mb(pids, work))
+    return Load(recorder, time.perf_counter() - began, heap_mb)
+
+
+async def _timed_change(name: str, cluster: ProcessCluster, client: AsyncClient) -> tuple[Copied, float]:
+    began = time.perf_counter()
+    copied = await CHANGES[name](cluster, client)
+    seconds = time.perf_counter() - began
+    if name in SPLIT_MODES:
+        await asyncio.sleep(AFTER_SWITCH_S)
+    return copied, seconds
+
+
 async def measure(name: str, cluster: KvstoreCluster, options: Options) -> ChangeResult:
     """Load the keys, and measure the load before and during a change. Raises LoadFailed or KvError."""
-    source, url = OperationSource("mixed", options.key_count, seed=0), cluster.running().url
+    source = OperationSource("mixed", options.key_count, seed=0)
+    url = cluster.running().url
+    pids = cluster.pids
     async with AsyncClient(url) as client, AsyncClient(url) as operator:
-        await client.create_keyspace(KEYSPACE, partitions=options.partitions)
+        if mode := SPLIT_MODES.get(name):
+            await client.create_keyspace(KEYSPACE, mode=mode, replicas=NODES, partitions=1, conflicts=LAST_WRITER_WINS)
+        else:
+            await client.create_keyspace(KEYSPACE, partitions=options.partitions)
         db = client.keyspace(KEYSPACE)
         await preload(db, source)
-        await wait_for_flushes(cluster.pids, QUIET_S)
-
-        async def load_during(work: "asyncio.Future[object]") -> tuple[LatencyRecorder, float]:
-            def calls() -> Iterator[Call]:
-                for key, value in source.operations():
-                    if work.done():
-                        return
-                    yield put_or_get(db, key, value)
-
-            recorder, began = LatencyRecorder(), time.perf_counter()
-            await drive(calls(), options.outstanding, recorder)
-            return recorder, time.perf_counter() - began
-
-        before, before_s = await load_during(asyncio.ensure_future(asyncio.sleep(options.seconds)))
-        if before.errors:
-            raise LoadFailed(f"{before.errors} calls failed before the change, the first: {before.first_error}")
-        change = asyncio.ensure_future(CHANGES[name](cluster.running(), operator))
-        during, seconds = await load_during(change)  # type: ignore[arg-type]
+        await wait_for_flushes(pids, QUIET_S)
+        waiting = asyncio.create_task(asyncio.sleep(options.seconds))
+        before = await _load_during(waiting, db, source, options.outstanding, pids)
+        if before.calls.errors:
+            raise LoadFailed(f"{before.calls.errors} calls failed before the change: {before.calls.first_error}")
+        change = asyncio.create_task(_timed_change(name, cluster.running(), operator))
+        during = await _load_during(change, db, source, options.outstanding, pids)
+    if during.calls.errors:
+        click.echo(f"the first error: {during.calls.first_error}", err=True)
+    copied, seconds = change.result()
     return ChangeResult(
         change=name,
         seconds=round(seconds, 2),
-        moved_mb=round(change.result().moved / 1e6, 2),
-        minimum_mb=round(change.result().minimum / 1e6, 2),
-        ops_per_s=round(len(during.latencies) / seconds),
-        ops_per_s_before=round(len(before.latencies) / before_s),
-        p99_ms=during.latencies.percentile(0.99) / 1_000,
-        p99_ms_before=before.latencies.percentile(0.99) / 1_000,
-        longest_ms=during.latencies.percentile(1.0) / 1_000,
-        errors=during.errors,
+        moved_mb=round(copied.moved / 1e6, 2),
+        minimum_mb=round(copied.minimum / 1e6, 2),
+        ops_per_s=round(len(during.calls.latencies) / during.seconds),
+        ops_per_s_before=round(len(before.calls.latencies) / before.seconds),
+        p99_ms=during.calls.latencies.percentile(0.99) / 1_000,
+        p99_ms_before=before.calls.latencies.percentile(0.99) / 1_000,
+        longest_ms=during.calls.latencies.percentile(1.0) / 1_000,
+        errors=during.calls.errors,
+        heap_mb=during.heap_mb,
+        heap_mb_before=before.heap_mb,
     )
 
 
@@ -153,7 +218,8 @@ def cells_of(result: ChangeResult) -> list[str]:
     sizes = [f"{figure:,.1f}" for figure in (result.seconds, result.moved_mb, result.minimum_mb)]
     rates = [f"{figure:,.0f}" for figure in (result.ops_per_s, result.ops_per_s_before)]
     times = [f"{figure:,.1f}" for figure in (result.p99_ms, result.p99_ms_before, result.longest_ms)]
-    return [result.change, *sizes, ratio, *rates, *times, f"{result.errors:,}"]
+    memory = [f"{figure:,.0f}" for figure in (result.heap_mb, result.heap_mb_before)]
+    return [result.change, *sizes, ratio, *rates, *times, f"{result.errors:,}", *memory]
 
 
 @click.command("members")
@@ -175,10 +241,11 @@ def command(
     folder: Path | None,
     output: str,
 ) -> None:
-    """Measure a join, a replacement and a split on three nodes with values of 100 bytes, while clients read and write.
+    """Measure a join, a replacement and splits on three nodes with values of 100 bytes, while clients read and write.
 
     `minimum MB` are the rows that the new node holds in the end, by the cluster's estimate;
-    `ratio` compares the copied bytes with it.
+    `ratio` compares the copied bytes with it. `longest ms` is the slowest call, and so the pause of a split.
+    `heap MB` is the peak of anonymous memory on the first three nodes.
     """
     options = Options(key_count=key_count, partitions=partitions, outstanding=outstanding, seconds=seconds)
     results = []

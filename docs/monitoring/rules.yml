@@ -50,6 +50,12 @@ groups:
         annotations:
           summary: No move of a replica has ended for an hour
           action: "`kvstore cluster plan` shows what each move waits for."
+      - alert: KvstoreSplitStuck
+        expr: kvstore_split_pause_seconds > 10
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses the clients of a keyspace, because the pause of its split does not end"
+          action: The node must reach a majority of the metadata group. Start the missing nodes, or check the network.
 
   - name: kvstore-requests
     rules:

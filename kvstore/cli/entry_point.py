@@ -52,6 +52,7 @@ COMMAND_MODULES = (
     "verbs.backup_schedule",
     "verbs.keyspaces",
     "verbs.alter",
+    "splits.commands",
     "verbs.users",
     "verbs.roles",
     "verbs.deploy",

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, size, span
@@ -15,6 +15,7 @@ from kvstore.client.cluster_view import natural_order
 
 if TYPE_CHECKING:
     from kvstore.placement.cluster_plan import Advice, ClusterPlan, Member, Move, RunningMove
+    from kvstore.placement.split import SplitPlan, SplitProgress
 
 Block = StyledLine | TableResult
 MOVES_SHOWN_MAX = 20
@@ -140,9 +141,8 @@ def summary(plan: "ClusterPlan") -> str:
 def paragraphs(title: str, texts: Sequence[str], style: str, width: int) -> list[Block]:
     """Return a title and its items; nothing if there are none."""
     columns = max(40, min(TEXT_COLUMNS, width))
-    lines = (
-        line for text in texts for line in textwrap.wrap(text, columns, initial_indent="  ", subsequent_indent="    ")
-    )
+    wrap = partial(textwrap.wrap, width=columns, initial_indent="  ", subsequent_indent="    ", break_on_hyphens=False)
+    lines = (line for text in texts for line in wrap(text))
     return [StyledLine(), StyledLine(title, style), *map(StyledLine, lines)] if texts else []
 
 
@@ -162,6 +162,11 @@ def advice_blocks(advice: Sequence["Advice"], width: int) -> Iterator[Block]:
         yield from notice(f"advice: {each.text}", "", each.remedy, each.command, width)
 
 
+def split_notice(split: "SplitProgress", width: int) -> list[Block]:
+    waits = f"{', '.join(split.waits_for)}. " if split.waits_for else ""
+    return notice(str(split), "", f"{waits}To cancel it:", f"kvstore keyspace cancel-split {split.name}", width)
+
+
 def plan_blocks(plan: "ClusterPlan", width: int, *, with_all: bool = False) -> list[Block]:
     """Return the changes, their effect on each member, the moves, and what an operator should know before a commit."""
     from kvstore.client.aio.cluster_admin import obstacles
@@ -179,6 +184,10 @@ def plan_blocks(plan: "ClusterPlan", width: int, *, with_all: bool = False) -> l
     waiting = [] if is_preview else obstacles(plan)
     switches = ["moves are paused: kvstore cluster resume"] * (plan.is_paused and "paused" not in "".join(waiting))
     switches += ["automatic balancing is off: kvstore cluster balance on"] * (not plan.is_balancing)
+    if plan.split:
+        blocks += split_notice(plan.split, width)
+    if plan.cancelled_split and not plan.staged:
+        blocks += notice(str(plan.cancelled_split), "warn", "", "", width)
     return [
         *blocks,
         *paragraphs("waiting", waiting, "warn", width),
@@ -190,7 +199,7 @@ def plan_blocks(plan: "ClusterPlan", width: int, *, with_all: bool = False) -> l
     ]
 
 
-def plan_document(plan: "ClusterPlan") -> dict[str, Any]:
+def plan_document(plan: "ClusterPlan | SplitPlan | SplitProgress") -> dict[str, Any]:
     import msgspec
 
     document: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(plan))
@@ -199,7 +208,35 @@ def plan_document(plan: "ClusterPlan") -> dict[str, Any]:
 
 # ── progress ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-ShowPlan = Callable[["ClusterPlan"], None]
+
+class Bar(NamedTuple):
+    """The share of some work that is done, and its description."""
+
+    share: float
+    text: str
+
+
+class Progress(NamedTuple):
+    """One state of the display."""
+
+    whole: Bar
+    milestone: object
+    """Without a terminal, a line is printed when this changes."""
+    stalls: Sequence[str]
+    parts: Sequence[Bar] = ()
+
+
+def move_progress(plan: "ClusterPlan") -> Progress:
+    """Return one bar for the whole plan, one for each running move, and what they wait for."""
+    moves = plan.moves_done + len(plan.running) + len(plan.moves)
+    copied = _copied(plan)
+    share = (plan.moves_done / max(1, moves) + copied / max(1, copied + plan.bytes)) / 2
+    parts = []
+    for each in plan.running:
+        move = each.move
+        text = f"{move.what}: {move.source or 'new'} → {move.target or 'removed'}, {_step_text(each)}"
+        parts.append(Bar(each.bytes_copied / max(1, move.bytes), text))
+    return Progress(Bar(share, progress_text(plan)), plan.moves_done, _stalls(plan), parts)
 
 
 def progress_text(plan: "ClusterPlan") -> str:
@@ -222,7 +259,7 @@ def _stalls(plan: "ClusterPlan") -> list[str]:
 
 
 @contextmanager
-def progress_display(context: Context) -> Iterator[ShowPlan]:
+def progress_display(context: Context) -> Iterator[Callable[[Progress], None]]:
     """Show progress on standard error: bars on a terminal, lines elsewhere, nothing with --quiet."""
     if context.settings.quiet or not context.terminal.stderr_is_terminal:
         yield _ProgressLines(context).show
@@ -233,37 +270,32 @@ def progress_display(context: Context) -> Iterator[ShowPlan]:
     context.terminal.flush()
     console = Console(stderr=True, no_color=not context.terminal.color)
     with Live(console=console, transient=True, auto_refresh=False) as live:
-        yield lambda plan: live.update(_bars(plan), refresh=True)
+        yield lambda progress: live.update(_bars(progress), refresh=True)
 
 
-def _bars(plan: "ClusterPlan") -> Any:
-    """Return one bar for the whole plan, one for each running move, and what they wait for."""
+def _bars(progress: Progress) -> Any:
     from rich.console import Group
     from rich.progress_bar import ProgressBar
     from rich.table import Table
     from rich.text import Text
 
     grid = Table.grid(padding=(0, 2))
-    moves, copied = plan.moves_done + len(plan.running) + len(plan.moves), _copied(plan)
-    share = (plan.moves_done / max(1, moves) + copied / max(1, copied + plan.bytes)) / 2
-    grid.add_row(ProgressBar(1, share, width=20), Text(progress_text(plan)))
-    for each in plan.running:
-        move = each.move
-        text = f"{move.what}: {move.source or 'new'} → {move.target or 'removed'}, {_step_text(each)}"
-        grid.add_row(ProgressBar(max(1, move.bytes), each.bytes_copied, width=20), Text(text, "dim"))
-    return Group(grid, *(Text(f"waiting: {reason}", "yellow") for reason in _stalls(plan)))
+    grid.add_row(ProgressBar(1, progress.whole.share, width=20), Text(progress.whole.text))
+    for part in progress.parts:
+        grid.add_row(ProgressBar(1, part.share, width=20), Text(part.text, "dim"))
+    return Group(grid, *(Text(f"waiting: {reason}", "yellow") for reason in progress.stalls))
 
 
 class _ProgressLines:
     def __init__(self, context: Context) -> None:
-        self._context, self._printed_at = context, 0.0
-        self._moves_done = -1
-        self._stalled: list[str] = []
+        self._context = context
+        self._printed_at = 0.0
+        self._last: Progress | None = None
 
-    def show(self, plan: "ClusterPlan") -> None:
-        stalled, now = _stalls(plan), time.monotonic()
-        is_news = plan.moves_done != self._moves_done or len(stalled) > len(self._stalled)
-        self._moves_done, self._stalled = plan.moves_done, stalled
-        if is_news or now - self._printed_at >= LINE_INTERVAL_S:
-            self._printed_at = now
-            self._context.note("\n".join([progress_text(plan), *(f"  waiting: {reason}" for reason in stalled)]))
+    def show(self, progress: Progress) -> None:
+        last = self._last
+        self._last = progress
+        is_news = last is None or progress.milestone != last.milestone or len(progress.stalls) > len(last.stalls)
+        if is_news or time.monotonic() - self._printed_at >= LINE_INTERVAL_S:
+            self._printed_at = time.monotonic()
+            self._context.note("\n".join([progress.whole.text, *(f"  waiting: {each}" for each in progress.stalls)]))

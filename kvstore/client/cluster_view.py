@@ -9,6 +9,7 @@ import msgspec
 
 from kvstore.core.text_format import format_count, format_duration, format_names
 from kvstore.placement.cluster_plan import Advice
+from kvstore.placement.split import EndedSplit, SplitProgress
 
 METADATA_GROUP = 0
 LEADER = "leader"
@@ -169,6 +170,8 @@ class ClusterView:
     """The backup schedule, as in the report of the node that has read it last."""
     outages: tuple[OutageView, ...] = ()
     advice: tuple[Advice, ...] = ()
+    split: SplitProgress | None = None
+    cancelled_split: EndedSplit | None = None
 
     @property
     def members(self) -> int:
@@ -183,6 +186,7 @@ class ClusterView:
             [TWO_NODES] * (self.members == 2)
             + [lacking] * bool(self.lacking_replicas)
             + list(self.node_warnings)
+            + ([str(self.cancelled_split)] if self.cancelled_split else [])
             + ([self.backups["warning"]] if self.backups and self.backups["warning"] else [])
             + [
                 f"{name} uses {used / quota:.0%} of its quota" + ": only deletes are accepted" * (used >= quota)
@@ -231,7 +235,10 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
     members = newest.get("members", {})
     dead = [NodeView(name, "DOWN") for name in members.keys() - {report.get("node") for report in reports}]
     nodes = [*(_node(report, committed, answered) for report in reports), *dead]
-    moves = [report.get("moves", ()) for report in answered if report["epoch"] == newest["epoch"]]
+    current = [report for report in answered if report["epoch"] == newest["epoch"]]
+    moves = [report.get("moves", ()) for report in current]
+    splits = [msgspec.convert(report["split"], SplitProgress) for report in current if report.get("split")]
+    cancelled = [report["cancelled_split"] for report in current if report.get("cancelled_split")]
     quotas = dict(sorted(each for report in answered for each in report.get("quotas", {}).items()))
     backups = [report["backups"] for report in answered if report.get("backups")]
     return ClusterView(
@@ -245,6 +252,8 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         partitions=partitions,
         outages=tuple(_outages(nodes, answered)),
         advice=(*msgspec.convert(newest.get("advice", ()), tuple[Advice, ...]), *_compaction_advice(nodes)),
+        split=max(splits, key=lambda each: (each.rows_total, each.waits_for), default=None),  # the leader's
+        cancelled_split=msgspec.convert(cancelled[0], EndedSplit) if cancelled else None,
         epoch=int(newest.get("epoch", 0)),
         timeline=int(newest.get("timeline", 0)),
         offline_leaders=tuple(_offline_leaders(answered)),

@@ -29,6 +29,7 @@ from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.replicas.space_reclaimer import SpaceReclaimer
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.status.splits import SplitObserver
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_health import DiskHealth
 from kvstore.node.storage.disk_space import DiskSpace
@@ -51,6 +52,7 @@ class HealthChecks:
         disk_space: DiskSpace,
         disk_health: DiskHealth,
         zones: Zones,
+        splits: SplitObserver,
     ) -> None:
         self._liveness = liveness
         self._replicas = replicas
@@ -62,6 +64,7 @@ class HealthChecks:
         self._disk_space = disk_space
         self._disk_health = disk_health
         self._zones = zones
+        self._splits = splits
 
     def run(self, out: StepOutput) -> None:
         _, silent_peers = self._liveness.check_timeouts(out.now)
@@ -72,6 +75,7 @@ class HealthChecks:
         self._disk_space.measure()
         self._disk_health.on_heartbeat(out)
         self._zones.on_heartbeat(out)
+        self._splits.on_heartbeat(out.now.monotonic)
         self._member_tracker.send_heartbeats(out)
         self._replicas.commit_record.on_heartbeat(is_any_peer_away=self._liveness.is_any_peer_away(out.now.monotonic))
         self._open_requests.expire(out)

@@ -76,6 +76,7 @@ from kvstore.node.split.member import SplitMember
 from kvstore.node.status.health import Health
 from kvstore.node.status.readiness import Readiness
 from kvstore.node.status.report import StatusReporter
+from kvstore.node.status.splits import SplitObserver
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_health import DiskHealth
 from kvstore.node.storage.disk_space import DiskSpace
@@ -433,7 +434,12 @@ class Node:
         return self._router.start_internal(out, request, deadline)
 
     def _build_status(self, call_durations: dict[str, list[int]]) -> None:
-        self.readiness = Readiness(self.me, self.liveness, self.replicas, self.lifecycle, self.open_requests)
+        self.split_observer: SplitObserver = SplitObserver(
+            self.replicas, self.split_copies, self.metadata_leader.splits, lambda: self.readiness.has_present_ring
+        )
+        self.readiness: Readiness = Readiness(
+            self.me, self.liveness, self.replicas, self.lifecycle, self.open_requests, self.split_observer
+        )
         self.health = Health(
             me=self.me,
             config=self.config,
@@ -447,6 +453,7 @@ class Node:
             disk_space=self.disk_space,
             disk_health=self.disk_health,
             lost_writes=self.lost_writes,
+            splits=self.split_observer,
             damage=self.damage,
             refused_peers=self.refused_peers,
         )
@@ -471,6 +478,7 @@ class Node:
             ledger=self.ledger,
             readiness=self.readiness,
             health=self.health,
+            splits=self.split_observer,
             operations=self.operations,
             call_durations=call_durations,
         )
@@ -576,6 +584,7 @@ class Node:
             disk_space=self.disk_space,
             disk_health=self.disk_health,
             zones=Zones(self.config.node.zone, self.liveness, self.replicas),
+            splits=self.split_observer,
         )
         self._cluster_duties = ClusterDuties(
             replicas=self.replicas,

@@ -19,9 +19,9 @@ from kvstore.placement.keyspaces import CONFLICTS, Keyspace, Settings, check_set
 FIXED: Final = {
     "name": "export the keys and import them into a new keyspace",
     "mode": "the modes store values in different forms; export the keys and import them into a new keyspace",
-    "partitions": "cursors and sessions name them; export the keys and import them into a new keyspace",
+    "partitions": "only a split adds some",
 }
-"""Settings that never change, with the reason and the alternative."""
+"""Settings that no alteration changes, with the reason and the alternative."""
 LEADER_ONLY: Final = ("history_versions", "history_seconds")
 
 

@@ -8,7 +8,7 @@ import msgspec
 
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.placement.nodes import MembershipState
-from kvstore.placement.split import SplitProgress
+from kvstore.placement.split import EndedSplit, SplitProgress
 
 # ── changes that are staged ───────────────────────────────────────────────────────────────────────────────────────────
 
@@ -215,3 +215,5 @@ class ClusterPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Whether nothing is committed, running or due. Staged changes do not count."""
     split: SplitProgress | None = None
     """The split of a keyspace that is in progress. No move begins until it has ended."""
+    cancelled_split: EndedSplit | None = None
+    """The last split, if it was cancelled in the last hour."""

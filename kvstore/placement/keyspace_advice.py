@@ -1,6 +1,6 @@
 """Finds the keyspaces that a cluster has outgrown, and says what changes them (pure).
 
-A keyspace keeps the partitions and replicas with which it was created. The status and the plan show this advice; it
+Only an operator gives a keyspace more partitions or more replicas. The status and the plan show this advice; it
 does not make a cluster unhealthy.
 """
 
@@ -13,13 +13,14 @@ from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.placement.cluster_plan import Advice
 from kvstore.placement.keyspaces import REDIS_CHANNELS, Keyspace
 from kvstore.placement.ring import Ring
+from kvstore.placement.split import Split
 
 NAMES_MAX: Final = 5
 INTERNAL: Final = (BACKUP_SCHEDULE, REDIS_CHANNELS, WATCH_GROUPS)
 """These keyspaces have one partition on purpose."""
 
 
-def keyspace_advice(ring: Ring) -> tuple[Advice, ...]:
+def keyspace_advice(ring: Ring, split: Split | None, is_balancing: bool) -> tuple[Advice, ...]:
     """Return at most one piece of advice of each kind. Its command is for the first keyspace that it names."""
     nodes = sum(node.may_hold_replicas for node in ring.nodes.values())
     if nodes < REPLICAS_DEFAULT:  # a second replica alone would tolerate no failure either
@@ -27,14 +28,37 @@ def keyspace_advice(ring: Ring) -> tuple[Advice, ...]:
     advice = []
     if fragile := [each for each in ring.keyspaces if each.settings.replicas < REPLICAS_DEFAULT]:
         advice.append(_more_replicas(fragile, nodes))
-    if narrow := [each for each in ring.keyspaces if _needs_partitions(each, nodes)]:
-        advice.append(_more_partitions(narrow, nodes))
+    splitting = None if split is None else split.keyspace
+    narrow = [each for each in ring.keyspaces if _needs_partitions(each, nodes) and each.id != splitting]
+    if to_split := [each for each in narrow if each.settings.mode != "leader"]:
+        advice.append(_more_partitions(to_split, nodes))
+    if to_copy := [each for each in narrow if each.settings.mode == "leader"]:
+        advice.append(_more_partitions(to_copy, nodes))
+    if not is_balancing and (crowded := [each for each in ring.keyspaces if _is_unspread(each, nodes)]):
+        advice.append(_spreading(crowded))
     return tuple(advice)
 
 
 def _needs_partitions(keyspace: Keyspace, nodes: int) -> bool:
     replicas = max(REPLICAS_DEFAULT, keyspace.settings.replicas)
     return len(keyspace.partitions) * replicas < nodes and keyspace.name not in INTERNAL
+
+
+def _is_unspread(keyspace: Keyspace, nodes: int) -> bool:
+    """Return whether a keyspace that was split is on no more nodes than it could use before."""
+    if not keyspace.ancestors:
+        return False
+    used = len({node for row in keyspace.rows() for node in row})
+    return used < nodes and used <= keyspace.ancestors[-1].partitions * keyspace.settings.replicas
+
+
+def _spreading(keyspaces: list[Keyspace]) -> Advice:
+    first, *others = keyspaces
+    return Advice(
+        f"keyspace {first.name} was split, but its partitions are not spread over the nodes{_likewise(others)}",
+        "Automatic balancing is off. Move them once:",
+        "kvstore cluster balance now",
+    )
 
 
 def _more_replicas(keyspaces: list[Keyspace], nodes: int) -> Advice:
@@ -52,8 +76,15 @@ def _more_partitions(keyspaces: list[Keyspace], nodes: int) -> Advice:
     partitions = format_count(len(first.partitions), "partition")
     usable = len(first.partitions) * first.settings.replicas
     wanted = max(PARTITIONS_DEFAULT, 1 << (nodes - 1).bit_length())
+    text = f"keyspace {first.name} has {partitions}, and can use only {usable} of {nodes} nodes{_likewise(others)}"
+    if first.settings.mode != "leader":
+        return Advice(
+            text,
+            "Split it while clients use it. The command shows what changes, and asks first:",
+            f"kvstore keyspace alter {first.name} --partitions {wanted}",
+        )
     return Advice(
-        f"keyspace {first.name} has {partitions}, and can use only {usable} of {nodes} nodes{_likewise(others)}",
+        text,
         f"Create a keyspace NEW with the same settings and --partitions {wanted}, stop the writers, and copy the keys:",
         f"kvstore -k {first.name} export | kvstore -k NEW import -",
     )

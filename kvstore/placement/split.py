@@ -66,6 +66,11 @@ class EndedSplit(msgspec.Struct, frozen=True):
     def has_switched(self) -> bool:
         return not self.reason
 
+    def __str__(self) -> str:
+        if self.has_switched:
+            return f"keyspace {self.name} was split into {self.split.partitions} partitions"
+        return f"the split of {self.name} was cancelled, and nothing was changed: {self.reason}"
+
 
 class ParentReport(msgspec.Struct, frozen=True):
     """How far one replica of a parent is with the present stage."""
@@ -84,6 +89,25 @@ class NodeCheck(msgspec.Struct, frozen=True):
     copied_bytes: int = 0
     """An estimate of the rows that it would copy; 0 if it has not measured them."""
     refusals: tuple[str, ...] = ()
+    free_bytes: int = 0
+
+
+class RowCount(msgspec.Struct, frozen=True):
+    """The size of a page of a replica's rows."""
+
+    rows: int
+    size_bytes: int
+    upto: bytes
+    """Where the next page starts; empty after the last one."""
+
+
+class SplitDisk(msgspec.Struct, frozen=True):
+    """The rows that a node would copy, and the disk space for them. It is used until the switch."""
+
+    node: NodeId
+    copied_bytes: int
+    needed_bytes: int
+    free_bytes: int
 
 
 class SplitPlan(msgspec.Struct, frozen=True):
@@ -103,7 +127,15 @@ class SplitPlan(msgspec.Struct, frozen=True):
     copied_bytes: int = 0
     """An estimate for all nodes together; 0 if it is unknown."""
     refusals: tuple[str, ...] = ()
-    """Each names a reason, and what to do."""
+    """Each names a reason, and what to do. Only a dry run has the following fields."""
+    keys: int = 0
+    bytes: int = 0
+    """The rows of one replica of each partition, estimated from the first partition. Recent deletes count as keys."""
+    is_counted: bool = False
+    """False if there was no time to count that partition to its end."""
+    disks: tuple[SplitDisk, ...] = ()
+    consumer_groups: tuple[str, ...] | None = None
+    """The groups that have stored positions in the keyspace; None if the client could not read them."""
 
 
 class SplitProgress(msgspec.Struct, frozen=True):
@@ -114,6 +146,23 @@ class SplitProgress(msgspec.Struct, frozen=True):
     rows_copied: int = 0
     rows_total: int = 0
     waits_for: tuple[str, ...] = ()
+
+    @property
+    def copied_share(self) -> float:
+        return 1.0 if self.split.is_pausing else self.rows_copied / max(1, self.rows_total)
+
+    @property
+    def activity(self) -> str:
+        """What happens now, in a few words."""
+        attempt = f" (attempt {self.split.attempt})" if self.split.attempt > 1 else ""
+        if self.split.is_pausing:
+            return f"switching, clients wait{attempt}"
+        if not self.rows_total:
+            return f"copying{attempt}"
+        return f"copying, {self.copied_share:.0%} of the {self.rows_total:,} rows of all replicas{attempt}"
+
+    def __str__(self) -> str:
+        return f"keyspace {self.name} is being split into {self.split.partitions} partitions: {self.activity}"
 
 
 class SplitView(msgspec.Struct, frozen=True):

@@ -455,6 +455,7 @@ class NodeRuntime:
         self.event_log.log_leaderships(self.node)
         self.event_log.log_siblings(self.node)
         self.event_log.log_disk(self.node)
+        self.event_log.log_stuck_split(self.node.split_observer.problem)
         self.event_log.log_stall(self.node.disk_health.is_stalled)
         self.event_log.log_recovery(self.node)
         self.event_log.log_damage(self.node)

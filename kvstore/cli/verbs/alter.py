@@ -8,6 +8,7 @@ from kvstore.cli.formats import format_count, size, span
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult
+from kvstore.cli.splits.commands import split
 from kvstore.cli.verbs import keyspaces, members
 from kvstore.cli.verbs.keyspace_levels import given_levels
 
@@ -15,13 +16,13 @@ if TYPE_CHECKING:
     from kvstore.client.records import KeyspaceInfo
     from kvstore.placement.cluster_plan import ClusterPlan
 
-FIXED = ("mode", "partitions")
+FIXED = ("mode",)
 SECONDS = {"history_seconds": 1, "ttl_ms": 0.001}
 """The settings that are times, and the seconds of their units."""
 TITLES = {"history_seconds": "history", "ttl_ms": "ttl", "quota_bytes": "quota", "value_bytes_max": "values up to"}
 HELP = {
     "mode": "cannot change",
-    "partitions": "cannot change",
+    "partitions": "leaderless, multileader: split the keyspace into this many partitions, a larger power of two",
     "n": "replicas of each partition; this moves data, by a plan as in cluster leave",
     "hash_tags": "keys with the same text in braces share a partition; can change while there is one partition",
     "value_bytes_max": "maximum size of new values; stored ones stay",
@@ -37,6 +38,17 @@ OPPOSITES = {
     "hash_tags": Option("no_hash_tags", kind=ArgumentType.FLAG, group="hash_tags", help="turn hash tags off"),
 }
 """For each flag of `keyspace create`, the option that turns it off."""
+PLAN_OPTIONS = (
+    Option("dry_run", kind=ArgumentType.FLAG, help="--partitions: only show the plan"),
+    Option("stage", kind=ArgumentType.FLAG, help="-n: only stage the change; cluster commit begins all staged ones"),
+    Option(
+        "force",
+        kind=ArgumentType.FLAG,
+        help="accept that leaderless reads may miss acknowledged writes; with -n, what the plan lists; with "
+        "--partitions, that older clients have lately used the keyspace",
+    ),
+    Option("no_wait", kind=ArgumentType.FLAG, help="-n, --partitions: end at once; the cluster continues by itself"),
+)
 
 
 def alter(context: Context, parsed: Parsed) -> CliResult:
@@ -48,6 +60,14 @@ def alter(context: Context, parsed: Parsed) -> CliResult:
     for fixed in FIXED:
         if fixed in parsed:
             raise CommandRefused(f"the {fixed} of a keyspace cannot change: {alteration.FIXED[fixed]}")
+    if "partitions" in parsed:
+        if "n" in parsed or settings.keys() - {"hash_tags"}:
+            raise CommandRefused("only --hash-tags can change with --partitions", "use separate commands")
+        if parsed.flag("stage"):
+            raise CommandRefused("a split cannot be staged", "--dry-run shows its plan")
+        return split(context, parsed, name, settings.get("hash_tags"))
+    if parsed.flag("dry_run"):
+        raise CommandRefused("--dry-run is for --partitions; nothing was changed", "with -n, --stage shows the plan")
     if "n" in parsed:
         if settings:
             raise CommandRefused("-n moves data, and the other settings do not", "change them in separate commands")
@@ -55,7 +75,7 @@ def alter(context: Context, parsed: Parsed) -> CliResult:
     if not settings:
         raise CommandRefused("no setting is given", "kvstore help keyspace alter lists them")
     if parsed.flag("stage") or parsed.flag("no_wait"):
-        raise CommandRefused("--stage and --no-wait are for -n; other settings take effect at once")
+        raise CommandRefused("--stage and --no-wait are for changes that move data; other settings take effect at once")
     before = context.client.describe_keyspace(name)
     if context.settings.timeout is not None:
         settings["timeout"] = context.settings.timeout
@@ -135,11 +155,7 @@ def _options() -> tuple[Option, ...]:
             options += [replace(option, group=opposite.group), opposite]
         else:
             options.append(option)
-    force = "accept that leaderless reads may miss acknowledged writes; with -n, what the plan lists"
-    planned = (
-        replace(each, help=force if each.name == "force" else f"-n: {each.help}") for each in members.PLAN_OPTIONS
-    )
-    return (*options[: -len(FIXED)], *planned, *options[-len(FIXED) :])
+    return (*options[: -len(FIXED)], *PLAN_OPTIONS, *options[-len(FIXED) :])
 
 
 COMMANDS = (
@@ -154,11 +170,14 @@ COMMANDS = (
             Example("keyspace alter users --history 1h --history-versions 100"),
             Example("keyspace alter carts --read-quorum 1 --write-quorum 3"),
             Example("keyspace alter users -n 5"),
+            Example("keyspace alter carts --partitions 8 --hash-tags"),
         ),
         about="Settings that are not given stay as they are. Leaderless reads that find every write still do so\n"
         "during the change: a smaller quorum needs all nodes, and a smaller read quorum a repair first. That may\n"
         "take up to 60 s, or --timeout.\n"
-        "Exit code 5: a node was down or the repair was incomplete; run the command again.",
+        "--partitions shows a plan, asks unless --yes is given, and waits until the new partitions are spread. The\n"
+        "split continues after Ctrl-C and --timeout: the same command follows it, keyspace cancel-split cancels it.\n"
+        "Exit code 1: refused; 5: a node was down, or the change is incomplete or cancelled; run the command again.",
         advice={"NotYetAvailable": members.ADVICE["NotYetAvailable"]},
     ),
 )

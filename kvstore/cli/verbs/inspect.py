@@ -12,7 +12,7 @@ from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, format_time_left, iso_time, json_bytes, local_time, size, span, wall_ms
 from kvstore.cli.lexer import printable
 from kvstore.cli.parameters import Argument, ArgumentType, Option
-from kvstore.cli.plan_view import Block, advice_blocks, notice, state_text
+from kvstore.cli.plan_view import Block, advice_blocks, notice, split_notice, state_text
 from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, ReplicasCell, ReportResult, Shape, StyledLine, TableResult
 from kvstore.cli.verbs.data import read_info, sibling_document, sibling_table
@@ -85,6 +85,8 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         blocks += [StyledLine(), offline_leaders_table(view)]
     if view.moves:
         blocks += [StyledLine(), *map(_move_line, view.moves)]
+    if view.split:
+        blocks += split_notice(view.split, context.terminal.width)
     if view.backups and view.backups["target"]:
         blocks += [StyledLine(), _backups_line(view.backups)]
     if view.warnings:
@@ -217,6 +219,8 @@ def _document(view: ClusterView, detail: bool) -> dict[str, Any]:
         "quotas": [{"keyspace": name, "bytes": used, "quota_bytes": quota} for name, used, quota in view.quotas],
         "backups": view.backups,
         "moves": list(view.moves),
+        "split": msgspec.to_builtins(view.split),
+        "cancelled_split": msgspec.to_builtins(view.cancelled_split),
         "nodes": [_node_document(node) for node in view.nodes],
         "offline_leaders": offline_leaders_document(view),
     }

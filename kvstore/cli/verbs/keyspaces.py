@@ -28,6 +28,7 @@ from kvstore.cli.results import (
 )
 from kvstore.cli.verbs.inspect import view_cluster
 from kvstore.cli.verbs.keyspace_levels import given_levels
+from kvstore.core.limits import PARTITIONS_DEFAULT
 from kvstore.core.mode_names import MODE_ALIASES
 
 if TYPE_CHECKING:
@@ -91,6 +92,11 @@ def create(context: Context, parsed: Parsed) -> CliResult:
     message = f"OK  keyspace {made.name}: {made.mode} mode, n={made.replicas}{levels}, {partitions}"
     if made.hash_tags:
         message += ", hash tags"
+    if made.is_leaderless and made.partitions == 1 and made.replicas > 1 and "partitions" not in parsed:
+        context.defer_note(
+            f"one partition uses only {made.replicas} nodes; in a larger cluster: "
+            f"kvstore keyspace alter {made.name} --partitions {PARTITIONS_DEFAULT}"
+        )
     return DoneResult(message=message, facts=facts_of(made), raw=made.name, notes=warnings_of(made))
 
 

@@ -15,6 +15,7 @@ from kvstore.cli.formats import format_count, span
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult, ReportResult, StyledLine
+from kvstore.cli.splits.progress import follow_split
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest
 
 if TYPE_CHECKING:
@@ -45,25 +46,27 @@ def _member(plan: "ClusterPlan", node: str) -> "Member":
     return next(each for each in plan.members if each.node == node)
 
 
-def _follow(context: Context, is_done: Callable[["ClusterPlan"], bool] = lambda plan: plan.is_settled) -> "ClusterPlan":
+def follow_moves(context: Context, is_done: Callable[["ClusterPlan"], bool]) -> "ClusterPlan":
     """Show the progress until the plan `is_done`. Raises ChangeIncomplete after --timeout."""
+    with plan_view.progress_display(context) as show:
+        for plan in context.client.cluster.progress(timeout=context.settings.timeout):
+            if is_done(plan):
+                break
+            if plan.is_paused and not plan.running and not plan.is_settled:
+                raise CommandRefused(
+                    "the change is committed, but moves are paused", "kvstore cluster resume continues them", INCOMPLETE
+                )
+            if not plan.is_settled:
+                show(plan_view.move_progress(plan))
+    return plan
+
+
+def _follow(context: Context, is_done: Callable[["ClusterPlan"], bool] = lambda plan: plan.is_settled) -> "ClusterPlan":
     try:
-        with plan_view.progress_display(context) as show:
-            for plan in context.client.cluster.progress(timeout=context.settings.timeout):
-                if is_done(plan):
-                    break
-                if plan.is_paused and not plan.running and not plan.is_settled:
-                    raise CommandRefused(
-                        "the change is committed, but moves are paused",
-                        "kvstore cluster resume continues them",
-                        INCOMPLETE,
-                    )
-                if not plan.is_settled:
-                    show(plan)
+        return follow_moves(context, is_done)
     except KeyboardInterrupt:
         advice = f"{FOLLOW}; kvstore cluster cancel cancels it"
         raise CommandRefused("interrupted: the change continues in the cluster", advice, INTERRUPTED) from None
-    return plan
 
 
 # ── staging and committing ────────────────────────────────────────────────────────────────────────────────────────────
@@ -184,7 +187,12 @@ def commit(context: Context, parsed: Parsed) -> CliResult:
 
 
 def show_plan(context: Context, parsed: Parsed) -> CliResult:
-    plan = _follow(context) if parsed.flag("wait") else context.client.cluster.plan()
+    plan = context.client.cluster.plan()
+    if parsed.flag("wait"):
+        if plan.split:
+            context.note(f"keyspace {plan.split.name} is being split")
+            follow_split(context, plan.split)
+        plan = _follow(context)
     return _report(context, plan, with_all=parsed.flag("all"))
 
 
@@ -209,6 +217,8 @@ def cancel(context: Context, parsed: Parsed) -> CliResult:
     plan = context.client.cluster.plan()
     moves = sum(each.can_cancel for each in plan.running)
     parts = [*map(str, plan.committed), *[format_count(moves, "running move")] * bool(moves)]
+    if not parts and plan.split:
+        raise CommandRefused(str(plan.split), f"kvstore keyspace cancel-split {plan.split.name} cancels that", REFUSED)
     if not parts and (late := _too_late(plan)):
         raise CommandRefused(late, FOLLOW, exit_code=1)
     if not parts:
@@ -385,7 +395,7 @@ COMMANDS = (
         "show staged changes and moves: bytes, time, risks, and what they wait for",
         show_plan,
         options=(
-            Option("wait", kind=ArgumentType.FLAG, help="show the progress until all moves have ended"),
+            Option("wait", kind=ArgumentType.FLAG, help="show the progress until a split and all moves have ended"),
             Option("all", kind=ArgumentType.FLAG, help=f"list all moves, not only {plan_view.MOVES_SHOWN_MAX}"),
         ),
         examples=(Example("cluster plan"), Example("cluster plan --wait --timeout 1h")),

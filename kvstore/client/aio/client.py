@@ -363,9 +363,7 @@ class AsyncClient(AsyncSpace[bytes]):
             if count is not None:
                 setattr(request, field, check_count(field, count))
         if partitions is not None:
-            info = await self._split(request, partitions, hash_tags, timeout)
-            if hash_tags in (None, info.hash_tags):  # else it had that many partitions, and no split has set them
-                return info
+            return await self._split(request, partitions, hash_tags, timeout)
         timeout = MAINTENANCE_TIMEOUT_S if timeout is None else timeout
         deadline = self._deadline(timeout)
         if acks and not write_quorum:

@@ -175,7 +175,7 @@ class AsyncClusterAdmin:
         return list(reply.silent)
 
     async def wait(self, *, timeout: float | str | None = None) -> ClusterPlan:
-        """Wait until no move is running or due; without `timeout`, for any time.
+        """Wait until no split is running, and no move is running or due; without `timeout`, for any time.
 
         Raises ChangeIncomplete at the timeout, with what the moves wait for. They continue.
         """
@@ -203,7 +203,7 @@ class AsyncClusterAdmin:
         if self._runtime.clock() >= ends_at:
             hand_overs = f" and {last.hand_overs} hand-overs" if last.hand_overs else ""
             reasons = "; ".join(obstacles(last)) or f"{len(last.running) + len(last.moves)} moves{hand_overs} remain"
-            raise ChangeIncomplete(f"the change continues after the timeout: {reasons}")
+            raise ChangeIncomplete(f"the change continues after the timeout: {last.split or reasons}")
         await sleep(max(POLL_INTERVAL_S, min(self._pause_s, ends_at - self._runtime.clock())))
         began = self._runtime.clock()
         try:

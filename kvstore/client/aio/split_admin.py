@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 from google.protobuf.message import Message
 
+from kvstore.client.aio.group_leases import consumer_groups
 from kvstore.client.deadlines import block_deadline, seconds_of
 from kvstore.client.options import build_message, check_count
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
@@ -60,7 +61,11 @@ class AsyncSplitAdmin:
         request.dry_run = True
         view = await self._request(request, BEGIN_TIMEOUT_S if timeout is None else timeout)
         assert view.plan is not None, "the answer to a dry run"
-        return view.plan
+        try:
+            groups = await consumer_groups(self._runtime, name, self._deadline(timeout))
+        except KvError:  # the administrator of one keyspace may not read them
+            return view.plan
+        return msgspec.structs.replace(view.plan, consumer_groups=tuple(groups))
 
     async def start(
         self,
@@ -121,7 +126,7 @@ class AsyncSplitAdmin:
         await sleep(min(POLL_INTERVAL_S, ends_at - self._runtime.clock()))
         left_s = ends_at - self._runtime.clock()
         if left_s < POLL_TIMEOUT_S_MIN:
-            state = "; ".join(known.waits_for) or f"{known.rows_copied:,} rows are copied"
+            state = "; ".join(known.waits_for) or known.activity
             raise ChangeIncomplete(f"the split of {known.name} continues after the timeout: {state}")
         try:
             return await self._read_progress(known, min(POLL_TIMEOUT_S, left_s))
@@ -157,6 +162,4 @@ def _split_request(name: str, partitions: int, hash_tags: bool | None, force: bo
 
 def _check_switched(ended: EndedSplit) -> None:
     if not ended.has_switched:
-        raise SplitCancelled(
-            f"the split of {ended.name} was cancelled, and nothing was changed: {ended.reason}", keyspace=ended.name
-        )
+        raise SplitCancelled(str(ended), keyspace=ended.name)

@@ -127,7 +127,7 @@ class ClusterAdmin(Handle):
         return self._thread.run(self._inner.acknowledge_loss(timeout=timeout))
 
     def wait(self, *, timeout: float | str | None = None) -> ClusterPlan:
-        """Wait until no move is running or due; without `timeout`, for any time.
+        """Wait until no split is running, and no move is running or due; without `timeout`, for any time.
 
         Raises ChangeIncomplete at the timeout, with what the moves wait for. They continue.
         """

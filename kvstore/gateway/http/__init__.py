@@ -12,6 +12,7 @@ and generate the OpenAPI document. Start reading at `keys.py`.
     batches.py       many reads or writes in one request
     transactions.py  conditions and operations that succeed or fail together
     keyspaces.py     creates, lists and drops keyspaces
+    splits.py        gives a keyspace more partitions
     conflicts.py     values that conflicts dropped
     watch.py         changes as server-sent events
 """

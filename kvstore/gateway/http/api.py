@@ -8,7 +8,7 @@ import msgspec
 
 from kvstore.core.errors import KvError, NotReady
 from kvstore.gateway.clients import LocalClients
-from kvstore.gateway.http import batches, conflicts, keys, keyspaces, ranges, transactions, watch
+from kvstore.gateway.http import batches, conflicts, keys, keyspaces, ranges, splits, transactions, watch
 from kvstore.gateway.http.openapi import openapi_document
 from kvstore.gateway.http.routing import Call, Route, find_route
 from kvstore.gateway.http.schema import ApiProblem
@@ -19,7 +19,9 @@ from kvstore.server.http.server import HttpServer
 from kvstore.server.runtime import NodeRuntime
 
 API_ROUTES: Final = tuple(
-    route for module in (keys, ranges, batches, transactions, watch, conflicts, keyspaces) for route in module.ROUTES
+    route
+    for module in (keys, ranges, batches, transactions, watch, conflicts, keyspaces, splits)
+    for route in module.ROUTES
 )
 _UNSUPPORTED_HEADERS: Final = {
     "idempotency-key": "a repeated request would be executed again; use a condition, or look up the outcome",

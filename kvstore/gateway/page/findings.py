@@ -12,6 +12,7 @@ from kvstore.core.text_format import format_count, format_names
 NAMES_MAX: Final = 6
 FINDINGS_MAX: Final = 20
 ADVICE: Final = {
+    "the split of": ("The same kvstore keyspace alter begins it again.", ""),
     "the scheduled backup": ("The nodes keep trying. Check that they can write the target.", "kvstore backup schedule"),
     "disk is full": ("Free disk space, raise storage.map_bytes_max, or delete keys.", "kvstore bigkeys"),
     "disk is nearly full": ("Free disk space, raise storage.map_bytes_max, or add a node.", "kvstore bigkeys"),

@@ -16,6 +16,7 @@ from kvstore.core.errors import KvError
 from kvstore.gateway.page.faults import own_cluster
 from kvstore.gateway.page.findings import Finding, Health, LocalNodes, findings_of, health_of
 from kvstore.placement.cluster_plan import ClusterPlan, RunningMove
+from kvstore.placement.split import SplitProgress
 from kvstore.server.access.caller import Caller
 from kvstore.server.admin.api import AdminApi
 from kvstore.server.monitoring.event_log import ClusterEvent
@@ -83,6 +84,15 @@ class Moves(msgspec.Struct, frozen=True):
     is_paused: bool
 
 
+class SplitPanel(msgspec.Struct, frozen=True):
+    """The split in progress."""
+
+    keyspace: str
+    text: str
+    copied_share: float
+    waits_for: tuple[str, ...]
+
+
 class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     """What the page shows to users that may monitor the cluster. Its size does not depend on that of the data."""
 
@@ -98,6 +108,7 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     offline_leaders: tuple[OfflineLeaderView, ...]
     moves: Moves | None
     """None if nothing moves, or the plan cannot be read."""
+    split: SplitPanel | None
     backups: Mapping[str, Any] | None
     """The backup schedule, as in a status report."""
     traffic: list[Traffic]
@@ -148,6 +159,7 @@ class OverviewSource:
             map=partition_map(view),
             offline_leaders=view.offline_leaders,
             moves=moves,
+            split=_split_panel(view.split),
             backups=view.backups,
             traffic=list(self._traffic),
             events=list(reversed(self._runtime.event_log.recent)),
@@ -199,6 +211,10 @@ class OverviewSource:
             total = rates(_sum_of([before[name] for name in names]), _sum_of([now[name] for name in names]))
             self._traffic.append(_traffic_of(total, at_ms))
         return {name: _traffic_of(rates(before[name], now[name]), at_ms) for name in names}
+
+
+def _split_panel(split: SplitProgress | None) -> SplitPanel | None:
+    return None if split is None else SplitPanel(split.name, str(split), split.copied_share, split.waits_for)
 
 
 def _sample_of(report: Report, at: float) -> MetricsSample:

@@ -4,14 +4,16 @@ The node that has an operator's request asks all members, and passes their answe
 So a split is refused before anything is copied. During a split, the node's reports repeat the `obstacles`.
 """
 
+from kvstore.core.errors import NotReady
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.text_format import format_size
 from kvstore.node.members.keyspace_sizes import KeyspaceSizes
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.requests.cluster_requests import SplitCheckRequest
+from kvstore.node.requests.cluster_requests import CountRowsRequest, SplitCheckRequest
 from kvstore.node.requests.older_clients import OlderClients
+from kvstore.node.storage.row_sizes import SLICE_BYTES, SLICE_ROWS
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.split import NodeCheck
+from kvstore.placement.split import NodeCheck, RowCount
 
 
 class SplitCheck:
@@ -36,7 +38,15 @@ class SplitCheck:
                 f"{self._me} has too little disk space for a second copy of the keyspace: free or add about "
                 f"{format_size(missing_bytes)} there"
             )
-        return NodeCheck(row_bytes, tuple(refusals))
+        return NodeCheck(row_bytes, tuple(refusals), self._sizes.disk_usage().free_bytes)
+
+    def count_rows(self, request: CountRowsRequest) -> RowCount:
+        """Unlike the sizes in `answer`, this includes the latest writes. Raises NotReady or Corruption."""
+        parent = self._replicas.causal_partition(request.partition)
+        if parent is None:
+            raise NotReady(f"{self._me} has no replica of partition {request.partition}")
+        rows, upto = parent.state.page(request.start, b"", SLICE_ROWS, SLICE_BYTES)
+        return RowCount(len(rows), sum(len(key) + len(record) for key, record in rows), upto)
 
     def obstacles(self, now: Millis, keyspace: Keyspace, *, force: bool) -> list[str]:
         """Return why a split must neither begin nor continue. `force` ignores older clients that have disconnected."""

@@ -92,7 +92,7 @@ def show_plan(
         seconds=copy_seconds + steps * MOVE_SECONDS + hand_overs * HAND_OVER_SECONDS,
         less_safe=plan_review.less_safe(ring, down) + plan_review.less_safe_in_moves(ring, moving),
         warnings=(*plan_review.warnings(ring, goal, target), *plan_review.limited_by_room(goal, target)),
-        advice=keyspace_advice(ring),
+        advice=keyspace_advice(ring, metadata.split, state.is_balancing),
         needs_force=tuple(commit.needs_force) if commit else (),
         refusals=tuple(commit.refusals or plan_review.too_little_room(goal, target)) if commit else (),
         waits_for=plan_review.shortened_list([*executor.waits_for, *waiting]),

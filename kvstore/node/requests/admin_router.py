@@ -29,6 +29,7 @@ from kvstore.node.requests.cluster_requests import (
     BackupLogRequest,
     BackupMarkRequest,
     BackupPageRequest,
+    CountRowsRequest,
     FeedCopyPage,
     FeedCopyRequest,
     ForceVoterRequest,
@@ -148,6 +149,8 @@ class AdminRouter:
             case SplitCheckRequest():
                 check = self._split_check.answer(out.now.monotonic, request)
                 out.reply(handle, AdminResult(msgspec.json.encode(check)))
+            case CountRowsRequest():
+                out.reply(handle, AdminResult(msgspec.json.encode(self._split_check.count_rows(request))))
             case AcknowledgeLossRequest():
                 self._lost_writes.acknowledge(out, handle)
             case ForceVoterRequest():

@@ -86,6 +86,15 @@ class SplitCheckRequest(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class CountRowsRequest(msgspec.Struct, frozen=True, gc=False):
+    """Count a page of the rows that `node` has of a partition, for the plan of a split. The answer is a `RowCount`."""
+
+    node: str
+    partition: GroupId
+    start: bytes
+    group: GroupId = METADATA_GROUP
+
+
 class CancelSplitRequest(msgspec.Struct, frozen=True, gc=False):
     """Cancel the split with this number, unless it has ended. The answer is JSON, a `SplitView`."""
 

@@ -30,6 +30,7 @@ from kvstore.node.requests.cluster_requests import (
     CancelSplitRequest,
     ChangeReplicasRequest,
     ChangeReport,
+    CountRowsRequest,
     FeedCopyPage,
     FeedCopyRequest,
     ForceVoterRequest,
@@ -396,6 +397,7 @@ AdminRequest = (
     | ChangeReport
     | SplitRequest
     | SplitCheckRequest
+    | CountRowsRequest
     | CancelSplitRequest
     | ShowSplitRequest
     | SplitReport
@@ -442,6 +444,7 @@ NodeRequest = (
     | AcknowledgeLossRequest
     | ForceVoterRequest
     | SplitCheckRequest
+    | CountRowsRequest
 )
 """Requests whose field `node` names the node that has to answer; if it is empty, any node may."""
 

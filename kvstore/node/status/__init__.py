@@ -5,6 +5,7 @@ report.py       builds that report from the parts below
 replicas.py     one entry for each replica
 totals.py       sums over all replicas: hints, conflicts, transactions, offline leaders
 members.py      the members of the cluster, and the replicas that move
+splits.py       the split of a keyspace: how long its pause lasts, and whether it was cancelled lately
 health.py       the problems that keep a node from being healthy
 leader_zone.py  why the setting for the zone of the leaders has no effect
 readiness.py    whether a node should get requests

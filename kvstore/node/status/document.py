@@ -12,6 +12,7 @@ from kvstore.node.status.members import MemberStatus, MoveStatus
 from kvstore.node.storage.lost_writes import Loss
 from kvstore.node.storage.scrubber import ScrubStatus
 from kvstore.placement.cluster_plan import Advice
+from kvstore.placement.split import EndedSplit, SplitProgress
 from kvstore.replication.leaderless.hedging import HedgingCounts
 from kvstore.replication.leaderless.staleness import StalenessCounts
 
@@ -234,3 +235,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     advice: tuple[Advice, ...] = ()
     leader_zone: str = ""
     """The zone that all running nodes prefer for leaders; empty: none."""
+    split: SplitProgress | None = None
+    """The split in progress. Only the leader of the metadata group knows its rows, and what it waits for."""
+    cancelled_split: EndedSplit | None = None
+    """The last split, if it was cancelled in the last hour."""

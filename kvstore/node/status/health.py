@@ -18,6 +18,7 @@ from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.status.members import incomplete_keyspaces_problems, lost_partitions_problems
 from kvstore.node.status.readiness import counted_replicas
+from kvstore.node.status.splits import SplitObserver
 from kvstore.node.storage.disk_health import DiskHealth
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.lost_writes import LostWrites
@@ -48,6 +49,7 @@ class Health:
         disk_space: DiskSpace,
         disk_health: DiskHealth,
         lost_writes: LostWrites,
+        splits: SplitObserver,
         damage: list[str],
         refused_peers: dict[NodeId, str],
     ) -> None:
@@ -63,6 +65,7 @@ class Health:
         self._disk_space = disk_space
         self._disk_health = disk_health
         self._lost_writes = lost_writes
+        self._splits = splits
         self._damage = damage
         self._refused_peers = refused_peers
 
@@ -80,6 +83,8 @@ class Health:
     def _incidents(self) -> Iterator[str]:
         yield from map(str, self._lost_writes.losses)
         yield from self._damage
+        if stuck := self._splits.problem:
+            yield stuck
         yield from self._refused_peers.values()
         if self._identity.founded and self._replicas.metadata_group.damage:
             yield self._replicas.metadata_group.damage

@@ -18,6 +18,7 @@ from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.status.splits import SplitObserver
 from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
 
 
@@ -31,12 +32,14 @@ class Readiness:
         replicas: Replicas,
         lifecycle: ReplicaLifecycle,
         open_requests: OpenRequests,
+        splits: SplitObserver,
     ) -> None:
         self._me = me
         self._liveness = liveness
         self._replicas = replicas
         self._lifecycle = lifecycle
         self._open_requests = open_requests
+        self._splits = splits
 
     @property
     def is_ready(self) -> bool:
@@ -91,9 +94,9 @@ class Readiness:
         A node that is cut off from the majority cannot serve a keyspace in leader mode. It can still serve one in
         multileader mode, and a leaderless one with small enough quorums.
         """
-        return not self._open_requests.stopping and all(
-            self._is_served(keyspace, partition) for partition in keyspace.partitions
-        )
+        if self._open_requests.stopping or keyspace.name == self._splits.stuck_keyspace:
+            return False
+        return all(self._is_served(keyspace, partition) for partition in keyspace.partitions)
 
     def _is_served(self, keyspace: Keyspace, partition: Partition) -> bool:
         settings = keyspace.settings

@@ -24,6 +24,7 @@ from kvstore.node.status.leader_zone import leader_zone_warnings
 from kvstore.node.status.members import members_status, moves_status, partitions_lacking_replicas
 from kvstore.node.status.readiness import Readiness
 from kvstore.node.status.replicas import list_replicas
+from kvstore.node.status.splits import SplitObserver
 from kvstore.node.status.totals import conflicts_status, hints_status, offline_leaders_status, transactions_status
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.lost_writes import LostWrites
@@ -59,6 +60,7 @@ class StatusReporter:
         ledger: ConflictLedger,
         readiness: Readiness,
         health: Health,
+        splits: SplitObserver,
         operations: dict[str, int],
         call_durations: dict[str, list[int]],
     ) -> None:
@@ -82,6 +84,7 @@ class StatusReporter:
         self._ledger = ledger
         self._readiness = readiness
         self._health = health
+        self._splits = splits
         self._operations = operations
         self._call_durations = call_durations
         self.warnings: list[str] = []
@@ -95,6 +98,7 @@ class StatusReporter:
 
     def report(self, now: Instant) -> NodeStatus:
         ring = self._replicas.ring
+        metadata = self._replicas.metadata
         listing = list_replicas(self._replicas, now)
         problems = self._health.problems()
         return NodeStatus(
@@ -130,7 +134,7 @@ class StatusReporter:
             format_level=self._level_raise.status,
             unlisted=listing.unlisted,
             warnings=[*self.warnings, *leader_zone_warnings(self._liveness, ring)],
-            keyspaces=len(self._replicas.metadata.keyspaces),
+            keyspaces=len(metadata.keyspaces),
             members=members_status(self._replicas),
             moves=moves_status(self._replicas, self._metadata_leader),
             partitions_lacking_replicas=partitions_lacking_replicas(self._replicas),
@@ -145,7 +149,9 @@ class StatusReporter:
             storage_free_bytes=max(0, self._disk_space.free_bytes),
             storage_file_bytes=self._engine.folder_bytes(),
             replacements=self._metadata_leader.plans.outlooks,
-            advice=keyspace_advice(ring) if ring is not None else (),
+            advice=keyspace_advice(ring, metadata.split, metadata.plan.is_balancing) if ring is not None else (),
+            split=self._splits.running,
+            cancelled_split=self._splits.cancelled,
         )
 
     def _peers(self, now: Instant) -> dict[str, PeerStatus]:

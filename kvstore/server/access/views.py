@@ -75,6 +75,8 @@ def status_for(caller: Caller, report: bytes) -> bytes:
         "warnings": [],
         "replacements": [],
         "advice": [],
+        "split": None,
+        "cancelled_split": None,
         "groups": [each for each in whole["groups"] if not each["keyspace"] or caller.sees(each["keyspace"])],
         "quotas": {name: usage for name, usage in whole.get("quotas", {}).items() if caller.sees(name)},
         "outside": [each for each in whole.get("outside", ()) if caller.allows(Right.READ, each["keyspace"])],

@@ -267,11 +267,14 @@ class AdminApi(AccessApi, BackupApi):
         if (action := decode_action(request)) is not None:
             await self._submit(PlanRequest(action), deadline_ms)
         try:
-            return pb.PlanReply(plan_json=await self._submit(PlanRequest(ShowPlan()), deadline_ms))
+            plan_json = await self._submit(PlanRequest(ShowPlan()), deadline_ms)
         except KvError as error:
             if action is None:
                 raise
             raise OutcomeUnknown(f"the action was executed, but the plan cannot be read: {reason_of(error)}") from error
+        if cancelled := self._host.node.split_observer.cancelled:
+            plan_json = msgspec.json.encode(msgspec.json.decode(plan_json) | {"cancelled_split": cancelled})
+        return pb.PlanReply(plan_json=plan_json)
 
     async def move_replicas(self, request: pb.MoveReplicasRequest, deadline_ms: int) -> None:
         require_level(Feature.MEMBER_CHANGES, self._settled_level())

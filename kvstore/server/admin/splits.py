@@ -1,6 +1,7 @@
 """Passes the calls about splits to the leader of the metadata group, with what each node knows against a new one."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -8,13 +9,22 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.ids import NodeId
-from kvstore.node.requests.cluster_requests import CancelSplitRequest, ShowSplitRequest, SplitCheckRequest, SplitRequest
+from kvstore.node.requests.cluster_requests import (
+    CancelSplitRequest,
+    CountRowsRequest,
+    ShowSplitRequest,
+    SplitCheckRequest,
+    SplitRequest,
+)
 from kvstore.node.requests.messages import AdminResult, Request
-from kvstore.placement.split import NodeCheck, SplitView
-from kvstore.server.admin.maintenance import NodeHandle
+from kvstore.placement.disk_room import OVERHEAD_MAX
+from kvstore.placement.keyspaces import Partition
+from kvstore.placement.split import NodeCheck, RowCount, SplitDisk, SplitPlan, SplitView
+from kvstore.server.admin.maintenance import NodeHandle, now
 from kvstore.v1 import admin_pb2 as pb
 
 CHECK_MS_MAX: Final = 3_000
+COUNT_MS_MAX: Final = 5_000
 
 
 class SplitCall:
@@ -29,7 +39,8 @@ class SplitCall:
         self._deadline_ms = deadline_ms
 
     async def begin(self, request: pb.SplitKeyspaceRequest) -> SplitView:
-        return await self._ask_leader(
+        checks = await self._checks(request.force)
+        view = await self._ask_leader(
             SplitRequest(
                 self._name,
                 request.partitions,
@@ -37,9 +48,12 @@ class SplitCall:
                 is_dry_run=request.dry_run,
                 force=request.force,
                 request_id=request.request_id,
-                checks=await self._checks(request.force),
+                checks=checks,
             )
         )
+        if request.dry_run and view.plan is not None:
+            return replace(view, plan=await self._with_sizes(view.plan, checks))
+        return view
 
     async def show(self) -> SplitView:
         return await self._ask_leader(ShowSplitRequest())
@@ -64,6 +78,41 @@ class SplitCall:
             for member, answer in zip(members, answers, strict=True)
             if isinstance(answer, AdminResult)
         }
+
+    async def _with_sizes(self, plan: SplitPlan, checks: dict[NodeId, NodeCheck]) -> SplitPlan:
+        """Add the size of the keyspace. Keys are hashed, so one partition shows that of the others."""
+        keyspace = self._host.node.replicas.metadata.keyspaces.get(self._name)
+        if keyspace is None or plan.partitions == plan.partitions_before:
+            return plan
+        count, is_counted = await self._count(keyspace.partitions[0], list(checks))
+        parents = Counter(node for row in keyspace.rows() for node in row)
+        disks = []
+        for node in sorted(parents.keys() & checks.keys()):
+            copied_bytes = max(parents[node] * count.size_bytes, checks[node].copied_bytes)
+            disks.append(SplitDisk(node, copied_bytes, int(OVERHEAD_MAX * copied_bytes), checks[node].free_bytes))
+        return replace(
+            plan,
+            copied_bytes=sum(disk.copied_bytes for disk in disks),
+            keys=count.rows * plan.partitions_before,
+            bytes=max((disk.copied_bytes * plan.partitions_before // parents[disk.node] for disk in disks), default=0),
+            is_counted=is_counted,
+            disks=tuple(disks),
+        )
+
+    async def _count(self, partition: Partition, up: list[NodeId]) -> tuple[RowCount, bool]:
+        """Return the rows of a partition, and whether all of them were counted in time."""
+        node = next((name for name in up if name in partition.replicas), partition.replicas[0])
+        ends_at = now() + min(COUNT_MS_MAX, self._deadline_ms // 4) / 1000
+        total = RowCount(0, 0, b"")
+        while (left_ms := int((ends_at - now()) * 1000)) > 0:
+            answer = await self._host.request(CountRowsRequest(node, partition.group, total.upto), left_ms)
+            if not isinstance(answer, AdminResult):
+                break
+            page = msgspec.json.decode(answer.json, type=RowCount)
+            total = RowCount(total.rows + page.rows, total.size_bytes + page.size_bytes, page.upto)
+            if not page.upto:
+                return total, True
+        return total, False
 
     async def _ask_leader(self, request: Request) -> SplitView:
         view = msgspec.json.decode(await self._submit(request, self._deadline_ms), type=SplitView)

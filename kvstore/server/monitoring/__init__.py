@@ -5,4 +5,5 @@ event_log.py         logs each change of the cluster once
 metrics.py           Prometheus metrics
 keyspace_metrics.py  those with the names of keyspaces
 backup_metrics.py    those of scheduled backups
+split_metrics.py     those of the split of a keyspace
 """

@@ -11,10 +11,13 @@ from logging import INFO, WARNING
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.core.text_format import format_duration, format_names, quoted
+from kvstore.node.metadata.commands.splits import keyspace_of
 from kvstore.node.metadata.replacement import Outlook
+from kvstore.node.metadata.state import Metadata
 from kvstore.node.status.health import STALLED_DISK, disk_space_problem
 from kvstore.node.status.members import moves_status
 from kvstore.placement.keyspace_table import KeyspaceTable
+from kvstore.placement.split import EndedSplit, Split
 
 if TYPE_CHECKING:
     from kvstore.node.node import Node
@@ -53,6 +56,9 @@ class ClusterEventLog:
         self._damage_count = 0
         self._metadata_damage = ""
         self._keyspaces: KeyspaceTable | None = None
+        self._split: Split | None = None
+        self._last_split: EndedSplit | None = None
+        self._stuck_split = ""
         self._moves: dict[int, str] = {}
         self._obstacles: dict[str, str] = {}
         self._replaced: set[str] = set()
@@ -76,14 +82,18 @@ class ClusterEventLog:
                 self._log(WARNING, "%s is down", name)
 
     def log_changes(self, node: "Node") -> None:
-        """Log keyspaces that were created or dropped, and moves that have begun or ended, since the node was ready."""
+        """Log keyspaces that were created, split or dropped, and moves that began or ended, once the node was ready."""
         keyspaces = node.replicas.metadata.keyspaces
         if self._keyspaces is not None and self._keyspaces is not keyspaces:
             changes = keyspaces.changes_since(self._keyspaces)
-            if created := [after.name for before, after in changes if after and not before]:
+            split = {ancestor.id for _, after in changes if after for ancestor in after.ancestors}
+            if created := [after.name for before, after in changes if after and not before and not after.ancestors]:
                 self._log(INFO, "keyspace created: %s", format_names(created))
-            if dropped := [before.name for before, after in changes if before and not after]:
+            if dropped := [before.name for before, after in changes if before and not after and before.id not in split]:
                 self._log(INFO, "keyspace dropped: %s", format_names(dropped))
+        if self._keyspaces is not None:
+            self._log_splits(node.replicas.metadata)
+        self._last_split = node.replicas.metadata.last_split
         if self._keyspaces is not None or node.readiness.is_serving:
             self._keyspaces = keyspaces
         moves = (
@@ -97,6 +107,28 @@ class ClusterEventLog:
             move = moves[group]
             self._moves[group] = move.what
             self._log(INFO, "%s moves from %s to %s", move.what, " ".join(move.before), " ".join(move.after))
+
+    def _log_splits(self, metadata: Metadata) -> None:
+        last = metadata.last_split
+        if last is not None and last != self._last_split:
+            if last.has_switched:
+                self._log(INFO, "%s, after a pause of about %d ms", last, last.pause_ms)
+            else:
+                self._log(WARNING, "%s", last)
+        known = self._split
+        split = self._split = metadata.split
+        if split is None:
+            return
+        name = keyspace_of(metadata, split).name
+        if known is None or known.number != split.number:
+            self._log(INFO, "keyspace %s is being split into %d partitions", name, split.partitions)
+        elif known.attempt != split.attempt:
+            self._log(WARNING, "the split of %s did not switch in its pause; attempt %d follows", name, split.attempt)
+
+    def log_stuck_split(self, problem: str) -> None:
+        if problem != self._stuck_split:
+            self._stuck_split = problem
+            self._log(WARNING, "%s", problem or "the pause of the split has ended")
 
     def log_outlooks(self, outlooks: list[Outlook]) -> None:
         """Log when nodes that are down will be replaced, or why not. Other figures in a reason are no news."""

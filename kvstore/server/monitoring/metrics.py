@@ -34,6 +34,7 @@ from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.leaderless.hedging import HedgingCounts
 from kvstore.server.monitoring.backup_metrics import backup_metrics
 from kvstore.server.monitoring.keyspace_metrics import keyspace_metrics
+from kvstore.server.monitoring.split_metrics import split_metrics
 
 
 class _Host(Protocol):
@@ -454,6 +455,7 @@ class NodeCollector(Collector):
         yield from self._groups()
         yield from raft_group_metrics(node.replicas)
         yield from plan_metrics(node)
+        yield from split_metrics(node.split_observer)
         yield from keyspace_metrics(node)
         yield from leaderless_metrics(node.replicas.leaderless_partitions())
         yield from hedging_metrics(node.replicas.hedging.counts)

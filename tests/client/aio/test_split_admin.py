@@ -25,6 +25,7 @@ def test_refusals_name_their_reason_and_change_nothing(cluster):
         ("carts", {"partitions": 0}, "power of two"),
         ("carts", {"partitions": "8"}, "partitions"),
         ("carts", {"partitions": 8, "sloppy": False}, "partitions and sloppy in separate calls"),
+        ("carts", {"partitions": 1, "hash_tags": True}, "hash tags without them"),
         ("default", {"partitions": 16}, "leader"),
         ("cards", {"partitions": 8}, "no keyspace"),
     ]:
@@ -38,10 +39,6 @@ def test_refusals_name_their_reason_and_change_nothing(cluster):
         db.alter_keyspace("carts", partitions=8)
     view = db.splits.show()
     assert (view.running, view.last) == (None, None)
-
-
-def test_hash_tags_are_set_although_no_split_is_needed(cluster):
-    assert cluster.client().alter_keyspace("carts", partitions=1, hash_tags=True).hash_tags
 
 
 def test_a_split_outlasts_a_timeout_and_its_cancellation_reaches_the_caller(cluster):
@@ -67,3 +64,47 @@ def test_a_split_outlasts_a_timeout_and_its_cancellation_reaches_the_caller(clus
         cluster.run(cancel_during_the_wait(cluster.async_client()))
     assert db.describe_keyspace("carts").partitions == 1
     assert not db.splits.cancel("carts")
+
+
+def test_the_wait_outlasts_all_nodes_and_the_default_timeouts(cluster):
+    db = cluster.client()
+    started = db.splits.start("carts", 4, hash_tags=True)
+    cluster.kill(*cluster.nodes)
+    back_at = cluster.now + 70
+    for progress in db.splits.follow(started):
+        if cluster.now > back_at and cluster.state("n1") == "killed":
+            assert "cannot be read" in progress.waits_for[0]
+            for node in cluster.nodes:
+                cluster.start(node, wait=False)
+    info = db.keyspace("carts").info()
+    assert (info.partitions, info.hash_tags) == (4, True)
+    assert db.keyspace("carts").get("a") == b"1"
+
+
+def test_a_late_caller_learns_the_result_although_other_splits_have_ended_since(cluster):
+    db = cluster.client()
+    switched = db.splits.start("carts", 2)
+    assert db.alter_keyspace("carts", partitions=2).partitions == 2
+    cancelled = db.splits.start("carts", 8)
+    cluster.pause("n3")
+    assert db.splits.cancel("carts")
+    cluster.resume("n3")
+    cluster.sleep(3)
+    db.alter_keyspace("carts", partitions=4)
+    assert list(db.splits.follow(switched)) == [switched]
+    with pytest.raises(SplitCancelled):
+        list(db.splits.follow(cancelled))
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_an_embedded_database_is_split(tmp_path, mode):
+    rows = {f"key:{number}": b"v" for number in range(1_500)}
+    with kvstore.open(tmp_path) as db:
+        db.create_keyspace("carts", mode=mode)
+        carts = db.keyspace("carts")
+        carts.put_many(rows)
+        assert db.splits.plan("carts", 4).keys == len(rows)
+        assert db.alter_keyspace("carts", partitions=4).partitions == 4
+        assert carts.get("key:7") == b"v"
+    with kvstore.open(tmp_path) as db:
+        assert db.keyspace("carts").get_many(list(rows)) == rows

@@ -28,6 +28,7 @@ GUIDES = {
     "guides/transactions.md": ["TransactionError"],
     "guides/watch.md#how-long-a-cursor-is-valid": ["FeedCompacted"],
     "operate/backup.md#when-something-fails": ["BackupError"],
+    "operate/grow.md#following-and-cancelling": ["SplitCancelled"],
     "operate/recover.md#a-lost-majority": ["WrongTimeline"],
     "operate/troubleshooting.md#a-change-is-incomplete": ["ChangeIncomplete"],
     "operate/security.md": ["PermissionDenied", "Unauthenticated"],

@@ -388,3 +388,20 @@ async def test_the_openapi_document_has_every_route_and_its_types(api):
     parameters = document["paths"]["/v1/keyspaces/{keyspace}/keys/{key}"]["put"]["parameters"]
     assert {"key", "ttl", "context", "If-Match"} < {each["name"] for each in parameters}
     assert "maybe_applied" in document["components"]["schemas"]["ApiProblem"]["required"]
+
+
+async def test_a_keyspace_is_split(api):
+    await api.put("growing", json={"mode": "leaderless"})
+    await api.put("growing/keys/a", b"v")
+    wanted = {"partitions": 4, "hash_tags": True}
+    assert (await api.send("POST", "growing/split/plan", json=wanted)).json["refusals"] == []
+    assert (await api.get("growing/split")).json["state"] == "none"
+    assert (await api.get("missing/split")).problem == (404, "UnknownKeyspace")
+    assert (await api.send("POST", "default/split", json={"partitions": 64})).problem == (422, "WrongMode")
+    assert (await api.send("POST", "growing/split", json=wanted)).status == 202
+    await api.db.cluster.wait(timeout=60)
+    late = (await api.send("POST", "growing/split/cancel")).json
+    assert (late["state"], late["partitions"]) == ("switched", 4)
+    assert (await api.get("growing/keys/a")).body == b"v"
+    assert (await api.get("growing")).json["hash_tags"]
+    await api.db.drop_keyspace("growing")

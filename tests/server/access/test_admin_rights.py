@@ -284,3 +284,16 @@ async def test_an_offline_leader_cannot_keep_a_wider_prefix_by_naming_a_narrow_o
     await change(cluster, narrow)
     await until(lambda: f"of-{user.name}" not in cluster.one.sync_streams, "the stream goes on")
     assert "another prefix" in str(await refusal_of(await lead(user, b"mine:")))
+
+
+async def test_the_administrator_of_a_keyspace_splits_it_and_sees_no_other_split(cluster):
+    owner = await (await add_user(cluster, *may("a", "growing"))).client()
+    await owner.create_keyspace("growing", mode="leaderless")
+    assert (await owner.splits.plan("growing", 2)).refusals == ()
+    assert (await owner.alter_keyspace("growing", partitions=2)).partitions == 2
+    other = await (await add_user(cluster, *may("a"), *may("rw", "growing"))).client()
+    assert (await other.splits.show("leader")).last is None
+    for call in (other.splits.show(), other.splits.start("growing", 4), other.splits.cancel("growing")):
+        with pytest.raises(PermissionDenied):
+            await call
+    await owner.drop_keyspace("growing")

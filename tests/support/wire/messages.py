@@ -113,6 +113,7 @@ ADMIN_REQUESTS = st.one_of(
     st.just(cluster_requests.SplitRequest("carts", 8, True, checks={"n1": NodeCheck(7, ("n1 is full",))})),
     st.just(cluster_requests.SplitReport("n1", 5, 6, 1, 2, SplitStage.FENCED, (ParentReport(9, True, 1, 2, b"\xff"),))),
     drawn(cluster_requests.SplitCheckRequest),
+    drawn(cluster_requests.CountRowsRequest),
     drawn(cluster_requests.CancelSplitRequest),
     drawn(cluster_requests.ShowSplitRequest),
     drawn(cluster_requests.InventoryRequest),

@@ -39,6 +39,8 @@ def plan_split(
         is_forced=request.force,
         request_id=request.request_id,
     )
+    if split.partitions == settings.partitions and split.hash_tags != settings.hash_tags:
+        raise InvalidRequest(f"keyspace {keyspace.name} has that many partitions: change its hash tags without them")
     is_new = split.partitions != settings.partitions and not _is_repetition(state, split)
     refusals: list[str] = []
     if is_new:

@@ -1,0 +1,40 @@
+"""Shows the progress of a split until its switch."""
+
+import time
+from typing import TYPE_CHECKING
+
+from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.plan_view import STALLED_S, Bar, Progress, progress_display
+from kvstore.core.errors import ChangeIncomplete
+
+if TYPE_CHECKING:
+    from kvstore.placement.split import SplitProgress
+
+INTERRUPTED = 130
+
+
+def follow_split(context: Context, started: "SplitProgress") -> None:
+    """Return at the switch. Raises SplitCancelled, or CommandRefused after Ctrl-C and after --timeout."""
+    rows = 0
+    advanced_at = time.monotonic()
+    try:
+        with progress_display(context) as show:
+            for progress in context.client.splits.follow(started, timeout=context.settings.timeout):
+                if progress.rows_copied != rows:
+                    rows = progress.rows_copied
+                    advanced_at = time.monotonic()
+                is_stalled = time.monotonic() - advanced_at >= STALLED_S
+                bar = Bar(progress.copied_share, progress.activity)
+                show(Progress(bar, milestone=progress.split, stalls=progress.waits_for if is_stalled else ()))
+    except KeyboardInterrupt:
+        message = "interrupted: the split continues in the cluster"
+        raise CommandRefused(message, next_steps(started.name, started.split.partitions), INTERRUPTED) from None
+    except ChangeIncomplete as error:
+        raise CommandRefused(str(error), next_steps(started.name, started.split.partitions), error.exit_code) from None
+
+
+def next_steps(name: str, partitions: int) -> str:
+    return (
+        f"follow it: kvstore keyspace alter {name} --partitions {partitions}\n"
+        f"  cancel it: kvstore keyspace cancel-split {name}"
+    )
