@@ -127,7 +127,7 @@ def test_children_recover_on_a_disk_that_has_missed_two_splits(mode, disk):
 
 @pytest.mark.detects("unsealed-children-recover", "seals-name-their-attempt")
 def test_the_seal_of_an_earlier_attempt_is_not_used_even_if_no_peer_detects_the_older_disk():
-    with SplittingCluster("leaderless") as cluster:
+    with SplittingCluster("leaderless", settings=RARE_FLUSHES) as cluster:
         cluster.pause_repair()
         name = cluster.follower
         machine = cluster.machines[name]

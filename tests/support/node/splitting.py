@@ -101,7 +101,6 @@ class SplittingCluster(SimCluster):
     def check(self):
         """Check the values, that each replica has exactly its keys, and that nothing of the split is left."""
         self.wait_until_clean()
-        assert dict(self.client().scan()) == self.values
         keyspace = self.keyspace
         for number, partition in enumerate(keyspace.partitions):
             expected = {key for key in self.values if keyspace.partitions_of([key]) == [number]}
@@ -109,6 +108,7 @@ class SplittingCluster(SimCluster):
                 state = self.machines[name].node.replicas.causal_partition(partition.group).state
                 records, _ = state.page(b"", b"", 0, 1 << 30)
                 assert {key for key, _ in records if state.known(key).values} == expected, (name, number)
+        assert dict(self.client().scan()) == self.values
 
     def wait_until_clean(self):
         for _ in range(120):
