@@ -126,6 +126,8 @@ class MultileaderPartition(CausalPartition):
         """
         self.state: MultileaderState = MultileaderState(self._engine, group_metadata.data_id, settings.policy)
         log = open_log(self._engine, partition_id, Index(group_metadata.log_start.index), self.state)
+        self._is_new_child = log.last > 0 and not log.step.actor
+        """Whether the log has only the entry of a split. No peer can have writes of the actor that is drawn now."""
         self._clock.observe(Stamp(max(self.state.stamp, group_metadata.collected_stamp)))
         observe_clocks(self._clock, self.replica_set.change)
         self.replica: MultileaderReplica = MultileaderReplica(
@@ -294,7 +296,8 @@ class MultileaderPartition(CausalPartition):
         return [
             peer
             for peer, link in self.replica.links.items()
-            if link.offline_relation is None and not (link.ever_sent_vector and self._liveness.has_checked_disk(peer))
+            if link.offline_relation is None
+            and not ((link.ever_sent_vector or self._is_new_child) and self._liveness.has_checked_disk(peer))
         ]
 
     def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: WriteBatch, deadline: Millis) -> None:

@@ -1,6 +1,6 @@
 """Takes the replicas of a node through the stages of a split, and reports to the leader of the metadata group.
 
-    COPYING  It copies a slice at a time. Then the replicas of each parent exchange their differences.
+    COPYING  It copies a slice at a time. Then the replicas of each parent exchange their differences, and flush.
     FENCED   The parents refuse clients. They finish their open requests, replicate, and flush.
     SEALING  A parent that has flushed everything is sealed: it applies nothing more, and its children are complete.
 
@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import NEVER, GroupId, Millis
+from kvstore.core.ids import NEVER, Millis
 from kvstore.node.members.identity import Identity
 from kvstore.node.members.report_sender import ReportSender
 from kvstore.node.members.split_check import SplitCheck
@@ -30,7 +30,6 @@ from kvstore.node.storage.pacer import SlicePacer
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.split import ParentReport, Split, SplitStage
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.split_records import SplitPosition
 
 SLICE_PIECES: Final = 10
 """A slice of the copy has as many rows as this number of the pieces in which flushes are built."""
@@ -67,8 +66,8 @@ class SplitMember:
         self._pacer = SlicePacer(NEVER)
         self._ticket = 0
         """Of the latest rows that were written here."""
-        self._reconciled: dict[GroupId, SplitPosition] = {}
-        """When each parent last began to exchange its differences."""
+        self._idle_in: Split | None = None
+        """The stage in which the last step had nothing to write. Without a fence, the next can wait for a timer."""
         self._reported: SplitReport | None = None
         self._failures: dict[int, str] = {}
         """Why the copy cannot continue, by the number of the split."""
@@ -76,13 +75,16 @@ class SplitMember:
 
     def step(self, out: StepOutput, *, is_heartbeat: bool) -> None:
         """Do the next piece of work. One write is on its way to the disk at a time."""
+        split = self._replicas.split
+        is_due = is_heartbeat or out.now.monotonic >= self.wake_at
+        if split is not None and split is self._idle_in and not split.is_pausing and not is_due:
+            return
         self.wake_at = NEVER
         if not self._pending_writes.are_rows_written(self._ticket):
             return
         self._pacer.end_slice(out.now.monotonic)
         rows = DiskBatch(urgent=True)
         self._remove_ended(rows)
-        split = self._replicas.split
         if split is not None and (keyspace := self._replicas.metadata.keyspaces.by_id(split.keyspace)) is not None:
             parents = list(self._follow(rows, split, keyspace))
             # The record of a new copy is written first. Then all flushes that were not mirrored are on disk, too.
@@ -90,8 +92,8 @@ class SplitMember:
                 self._reconcile(out, split, parents)
                 self._report(out, self._build_report(out, split, keyspace, parents), is_heartbeat)
                 self._backfill(out.now.monotonic, rows, split, [parent.copy for parent in parents])
-            if split.stage >= SplitStage.FENCED:
-                self._flush_and_seal(rows, split, parents)
+            self._flush_and_seal(rows, split, parents)
+        self._idle_in = None if rows else split
         if rows:
             out.rows.extend(rows)
             self._ticket = self._pending_writes.next_rows
@@ -154,19 +156,20 @@ class SplitMember:
     def _reconcile(self, out: StepOutput, split: Split, parents: list[_Parent]) -> None:
         """Let each parent exchange its differences once after the copy, and once behind the fence."""
         for replica, copy in parents:
-            if split.stage == SplitStage.SEALING or self._reconciled.get(replica.group) == copy.record.position:
+            if split.stage == SplitStage.SEALING or copy.reconciled_at is not None:
                 continue
             if copy.is_backfilled and (split.stage == SplitStage.COPYING or agreement.is_quiet(replica)):
-                self._reconciled[replica.group] = copy.record.position
+                copy.reconciled_at = replica.state.applied.index
                 self._replicas.touch(replica.group)
                 agreement.reconcile(out, replica)
 
     def _flush_and_seal(self, rows: DiskBatch, split: Split, parents: list[_Parent]) -> None:
+        """Flush the copied parents all the time, so that little is left for the pause. Seal them at its end."""
         for replica, copy in parents:
             if replica.is_sealed or not copy.is_backfilled:
                 continue
             if replica.state.needs_flush or replica.state.is_flushing:
-                self._flush_scheduler.flush_now(replica, is_urgent=True)
+                self._flush_scheduler.flush_now(replica, is_urgent=split.is_pausing)
             elif split.stage == SplitStage.SEALING and agreement.is_quiet(replica):
                 copy.seal(rows, agreement.seal_of(replica), replica.state.stamp)
                 self._apply_fence(replica)
@@ -205,7 +208,8 @@ def _report_of(parent: _Parent, stage: SplitStage) -> ParentReport:
     if stage == SplitStage.FENCED and copy.is_backfilled and agreement.is_quiet(replica):
         seal = agreement.seal_of(replica)
     if stage == SplitStage.COPYING:
-        is_done = copy.is_backfilled and agreement.is_intact(replica) and agreement.is_close_to_peers(replica)
+        has_flushed = copy.reconciled_at is not None and replica.state.flushed.index >= copy.reconciled_at
+        is_done = has_flushed and agreement.is_intact(replica) and agreement.is_close_to_peers(replica)
     else:
         is_done = seal is not None
     return ParentReport(replica.group, is_done, copy.record.rows_copied, copy.rows_total, seal.digest if seal else b"")

@@ -40,6 +40,8 @@ class ParentCopy:
         self._counting = self._count()
         self._rows_counted = 0
         self.is_counted = self.is_backfilled
+        self.reconciled_at: int | None = None
+        """The end of the parent's log when it began to exchange its differences in this stage; None: not yet."""
 
     @property
     def is_backfilled(self) -> bool:
@@ -106,6 +108,7 @@ class ParentCopy:
 
     def advance(self, batch: DiskBatch, position: SplitPosition) -> None:
         """Enter a later stage or attempt. The seal of an earlier attempt is void."""
+        self.reconciled_at = None
         self.store(batch, replace(self.record, position=position, seal=None))
 
     def seal(self, batch: DiskBatch, seal: SplitSeal, stamp: int) -> None:
