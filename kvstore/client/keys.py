@@ -117,7 +117,7 @@ def context_of(route: Route, key: bytes, token: Token) -> bytes:
 
 
 def is_newer_than(route: Route, context: Token) -> bool:
-    """Return whether a context may be from a split that this client has not heard of. Raises InvalidRequest."""
+    """Return whether a context may be from a split that is newer than the route. Raises InvalidRequest."""
     if not route.is_causal:
         return False
     version = context if isinstance(context, CausalVersion) else version_of(context, "context")
