@@ -7,6 +7,7 @@ from chaos.schedules import ScheduledFault
 from kvstore.sim.faults import (
     AddNode,
     BitRot,
+    CancelSplit,
     ClientWeather,
     ClockDrift,
     ClockJump,
@@ -33,6 +34,7 @@ from kvstore.sim.faults import (
     Resume,
     RoomyDisk,
     SlowDisk,
+    SplitKeyspace,
     StallAt,
     Stop,
     Suspend,
@@ -59,6 +61,10 @@ def describe(fault: Fault) -> str:
             return "the network is healed"
         case LeaderTransfer(group=group, to=to):
             return f"the leader of group {group} transfers its leadership" + f" to {to}" * bool(to)
+        case SplitKeyspace(keyspace=keyspace, partitions=partitions, hash_tags=hash_tags):
+            return f"keyspace alter {keyspace} --partitions {partitions}" + " --hash-tags" * hash_tags
+        case CancelSplit(keyspace=keyspace):
+            return f"the split of {keyspace} is cancelled"
         case Heal():
             return "all healed"
         case Crash(nodes=nodes):

@@ -15,7 +15,7 @@ from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.requests.messages import Acks, ReadLevel, ReadRequest, Request, WriteRequest
 from kvstore.sim.cluster import Simulator
-from kvstore.sim.faults import BitRot, Fault, LeaderTransfer, LoseNode, RestoreDisk, Stop, WipeDisk
+from kvstore.sim.faults import BitRot, CancelSplit, Fault, LeaderTransfer, LoseNode, RestoreDisk, Stop, WipeDisk
 from kvstore.sim.scheduler import Micros
 
 REQUEST_TIMEOUT_MS = 1_000
@@ -27,8 +27,8 @@ class ScenarioRequest:
     """A request that a client sends to a node at a chosen moment, without waiting for the response."""
 
     what: str
-    """`read`, `snapshot read` or `write` in mode leader; `churn`: create or delete keyspaces;
-    otherwise a request of the leaderless workload.
+    """`read`, `snapshot read` or `write` in mode leader; `churn`: create or delete keyspaces; `rush`: all clients
+    work at their full rate for a moment; otherwise a request of the leaderless workload.
     """
     node: NodeId = NO_NODE
     key: str = ""
@@ -77,7 +77,7 @@ class FaultRecorder:
     def apply(self, what: Fault | ScenarioRequest) -> None:
         """Apply a fault or send a request now, and record it."""
         at = self._cluster.now - self.began
-        if self._events.is_publishing and isinstance(what, ScenarioRequest | LeaderTransfer | Stop):
+        if self._events.is_publishing and isinstance(what, ScenarioRequest | LeaderTransfer | CancelSplit | Stop):
             at += 1  # a node is in the middle of a step, and receives this after the step
         self.actions.append(RecordedFault(at, what))
         if isinstance(what, ScenarioRequest):
@@ -89,6 +89,8 @@ class FaultRecorder:
         match request.what:
             case "churn":
                 self._traffic.churn()
+            case "rush":
+                self._traffic.rush()
             case "read" | "snapshot read" | "write" if not self._traffic.config.is_causal:
                 machine = self._cluster.machines[request.node]
                 machine.request(self._cluster.new_handle(), _request(request), REQUEST_TIMEOUT_MS, lambda answer: None)

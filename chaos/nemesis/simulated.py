@@ -17,6 +17,7 @@ from chaos.nemesis.members import draw_member_fault
 from chaos.nemesis.moves import CANCELLED_SHARE, draw_move
 from chaos.nemesis.nemesis import FaultInjector, Nemesis, Undo
 from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
+from chaos.nemesis.splits import SplitNemesis
 from chaos.runner.sim_cluster import SimTestbed
 from chaos.scenarios.raft import ScenarioRunner
 from chaos.simulation.checks.invariants import Invariants
@@ -36,6 +37,7 @@ from kvstore.sim.faults import (
     Mend,
     MoveReplicas,
     Pause,
+    ReplaceNode,
     Restart,
     RestoreDisk,
     Resume,
@@ -119,6 +121,9 @@ class SimNemesis(Nemesis):
         self._scenario_runner = ScenarioRunner(
             self._cluster, config, invariants.events, self._limits, traffic, self.recorder
         )
+        self._splits = SplitNemesis(self, traffic, invariants, self._limits)
+        self.is_held = False
+        """Whether drawn faults and changes pause, so that a split can begin or end."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._trigger_ends_at: Micros = 0
         self._trigger_subscription = 0
@@ -134,6 +139,8 @@ class SimNemesis(Nemesis):
             self.start(self._move_replicas())
         if self._config.member_pause_ms:
             self.start(self._change_members())
+        if self._config.partitions_max:
+            self.start(self._splits.run())
 
     def stop(self) -> None:
         """Inject nothing more, and undo nothing."""
@@ -154,15 +161,18 @@ class SimNemesis(Nemesis):
         found = {group: self._cluster.leader_of(group) for group in (METADATA_GROUP, *groups)}
         return {group: leader for group, leader in found.items() if leader is not None}
 
-    async def observe(self) -> ClusterState:
+    def _usual_conditions(self) -> Conditions:
         settings = self._config.cluster
-        usual = Conditions(
+        return Conditions(
             settings.network,
             self._config.load.behavior.network,
             settings.fsync_us,
             dict(zip(self._cluster.names, settings.clock_rates, strict=False)),
         )
-        rates = clock_rate_bounds(settings.raft.clock_drift_percent)
+
+    async def observe(self) -> ClusterState:
+        usual = self._usual_conditions()
+        rates = clock_rate_bounds(self._config.cluster.raft.clock_drift_percent)
         return ClusterState(self._cluster.names, await self._find_leaders(), self.rng, usual, rates, HOLD_SHARE)
 
     # --- faults -------------------------------------------------------------------------------------------------------
@@ -198,6 +208,17 @@ class SimNemesis(Nemesis):
         self.recorder.inject(fault)
         undo = counterpart(fault, state.usual)
         return None if undo is None else lambda: self.undo(undo)
+
+    def inject_for(self, fault: Fault, seconds: float) -> None:
+        """Inject a fault at once, and undo it after this time."""
+
+        async def undo_later(undo: Fault) -> None:
+            await asyncio.sleep(seconds)
+            await self.undo(undo)
+
+        self.recorder.inject(fault)
+        if (undo := counterpart(fault, self._usual_conditions())) is not None:
+            self.start(undo_later(undo))
 
     async def undo(self, *faults: Fault) -> None:
         """Undo faults. Several nodes restart all at once, or one after the other in random order: the first may have
@@ -252,6 +273,9 @@ class SimNemesis(Nemesis):
             self.recorder.inject(Restart((copied,)))
 
     def may_inject(self) -> bool:
+        return self.is_rollback_noticed() and not self.is_held
+
+    def is_rollback_noticed(self) -> bool:
         """Return whether the node whose disk went back has noticed it."""
         if self._rolled_back is not None:
             node, incarnation = self._rolled_back
@@ -267,7 +291,7 @@ class SimNemesis(Nemesis):
         while True:
             await asyncio.sleep(rng.expovariate(1 / pause_s))
             move = self._draw_move(rng)
-            if move is None:
+            if move is None or self.is_held:
                 continue
             self.recorder.inject(move)
             if rng.random() < CANCELLED_SHARE:
@@ -305,7 +329,7 @@ class SimNemesis(Nemesis):
             fault = draw_member_fault(rng, members_of(self._cluster, ring), config.keyspace.replicas)
             if isinstance(fault, LoseNode) and not (self.may_inject() and self._limits.may_lose(fault.node)):
                 continue
-            if fault is not None:
+            if fault is not None and (isinstance(fault, ReplaceNode) or not self.is_held):
                 self.recorder.inject(fault)
 
     # --- triggers -----------------------------------------------------------------------------------------------------

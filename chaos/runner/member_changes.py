@@ -15,7 +15,7 @@ from kvstore.core.errors import KvError, NotYetAvailable
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.placement.cluster_plan import ClusterPlan
 from kvstore.placement.nodes import MembershipState
-from kvstore.sim.faults import LoseNode, MemberFault, MoveReplicas
+from kvstore.sim.faults import LoseNode, MemberFault, MoveReplicas, SplitFault
 
 if TYPE_CHECKING:
     from chaos.runner.run import Run
@@ -39,7 +39,7 @@ class MemberChanges:
 
     @property
     def has_any(self) -> bool:
-        return any(isinstance(each.fault, MemberFault) for each in self._run.injector.injected)
+        return any(isinstance(each.fault, MemberFault | SplitFault) for each in self._run.injector.injected)
 
     async def move_replicas(self, seconds: float) -> None:
         """Change the replicas of the workload's partitions and the voters of group 0, during this time."""

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
+from math import log2
 from random import Random
 from typing import Final
 
@@ -17,13 +18,14 @@ from chaos.runner.cluster_state import is_healthy, wait_converged
 from chaos.runner.member_changes import MemberChanges
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
+from chaos.runner.splits import count_partitions
 from chaos.runner.synchronous_worker import SynchronousWorker
 from chaos.schedules import ScheduledFault
 from chaos.workloads.workload import LEADER, READER, Workload, check_leaders_agree
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError, NotReady
 from kvstore.core.ids import NodeId
-from kvstore.sim.faults import Heal
+from kvstore.sim.faults import Heal, SplitKeyspace
 
 QUIET_PHASE_S: Final = 3.0
 """Seconds for which clients continue after the healing, so that no earlier request is still under way."""
@@ -74,6 +76,8 @@ class Run:
     """A client that only reads the cluster's status."""
     member_changes: MemberChanges = field(init=False)
     hand_overs: int = 0
+    doublings: int = 0
+    """How often splits have doubled the partitions of the keyspace."""
     _changes_end: Verdict | None = None
     _pausing: asyncio.Lock = field(default_factory=asyncio.Lock)
     _readiness: Verdict = field(default_factory=lambda: Verdict(Answer.VALID))
@@ -124,6 +128,9 @@ class Run:
                 for each in (reader, *others):
                     await workload.finish(each)
             history = await resolve(workload, reader.db, self.calls)
+            if any(isinstance(each.fault, SplitKeyspace) for each in self.injector.injected):
+                with suppress(KvError):  # the checks report a cluster that does not answer
+                    self.doublings = int(log2(await count_partitions(self.observer, keyspace) / workload.partitions))
         seen = (
             CheckResult(check=CHECK_SERVING, verdict=self._readiness),
             CheckResult(check="all replicas have everything in the end", verdict=verdict),

@@ -14,11 +14,13 @@ from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import leaders
 from chaos.runner.run import Run, RunResult
+from chaos.runner.splits import keep_splitting
 from chaos.schedules import Schedule
 from chaos.workloads.registry import kind_for
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
+from chaos.workloads.workload import PARTITIONS as USUAL_PARTITIONS
 from kvstore.sim.catalog import FAULTS, NETWORK_FAULTS, PARTITIONS, Choice, parse_choices
-from kvstore.sim.faults import MemberFault, MoveReplicas
+from kvstore.sim.faults import MemberFault, MoveReplicas, SplitKeyspace
 
 SEARCH_TIMEOUT_S: Final = 60.0
 """Limit in real time, for all searches of a run together."""
@@ -43,6 +45,7 @@ MODIFIERS: Final = {
     "hand-over": "partitions move between Raft groups all the time, beside the other faults; mode leader only",
     "move": "replicas move to other nodes all the time, beside the other faults",
     "members": "nodes join, leave, are drained, and are lost and replaced, beside the other faults",
+    "split": "the keyspace grows from 1 to 16 partitions, beside the other faults; not in mode leader",
     "small-limits": "a new cluster has short logs and small files, so it sends snapshots and its data files grow",
 }
 """Names of `--nemesis` that are not drawn."""
@@ -83,6 +86,10 @@ class RunPlan:
             raise ValueError("nodes of another revision cannot break a rule: use either --previous or --broken")
         if self.hands_over and self.mode != LEADER:
             raise ValueError(f"mode {self.mode} has no Raft groups between which partitions could be handed over")
+        if self.splits and self.mode == LEADER:
+            raise ValueError("keyspaces of mode leader cannot be split: use --mode leaderless or multileader")
+        if self.splits and self.previous:
+            raise ValueError("nodes of a release cannot split a keyspace: leave out `split` or --previous")
         if self._has("members") and (self.below_tcp or self.previous):
             raise ValueError("nodes cannot join with --below-tcp or --previous: leave out `members`")
         if not self.choices and not any(map(self._has, MODIFIERS)) and self.faults != "none":
@@ -115,6 +122,12 @@ class RunPlan:
         return self._has("hand-over")
 
     @property
+    def splits(self) -> bool:
+        if self.schedule is None:
+            return self._has("split")
+        return any(isinstance(each.fault, SplitKeyspace) for each in self.schedule.faults)
+
+    @property
     def repeats_requests(self) -> bool:
         """Whether the network between clients and nodes may repeat messages."""
         return any(name in ("client-duplicate", "client-storm") for choice in self.choices for name in choice)
@@ -142,6 +155,7 @@ class RunPlan:
             Random(f"{self.seed} workload"),
             restarts_nodes=restarts,
             has_older_nodes=bool(self.previous),
+            partitions=1 if self.splits else USUAL_PARTITIONS,
         )
         return kind_for(self.workload, self.mode)(config)
 
@@ -167,6 +181,9 @@ class RunPlan:
                 tasks.create_task(run.member_changes.move_replicas(self.seconds))
             if self._has("members"):
                 tasks.create_task(run.member_changes.change_members(self.seconds))
+            if self.splits:
+                keyspace = run.workload.keyspace
+                tasks.create_task(keep_splitting(run.injector, run.observer, keyspace, self.seed, self.seconds))
             await nemesis.run(self.seconds)
 
     def _count_faults(self, run: Run) -> dict[str, int]:
@@ -177,7 +194,7 @@ class RunPlan:
         counts = {name: sum(run.injector.kinds[kind] for kind in parse_choices([name])[0]) for name in names}
         changes = [each.fault for each in run.injector.injected if isinstance(each.fault, MemberFault)]
         moves = sum(isinstance(change, MoveReplicas) for change in changes)
-        beside = {"hand-over": run.hand_overs, "move": moves, "members": len(changes) - moves}
+        beside = {"hand-over": run.hand_overs, "move": moves, "members": len(changes) - moves, "split": run.doublings}
         return counts | {name: count for name, count in beside.items() if self._has(name)}
 
     def to_recording(self, run: Run, result: RunResult, began_at: float) -> Recording:

@@ -151,7 +151,7 @@ class Shrinker:
     def _keep(self, case: Case, run: SimulationRun) -> None:
         """Make this the current case, without the actions after its end."""
         duration = run.report.seconds - run.nemesis.recorder.began / SECOND
-        if duration < case.seconds:
+        if duration < case.seconds and not run.traffic.closed:
             self._needs_final_phase = False
             case = replace(
                 case,

@@ -49,6 +49,8 @@ CHAINS: Final[dict[str, list[dict[str, Any]]]] = {
 }
 """The settings that a seed draws from, for the chain of each mode."""
 FAULTS: Final = ("kill", "kill all", "cut", "pause", "leader", "hand over", "move", "join")
+SPLIT_SHARE: Final = 0.4
+"""Share of the seeds in which the leaderless and the multileader keyspace are split."""
 OUTAGE_FAULTS_MAX: Final = 8
 """Only the first faults may kill all nodes: a backup begins again after that, and would never end."""
 SKEW_MS: Final = 150
@@ -72,12 +74,14 @@ class BackupReport:
     kinds: list[str] = field(default_factory=list)
     """For each backup: full, incremental, or failed."""
     faults: int = 0
+    splits: int = 0
     states: int = 0
     """Those that were checked."""
     writes: int = 0
 
     def __str__(self) -> str:
         counts = f"{self.writes} writes, {self.faults} faults, backups {' '.join(self.kinds)}, {self.states} states"
+        counts += f", {self.splits} splits" * bool(self.splits)
         return "\n  ".join(
             [f"seed {self.seed}: {'FAILED' if self.violations else 'ok'}: {counts}", *self.violations[:3]]
         )
@@ -109,7 +113,9 @@ class Chain:
             self.operations[-1] = self.operations[-1]._replace(acknowledged=_now())
             await asyncio.sleep(self._rng.uniform(0.002, 0.04))
 
-    def check(self, found: dict[bytes, list[bytes]], instant: float, skew_s: float, *, has_all: bool) -> Iterator[str]:
+    def check(
+        self, found: dict[bytes, list[bytes]], instant: float, skew_s: float, partitions: int, *, has_all: bool
+    ) -> Iterator[str]:
         """Yield the violations of a restored state. `has_all`: all replicas could be read."""
         numbers = {key: _numbers_in(values) for key, values in found.items()}
         ahead_s = skew_s and skew_s + AHEAD_MS / 1000  # a new leader with a slow clock skips to the closed timestamp
@@ -119,7 +125,7 @@ class Chain:
             least = 0
         scopes: dict[object, set[bytes]] = {}
         for key in sorted({each.key for each in self.operations} | set(found)):
-            scope: object = partition_of(key, PARTITIONS, hash_tags=False) if skew_s or not has_all else None
+            scope: object = partition_of(key, partitions, hash_tags=False) if skew_s or not has_all else None
             scopes.setdefault(key if self.mode == "leaderless" and scope is not None else scope, set()).add(key)
         for keys in scopes.values():
             restored = {key: numbers[key] for key in keys if key in numbers}
@@ -180,6 +186,9 @@ class BackupSimulation:
         for chain in self.chains:
             space = cluster.async_client(timeout=PATIENCE_S).keyspace(chain.mode)
             works.append(chain.write(space, lambda: self._is_running))
+        split_rng = Random(f"backup splits {self.report.seed}")
+        if split_rng.random() < SPLIT_SHARE:
+            works.append(self._split(db, split_rng))
         await asyncio.gather(self._back_up(db), self._inject_faults(db), *works)
         self.report.writes += sum(len(chain.operations) for chain in self.chains)
 
@@ -212,6 +221,16 @@ class BackupSimulation:
                 self.backups.append(info)
                 self.report.kinds.append("incremental" if info.parent else "full")
         self._is_running = False
+
+    async def _split(self, db: AsyncClient, rng: Random) -> None:
+        """Split each of the two keyspaces once, during or between the backups."""
+        left = rng.sample(("leaderless", "multileader"), 2)
+        while left and self._is_running:
+            await asyncio.sleep(rng.uniform(0.2, 4))
+            with suppress(KvError):
+                await db.alter_keyspace(left[-1], partitions=2 * PARTITIONS, timeout=10)
+                left.pop()
+                self.report.splits += 1
 
     async def _inject_faults(self, db: AsyncClient) -> None:
         cluster, rng = self._cluster, Random(self._rng.getrandbits(64))
@@ -252,11 +271,15 @@ class BackupSimulation:
     def check(self, info: BackupInfo, instant_ms: int, state: State) -> None:
         """Check the state of a backup as of an instant."""
         self.report.states += 1
+        manifest = Catalog(open_target(self._target)).get(info.name)
+        partitions = {keyspace.name: len(keyspace.partitions) for keyspace in manifest.keyspaces}
         total = sum(int(crdt.to_plain_value(values[0])) for name in BANKS for values in state[name].values())
         violations = [f"bank: the total is {total}, not 0"] if total else []
         for chain in self.chains:
             has_all = not any(warning.startswith(f"{chain.mode}:") for warning in info.warnings)
-            violations += chain.check(state[chain.mode], instant_ms / 1000, self.skew_s, has_all=has_all)
+            violations += chain.check(
+                state[chain.mode], instant_ms / 1000, self.skew_s, partitions[chain.mode], has_all=has_all
+            )
         self.report.violations += [f"{violation} ({info.name} at {instant_ms})" for violation in violations]
 
 

@@ -181,6 +181,8 @@ class Total:
         self.broken: list[Report] = []
         self.faults: Counter[str] = Counter()
         self.changes: Counter[str] = Counter()
+        self.splits: Counter[str] = Counter()
+        self.seeds_with_switch = 0
         self.frames: Counter[str] = Counter()
         self.outcomes: Counter[str] = Counter()
         self.excused: Counter[str] = Counter()
@@ -195,6 +197,8 @@ class Total:
         self.virtual += report.seconds
         self.faults += report.faults
         self.changes += report.changes
+        self.splits += report.splits
+        self.seeds_with_switch += report.splits["switched"] > 0
         self.frames += report.frames
         self.outcomes += report.outcomes
         self.excused += report.excused
@@ -217,6 +221,9 @@ class Total:
         click.echo(f"faults: {_counted(self.faults)}")
         if self.changes:
             click.echo(f"changes: {_counted(self.changes)}")
+        if self.faults["SplitKeyspace"]:
+            counts = ", ".join(f"{self.splits[name]} {name}" for name in ("begun", "switched", "retried", "cancelled"))
+            click.echo(f"splits under load: {counts}; {self.seeds_with_switch} of {self.seeds} seeds had a switch")
         click.echo(f"frames: {_counted(self.frames)}")
         click.echo(f"calls: {_counted(self.outcomes)}")
         click.echo(excused_line(self.excused))

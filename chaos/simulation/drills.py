@@ -54,11 +54,11 @@ NEAR_LINK: Final = NetworkFaults(delay_us_min=5 * MILLI, delay_us_max=5 * MILLI)
 
 
 def run_drill(testbed: SimTestbed, config: RunConfig) -> None:
-    """Run a drill of the mode, in some runs. Raises Violation."""
+    """Run a drill of the mode, in some runs without splits. Raises Violation."""
     cluster = testbed.cluster
     rng = cluster.streams.stream("drill")
     drills = _drills_for(config)
-    if not drills or rng.random() >= DRILL_SHARE:
+    if not drills or config.partitions_max or rng.random() >= DRILL_SHARE:
         return
     if len(_partition(testbed).replicas) < REPLICAS_MIN:
         return

@@ -38,6 +38,7 @@ from chaos.simulation.config.run_config import (
     with_watchers,
 )
 from chaos.simulation.config.slowness_config import with_slowness
+from chaos.simulation.config.split_config import with_hash_tags, with_splits
 from chaos.simulation.config.transaction_config import draw_transaction_config
 from chaos.simulation.drills import run_drill
 from chaos.simulation.traffic import Traffic, tolerates_repeats
@@ -48,6 +49,8 @@ from kvstore.sim.machine import NodeFailed
 from kvstore.sim.scheduler import MILLI, SECOND, Trace
 
 SETUP_SECONDS = 60
+AFTER_LAST_SPLIT = 2 * SECOND
+"""For how long faults and clients go on after the last split of a run."""
 GENERAL_PATH_SHARE = 0.3
 """The share of the nodes whose state machines take no shortcuts for puts."""
 
@@ -72,6 +75,8 @@ class Report:
     hand_overs: int = 0
     changes: Counter[str] = field(default_factory=Counter)
     """Changes of replicas and members, by how they ended."""
+    splits: Counter[str] = field(default_factory=Counter)
+    """How many splits were begun, retried, switched and cancelled before the faults ended."""
     unchecked: int = 0
     """Number of histories that the checker could not decide within its limits."""
     excused: Counter[str] = field(default_factory=Counter)
@@ -109,14 +114,14 @@ class SimulationRun:
         }
         self.cluster.client_network.set_conditions(ClientWeather(config.load.behavior.network))
         self.testbed = SimTestbed(self.cluster)
-        self.traffic = Traffic(self.testbed, config)
+        self.traffic = Traffic(self.testbed, config, self.invariants.placement)
         self.final_checks: FinalChecks = make_final_checks(config, self.traffic, self.invariants)
         self.nemesis: FaultSource = (
             SimNemesis(self.testbed, config, self.invariants, self.traffic)
             if faults is None
             else FaultReplayer(self.cluster, self.traffic, self.invariants.events, faults)
         )
-        self.report = Report(config.seed)
+        self.report = Report(config.seed, splits=self.invariants.placement.splits.counts)
 
     def execute(self, seconds: float, *, ending: bool = True) -> Report:
         """Run the cluster; without the final checks (`ending`), only until the faults end.
@@ -154,13 +159,19 @@ class SimulationRun:
         if before_upgrade:
             self.testbed.run_for(before_upgrade)
         format_levels.NEWEST_LEVEL = self.config.newest_level
-        self.testbed.run_for(round(seconds * SECOND) - before_upgrade)
+        ends_early = self._are_splits_over if self.config.partitions_max else None
+        self.testbed.run_for(round(seconds * SECOND) - before_upgrade, ends_early)
         nemesis.stop()
+        self.report.splits = +self.report.splits  # later ones have no load
         if not ending:
             return
         self.final_checks.run()
         self.report.unchecked = traffic.check_history()
         run_drill(self.testbed, self.config)
+
+    def _are_splits_over(self) -> bool:
+        is_quiet = self.cluster.now > self.invariants.placement.splits.changed_at + AFTER_LAST_SPLIT
+        return is_quiet and not self.traffic.needs_split
 
     def _fill(self, report: Report) -> None:
         cluster = self.cluster
@@ -195,9 +206,15 @@ DRAW_FUNCTIONS = {
     "crdt": draw_crdt_config,
     "merge": draw_merge_function_config,
     "transactions": draw_transaction_config,
+    "tags": draw_config,
+    "split-leaderless": draw_leaderless_config,
+    "split-multileader": draw_multileader_config,
+    "split-crdt": draw_crdt_config,
+    "split-merge": draw_merge_function_config,
 }
 """By the values of `--mode`: the function that draws a seed's configuration. `crdt` and `merge` are keyspaces of
-merged values, by type or by a function; `transactions` is mode leader with transactions only.
+merged values, by type or by a function; `transactions` is mode leader with transactions only, and `tags` with hash
+tags. With `split-`, the keyspace is split in every run.
 """
 
 
@@ -208,7 +225,10 @@ def config_of(seed: int, mode: str) -> RunConfig:
         behavior = replace(config.load.behavior, repeat_per_mille=0)
         config = replace(config, load=replace(config.load, behavior=behavior))
     config = with_level(with_rollbacks(with_suspensions(with_deferred_appends(config))))
-    return with_alterations(with_moves(with_slowness(config)))
+    config = with_alterations(with_moves(with_slowness(config)))
+    if mode.startswith("split-"):
+        return with_splits(config)
+    return with_hash_tags(config) if mode == "tags" else config
 
 
 def run_seed(

@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
+from functools import cache
 from typing import Any, Final
 
 from msgspec import structs
@@ -17,6 +18,7 @@ from chaos.runner.resolve_unknown import resolve
 from chaos.runner.retry_log import RetryLog
 from chaos.runner.sim_cluster import PinnedTransport, SimTestbed
 from chaos.simulation.alterations import keep_altering
+from chaos.simulation.checks.membership_invariants import PlacementHistory
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from chaos.simulation.cross_keyspace import CrossKeyspaceCommits
@@ -28,19 +30,42 @@ from chaos.workloads.merge_function import Lists
 from chaos.workloads.register import EXPIRY_PROCESS, Registers
 from chaos.workloads.session import Sessions
 from chaos.workloads.transactions import Appends
+from chaos.workloads.watch import Watches
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from kvstore.client.aio.client import AsyncClient
-from kvstore.core.errors import Corruption, KvError
+from kvstore.core.errors import (
+    ClockTooFarAhead,
+    Corruption,
+    DeadlineExceeded,
+    FeedCompacted,
+    KvError,
+    NotFound,
+    OutcomeUnknown,
+    Overloaded,
+    SiblingsExceeded,
+    StorageFull,
+    Unavailable,
+)
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.session_token import UNKNOWN_WRITES
 from kvstore.node.requests.messages import HandOverRequest
 from kvstore.placement.keyspaces import Keyspace, Settings
-from kvstore.sim.scheduler import SECOND
+from kvstore.sim.scheduler import MILLI, SECOND, Micros
 
 NEVER_VALID_ERRORS: Final = (
     "InvalidRequest", "MalformedFrame", "WrongPartition", "UnknownKeyspace", "Corruption", "ConflictError", "WrongType",
 )  # fmt: skip
 """Errors that a valid request must never receive."""
+ERRORS_BESIDE_SPLITS: Final = (
+    Unavailable, DeadlineExceeded, OutcomeUnknown, FeedCompacted,
+    NotFound, Overloaded, SiblingsExceeded, StorageFull, ClockTooFarAhead,
+)  # fmt: skip
+"""The only errors in runs with splits. A split may cause those of the first line; the others have other causes."""
+REPEAT_SPLITS_UNTIL: Final = 8 * SECOND
+RUSH: Final = 250 * MILLI
+"""For how long clients work at their full rate after each stage of a split."""
+SHARE_BETWEEN_SPLITS: Final = 0.1
+"""The share of that rate at other times, which the runs without splits cover."""
 QUIET_KEYS: Final = ("quiet0", "quiet1", "quiet2", "quiet3")
 """Keys that only scenarios write, so that a delete can be the last write."""
 READER_TIMEOUT_S: Final = 0.3
@@ -72,15 +97,14 @@ def tolerates_repeats(config: RunConfig) -> bool:
 class Traffic:
     """All clients of a run."""
 
-    def __init__(self, testbed: SimTestbed, config: RunConfig) -> None:
+    def __init__(self, testbed: SimTestbed, config: RunConfig, placement: PlacementHistory) -> None:
         self.testbed, self.config, self.cluster = testbed, config, testbed.cluster
         self.closed = self.is_set_up = False
-        self.groups: list[GroupId] = []
-        """The groups of the keyspace."""
         self.admin: AsyncClient
         """Creates keyspaces, and sends the requests of the final checks."""
         self._rng = self.cluster.streams.stream("clients")
-        self._keyspace: Keyspace | None = None
+        self._placement = placement
+        self._rushed_at: Micros = 0
         self._churned = self._working = 0
         self._scenario_clients: dict[NodeId, RecordingClient] = {}
         workload_config = WorkloadConfig(
@@ -96,11 +120,13 @@ class Traffic:
         self.repeats_requests = config.load.behavior.repeat_per_mille > 0 or "client-storm" in config.fault_kinds
         self.workloads = [kind(workload_config) for kind in workloads_of(config)]
         self._sessions, self._locks = Sessions(workload_config), Locks(workload_config)
+        self._watches = Watches(workload_config)
+        self.watcher: asyncio.Task[None] | None = None
         self._calls = {
             workload: Calls(
                 testbed.now, HistoryRecorder(), repeats_requests=self.repeats_requests, on_error=self._check_refusal
             )
-            for workload in (*self.workloads, self._sessions, self._locks)
+            for workload in (*self.workloads, self._sessions, self._locks, self._watches)
         }
         self._resolved: dict[Workload, tuple[Operation, ...]] = {}
         self._retries: dict[AsyncClient, RetryLog] = {}
@@ -113,17 +139,34 @@ class Traffic:
         """Create the keyspace, and let the clients work as soon as it exists."""
         self.testbed.loop.spawn(self._set_up())
 
+    @property
+    def keyspace(self) -> Keyspace:
+        """The keyspace, as of its latest split."""
+        assert self._placement.ring is not None, "the keyspace exists"
+        return self._placement.ring.keyspace(KEYSPACE)
+
+    @property
+    def groups(self) -> list[GroupId]:
+        """The groups of the keyspace."""
+        return [partition.group for partition in self.keyspace.partitions] if self.is_set_up else []
+
+    @property
+    def needs_split(self) -> bool:
+        """Whether another split is due, or one has not ended. Late in a run, one switch is enough."""
+        splits = self._placement.splits
+        if splits.running is None and splits.children and self.cluster.now > REPEAT_SPLITS_UNTIL:
+            return False
+        return len(self.groups) < self.config.partitions_max
+
     # --- set-up -------------------------------------------------------------------------------------------------------
 
     async def _set_up(self) -> None:
         self.admin = self._client("admin", self._any_node(), timeout_s=self.config.load.behavior.timeout_ms / 1000)
-        while (keyspace := self._find_keyspace()) is None:
+        while self._find_keyspace() is None:
             with suppress(KvError):
                 await self._create(self.config.keyspace, timeout=CREATE_TIMEOUT_S)
             if self._find_keyspace() is None:
                 await asyncio.sleep(0.1)
-        self._keyspace = keyspace
-        self.groups = sorted(partition.group for partition in keyspace.partitions)
         if not self.config.keeps_default_keyspace:
             self.start(self._drop("default"))
         self.is_set_up = True
@@ -203,7 +246,10 @@ class Traffic:
             self.start(keep_altering(self))
         for number in range(load.watchers):
             client = self._client(f"w{number}", nodes[number % len(nodes)])
-            self.start(self._watch(client, self._rng.choice(("", "", "k", "r1"))))
+            prefixes = ("", "k{t0}", "r{t0}") if load.tags else ("", "", "k", "r1")
+            self.start(self._watch(client, self._rng.choice(prefixes)))
+        if self.config.partitions_max and load.watchers and isinstance(self.workloads[0], CausalRegisters):
+            self.watcher = self.testbed.loop.spawn(self._watch_across_splits())
 
     def _start_work(
         self, workload: Workload, name: str, client: AsyncClient, pause_ms: int, *, is_read_only: bool = False
@@ -228,7 +274,16 @@ class Traffic:
             await asyncio.sleep(me.rng.expovariate(1 / pause_ms) / 1000)
             if self.closed:
                 return
-            await workload.turn(me)
+            if not self._is_between_splits() or me.rng.random() < SHARE_BETWEEN_SPLITS:
+                await workload.turn(me)
+
+    def rush(self) -> None:
+        """Let the clients work at their full rate, because a split is about to begin."""
+        self._rushed_at = self.cluster.now
+
+    def _is_between_splits(self) -> bool:
+        latest = max(self._rushed_at, self._placement.splits.changed_at)
+        return self.config.partitions_max > 0 and self.cluster.now > latest + RUSH
 
     async def _watch(self, client: AsyncClient, prefix: str) -> None:
         """Watch keys, with a new watch now and then that continues from the cursor. The invariants check each feed.
@@ -249,8 +304,22 @@ class Traffic:
                             paused_until = self.testbed.now()
             except (KvError, TimeoutError) as error:
                 if isinstance(error, KvError):
+                    if self.config.partitions_max:
+                        self._check_refusal(error)
                     cursor = ""
                     await asyncio.sleep(0.05)
+
+    async def _watch_across_splits(self) -> None:
+        """Run the workload `watch` beside the others. Its writer begins when its watcher has started."""
+        me = self.recording_client(self._watches, "watcher", self._client("watcher", self._any_node()))
+        writer = self._client("watched", self._any_node())
+        start_writer = cache(lambda: self._start_work(self._watches, "watched", writer, self.config.load.pause_ms))
+        while True:
+            try:
+                await self._watches.run_in_background(me, start_writer)
+            except KvError as error:
+                self._check_refusal(error)
+                await asyncio.sleep(0.05)
 
     async def _hand_over(self) -> None:
         """Ask any node to hand any partition over to the group of any other, until the run is closed."""
@@ -305,8 +374,7 @@ class Traffic:
 
     def group_of(self, key: str) -> GroupId:
         """Return the group that holds a key."""
-        assert self._keyspace is not None, "the keyspace exists"
-        return self._keyspace.partitions[self._keyspace.partition_of(key.encode())].group
+        return self.keyspace.partitions[self.keyspace.partition_of(key.encode())].group
 
     def _check_refusal(self, error: KvError) -> None:
         """Raise Violation if a valid request was refused with an error that it must never receive."""
@@ -314,7 +382,10 @@ class Traffic:
         if isinstance(error, Corruption) and any(machine.flipped_rows for machine in self.cluster.machines.values()):
             self.excused.add(Excused(Reason.DAMAGED_ROW, repr(error.facts.get("key", error))))
             return  # some clients reach only the node with the damaged row; `check_refused_key` checks the key
-        if type(error).__name__ in NEVER_VALID_ERRORS and not is_expected:
+        is_wrong = type(error).__name__ in NEVER_VALID_ERRORS
+        if self.config.partitions_max:
+            is_wrong = not isinstance(error, ERRORS_BESIDE_SPLITS)
+        if is_wrong and not is_expected:
             raise Violation(
                 "valid requests are accepted", f"a valid request was refused: {type(error).__name__}: {error}"
             )
@@ -329,6 +400,12 @@ class Traffic:
     async def resume_sessions(self) -> None:
         """Let every session read again, now that the cluster is healed."""
         await self._sessions.finish(self.recording_client(self._sessions, "last reader", self.admin))
+
+    async def end_watch(self) -> None:
+        """Give the watcher the time to receive all writes, now that the cluster is healed."""
+        assert self.watcher is not None, "the run has a watcher"
+        await self._watches.finish(self.recording_client(self._watches, "last watcher", self.admin))
+        self.watcher.cancel()
 
     async def look_up_unknown(self) -> None:
         """Look up the outcome of every unknown write."""

@@ -81,7 +81,7 @@ class CausalRegisters(Workload):
         """The keys in use."""
         count = self.config.profile.keys or KEYS
         first = self._turns // (count * TURNS_MAX) * count
-        return [f"{PREFIX}{number}" for number in range(first, first + count)]
+        return [self.key_name(PREFIX, number) for number in range(first, first + count)]
 
     async def turn(self, me: RecordingClient) -> None:
         self._turns += 1
@@ -126,9 +126,13 @@ class CausalRegisters(Workload):
         quorum, limit = self.draw_read_quorum(me), me.rng.choice((None, None, 1, 2, 10))
         keys = sorted(self.keys)
         keys = keys[me.rng.randrange(len(keys)) :]
+        prefix = PREFIX
+        if "}" in keys[0] and me.rng.random() < 0.5:  # such a scan asks only the partition of the hash tag
+            prefix = keys[0][: keys[0].index("}") + 1]
+            keys = [key for key in keys if key.startswith(prefix)]
 
         async def scan() -> Sequence[CallResult | KvError]:
-            rows = me.db.scan_records(start=keys[0], end=f"{PREFIX}~", limit=limit, read=quorum or None)
+            rows = me.db.scan_records(start=keys[0], end=f"{prefix}~", limit=limit, read=quorum or None)
             found = [record async for record in rows]
             names = [record.key.decode() for record in found]
             if names != sorted(set(names)) or min(names, default=keys[0]) < keys[0]:
@@ -254,7 +258,7 @@ class CausalRegisters(Workload):
 
     async def finish(self, me: RecordingClient) -> None:
         count = self.config.profile.keys or KEYS
-        keys = (f"{PREFIX}{number}" for number in range((self._turns // (count * TURNS_MAX) + 1) * count))
+        keys = (self.key_name(PREFIX, number) for number in range((self._turns // (count * TURNS_MAX) + 1) * count))
         await read_back(me, keys, self.read_key)
 
     def looked_up_output(self, operation: Operation, written: bool) -> Hashable:

@@ -122,7 +122,7 @@ class Counters(MergedValues):
         return mode == LEADER
 
     def all_keys(self) -> Iterable[str]:
-        return (f"count{number}" for number in range(self.key_count))
+        return (self.key_name("count", number) for number in range(self.key_count))
 
     async def turn(self, me: RecordingClient) -> None:
         key = me.rng.choice(list(self.all_keys()))
@@ -159,7 +159,7 @@ class Sets(MergedValues):
 
     def all_keys(self) -> Iterable[str]:
         count = self.key_count
-        return (f"set{number}" for number in range((self._added // (count * ELEMENTS_MAX) + 1) * count))
+        return (self.key_name("set", number) for number in range((self._added // (count * ELEMENTS_MAX) + 1) * count))
 
     async def turn(self, me: RecordingClient) -> None:
         key = me.rng.choice(list(self.all_keys())[-self.key_count :])

@@ -48,7 +48,7 @@ class Lists(MergedValues):
 
     def all_keys(self) -> Iterable[str]:
         count = self.key_count
-        return (f"list{number}" for number in range((self._added // (count * ELEMENTS_MAX) + 1) * count))
+        return (self.key_name("list", number) for number in range((self._added // (count * ELEMENTS_MAX) + 1) * count))
 
     async def turn(self, me: RecordingClient) -> None:
         kind, key = self.draw_kind(me), me.rng.choice(list(self.all_keys())[-self.key_count :])

@@ -89,12 +89,14 @@ class Registers(Workload):
 
     def _draw_new_keys(self) -> None:
         first, profile = len(self._all_keys), self.config.profile
-        self.keys = [f"r{number}" for number in range(first, first + (profile.keys or KEYS))]
+        self.keys = [self.key_name("r", number) for number in range(first, first + (profile.keys or KEYS))]
         self.pairs = [self._pair(f"p{first}.{number}") for number in range(profile.pairs)]
         self._all_keys += [*self.keys, *(key for pair in self.pairs for key in pair)]
 
     def _pair(self, name: str) -> tuple[str, str]:
         """Return two keys of one partition."""
+        if self.config.profile.tags:
+            return f"{{{name}}}.a", f"{{{name}}}.b"
         one = f"{name}.a"
         others = (f"{name}.b{number}" for number in count())
         return one, next(other for other in others if self._partition_of(other) == self._partition_of(one))

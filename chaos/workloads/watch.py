@@ -8,7 +8,8 @@
 In mode leader a few keys are written repeatedly, and each write is an event of its own. The log keeps far more than a
 watcher is ever behind, so a gap there is suspicious: the missed events cannot be checked. In the other modes a replica
 may receive two writes at once, so each key is written once, and its event may come twice; and a restarted replica has
-lost the events that it had not sent. If no node restarts, a gap is a violation there, however the replicas move.
+lost the events that it had not sent. If no node restarts, a gap is a violation there, however the replicas move,
+and whether or not the keyspace is split.
 """
 
 import asyncio
@@ -66,7 +67,7 @@ class Watches(Workload):
         """Watch the keyspace, and start again if events were lost."""
         while True:
             try:
-                async with me.db.watch() as events:
+                async with me.db.watch(prefix="w") as events:
                     me.record_event("gap" if me.name in self._received else "watch", None, None)
                     self._received[me.name] = set(self._tried)
                     ready()

@@ -34,6 +34,8 @@ class RequestMix:
 
     keys: int = 0
     """Number of keys in use at a time; 0: the usual number of the workload."""
+    tags: int = 0
+    """Number of hash tags that the keys share."""
     pairs: int = 0
     """Number of pairs of keys that are only written together."""
     value_bytes: int = 0
@@ -73,6 +75,8 @@ class WorkloadConfig:
     """Whether R and W of the keyspace change. They continue to overlap, but two read quorums may not."""
     has_older_nodes: bool = False
     """Whether some nodes run an earlier revision, which may not fetch the version that a write replaces."""
+    partitions: int = PARTITIONS
+    """With how many partitions the workload creates its keyspace."""
 
     @property
     def read_quorum(self) -> int:
@@ -137,13 +141,13 @@ class Workload(ABC):
 
     @property
     def partitions(self) -> int:
-        return PARTITIONS if self.config.keyspace is None else self.config.keyspace.partitions
+        return self.config.partitions if self.config.keyspace is None else self.config.keyspace.partitions
 
     @property
     def settings(self) -> Mapping[str, Any]:
         """Settings with which the keyspace is created, except its mode."""
         config = self.config
-        settings = {"partitions": PARTITIONS, "replicas": config.replicas}
+        settings = {"partitions": config.partitions, "replicas": config.replicas}
         quorums = {"read_quorum": config.read_quorum, "write_quorum": config.write_quorum}
         return settings | quorums if config.mode == LEADERLESS else settings
 
@@ -179,6 +183,13 @@ class Workload(ABC):
         return written if operation.kind == "cas" else None
 
     # --- used by turns ------------------------------------------------------------------------------------------------
+
+    def key_name(self, prefix: str, number: int) -> str:
+        """Return the name of a key. In a run with hash tags, two of three keys have one."""
+        tags = self.config.profile.tags
+        if tags and number % 3 != 2:
+            return f"{prefix}{{t{number % tags}}}{number}"
+        return f"{prefix}{number}"
 
     def draw_kind(self, me: RecordingClient) -> str:
         """Draw the kind of the next request."""

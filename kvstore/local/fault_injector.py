@@ -12,6 +12,7 @@ BitRot            one bit of one row in the data file is flipped; only while the
                   process may write to its data
 LeaderTransfer    an administration request
 MemberFault       new processes, and the administration requests of `member_changes.py`
+SplitFault        such requests, too
 all others        the node applies them itself (`injected_faults.py`), also after a restart
 
 The injector sends its requests to nodes with gRPC's synchronous API. That API has its own threads, so it also works
@@ -178,6 +179,10 @@ def inject(cluster: "ProcessCluster", fault: sim_faults.Fault) -> None:
             member_changes.commit(cluster.record.nodes, Replace(node, successor))
         case sim_faults.Drain(node=node) | sim_faults.Undrain(node=node):
             member_changes.drain(cluster.record.nodes, node, is_drained=isinstance(fault, sim_faults.Drain))
+        case sim_faults.SplitKeyspace(keyspace=keyspace, partitions=partitions, hash_tags=hash_tags):
+            member_changes.split(cluster.record.nodes, keyspace, partitions, hash_tags=hash_tags)
+        case sim_faults.CancelSplit(keyspace=keyspace):
+            member_changes.cancel_split(cluster.record.nodes, keyspace)
         case sim_faults.Heal():
             cluster.change_faults(InjectedFaults.heal)
             for name in cluster.nodes:

@@ -1,4 +1,4 @@
-"""Requests that change the members of a real cluster, as faults: each is tried once, and may be refused."""
+"""Requests that change a real cluster, as faults: each is tried once, and may be refused."""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -10,6 +10,7 @@ import msgspec
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.local.cluster_files import NodeRecord
 from kvstore.placement.cluster_plan import ClusterPlan, Leave, Replace
+from kvstore.placement.split import SplitView
 from kvstore.tls.certificates import TlsFiles
 from kvstore.tls.channels import credentials_of
 from kvstore.tls.credentials import CallMetadata
@@ -71,6 +72,22 @@ def commit(nodes: Sequence[NodeRecord], change: Leave | Replace) -> None:
             admin.Plan(pb.PlanRequest(commit=reviewed), timeout=TIMEOUT_S)
 
     _at_any_node(nodes, stage_and_commit)
+
+
+def split(nodes: Sequence[NodeRecord], keyspace: str, partitions: int, *, hash_tags: bool) -> None:
+    """Begin a split. Without `hash_tags`, that setting stays as it is."""
+    request = pb.SplitKeyspaceRequest(name=keyspace, partitions=partitions, hash_tags=hash_tags or None)
+    _at_any_node(nodes, lambda admin: admin.SplitKeyspace(request, timeout=TIMEOUT_S))
+
+
+def cancel_split(nodes: Sequence[NodeRecord], keyspace: str) -> None:
+    def show_and_cancel(admin: AdminStub) -> None:
+        shown = admin.ShowSplit(pb.ShowSplitRequest(name=keyspace), timeout=TIMEOUT_S)
+        running = msgspec.json.decode(shown.view_json, type=SplitView).running
+        if running is not None:
+            admin.CancelSplit(pb.CancelSplitRequest(name=keyspace, number=running.split.number), timeout=TIMEOUT_S)
+
+    _at_any_node(nodes, show_and_cancel)
 
 
 def _at_any_node(nodes: Sequence[NodeRecord], calls: Callable[[AdminStub], object]) -> None:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, assert_never
 
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.config import (
     ClusterConfig,
@@ -20,13 +21,14 @@ from kvstore.node.config import (
     StorageConfig,
 )
 from kvstore.node.effects import FrameArrived, LinkLost
-from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, PlanRequest
+from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, PlanRequest, SplitRequest
 from kvstore.node.requests.messages import Answer, Request, TransferRequest
 from kvstore.placement.cluster_plan import DrainNode, Leave, Replace
 from kvstore.placement.ring import Ring
 from kvstore.sim.faults import (
     AddNode,
     BitRot,
+    CancelSplit,
     ClientWeather,
     ClockDrift,
     ClockJump,
@@ -53,6 +55,7 @@ from kvstore.sim.faults import (
     Resume,
     RoomyDisk,
     SlowDisk,
+    SplitKeyspace,
     StallAt,
     Stop,
     Suspend,
@@ -62,7 +65,7 @@ from kvstore.sim.faults import (
 )
 from kvstore.sim.joining import keep_joining
 from kvstore.sim.machine import Machine, NullObserver, Observer
-from kvstore.sim.member_changes import commit_change
+from kvstore.sim.member_changes import cancel_split, commit_change
 from kvstore.sim.network import ClientNetwork, Network
 from kvstore.sim.scheduler import MILLI, SECOND, TRUE_RATE, Micros, RandomStreams, Scheduler, SimClock, Trace
 
@@ -281,6 +284,8 @@ class Simulator:
                 self.ask_leader(group, TransferRequest(group, to))
             case MoveReplicas() | AddNode() | RemoveNode() | LoseNode() | ReplaceNode() | Drain() | Undrain():
                 self._change_members(fault)
+            case SplitKeyspace() | CancelSplit():
+                self._split(fault)
             case Heal():
                 self._heal()
             case _:
@@ -315,6 +320,14 @@ class Simulator:
                 commit_change(self, Replace(node, successor), force=True)
             case Drain(node=node) | Undrain(node=node):
                 self.ask_leader(METADATA_GROUP, PlanRequest(DrainNode(node, isinstance(fault, Drain))))
+
+    def _split(self, fault: SplitKeyspace | CancelSplit) -> None:
+        if self.ring is None or self.ring.level < Feature.SPLITS.level:
+            return  # nodes of a release do not know these requests
+        if isinstance(fault, CancelSplit):
+            cancel_split(self, fault.keyspace)
+        else:
+            self.ask_leader(METADATA_GROUP, SplitRequest(fault.keyspace, fault.partitions, fault.hash_tags or None))
 
     def ask_leader(
         self, group: GroupId, request: Request, on_answer: Callable[[Answer | None], None] = lambda answer: None

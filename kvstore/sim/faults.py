@@ -312,6 +312,25 @@ MemberFault = MoveReplicas | AddNode | RemoveNode | LoseNode | ReplaceNode | Dra
 
 
 @dataclass(frozen=True, slots=True)
+class SplitKeyspace:
+    """Ask the cluster to give a keyspace this many partitions, and perhaps to turn hash tags on. It may refuse."""
+
+    keyspace: str
+    partitions: int
+    hash_tags: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CancelSplit:
+    """Ask the cluster to cancel the split of a keyspace, if it has not switched yet."""
+
+    keyspace: str
+
+
+SplitFault = SplitKeyspace | CancelSplit
+
+
+@dataclass(frozen=True, slots=True)
 class Heal:
     """Undo everything that can be undone: partitions, link conditions, disks, clocks, pending failpoints; start all
     nodes.
@@ -345,6 +364,7 @@ Fault = (
     | BitRot
     | LeaderTransfer
     | MemberFault
+    | SplitFault
     | Heal
 )
 

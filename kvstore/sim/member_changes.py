@@ -1,4 +1,4 @@
-"""Stages and commits a change of members in a simulated cluster, as an operator does."""
+"""Changes of a simulated cluster for which an operator sends several requests."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.node.requests.cluster_requests import PlanRequest
+from kvstore.node.requests.cluster_requests import CancelSplitRequest, PlanRequest, ShowSplitRequest
 from kvstore.node.requests.messages import AdminResult, Answer
 from kvstore.placement.cluster_plan import (
     ClearPlan,
@@ -17,6 +17,7 @@ from kvstore.placement.cluster_plan import (
     StageChange,
     StagedChange,
 )
+from kvstore.placement.split import SplitView
 
 if TYPE_CHECKING:
     from kvstore.sim.cluster import Simulator
@@ -38,3 +39,15 @@ def commit_change(sim: "Simulator", change: StagedChange, *, force: bool) -> Non
             send(CommitPlan(force, plan.version), lambda _: None)
 
     send(ClearPlan(), lambda _: send(StageChange(change), lambda _: send(ShowPlan(), commit)))
+
+
+def cancel_split(sim: "Simulator", keyspace: str) -> None:
+    """Cancel the split of a keyspace, if one runs."""
+
+    def cancel(shown: Answer | None) -> None:
+        if isinstance(shown, AdminResult):
+            running = msgspec.json.decode(shown.json, type=SplitView).running
+            if running is not None and running.name == keyspace:
+                sim.scheduler.after(0, sim.ask_leader, METADATA_GROUP, CancelSplitRequest(running.split.number))
+
+    sim.ask_leader(METADATA_GROUP, ShowSplitRequest(), cancel)

@@ -1,7 +1,7 @@
 """Final checks after the last fault: progress, convergence, clean disks, and no lost write after a power cut.
 
 The disks must hold everything that was applied, and no rows of a deleted state or a removed replica. Every change of
-replicas must end.
+replicas and every split must end.
 """
 
 import asyncio
@@ -16,6 +16,7 @@ from chaos.nemesis.members import pending_replacement
 from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.checks.membership_invariants import rows_of_removed_replicas
 from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.checks.split_invariants import NOTHING_LEFT
 from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from chaos.simulation.traffic import Traffic
 from kvstore.client.aio.space import AsyncSpace
@@ -27,7 +28,7 @@ from kvstore.node.requests.cluster_requests import PlanRequest
 from kvstore.node.requests.messages import AdminResult, Answer
 from kvstore.placement.cluster_plan import ClearPlan, ClusterPlan, ShowPlan
 from kvstore.placement.nodes import MembershipState
-from kvstore.sim.faults import Crash, Heal, Restart, WipeDisk
+from kvstore.sim.faults import Crash, Heal, Restart, SplitKeyspace, WipeDisk
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import MILLI, SECOND, Micros
 from kvstore.storage.group_metadata import load_all_metadata, load_partitions
@@ -67,9 +68,12 @@ class FinalChecks:
             self._await_changes()  # quorums may need every replica
         self._check_progress("after the last fault")
         self._await_changes()
+        self._split_if_none_switched()
         if self._config.is_causal:  # the history names a tombstone only when the call of its delete has ended
             self._await_clients()
         self._check_convergence("after the last fault")
+        if self._traffic.watcher is not None:
+            self._complete(self._traffic.end_watch(), "the watch")
         self._await_pending()
         self._check_sessions()
         self._check_disks()
@@ -117,7 +121,7 @@ class FinalChecks:
         traffic.reconnect_if_stranded()
         waiting = {f"group {group} {kind}" for group in traffic.groups for kind in ("write", "read")}
         for group in traffic.groups:
-            traffic.start(self._probe(group, waiting))
+            traffic.start(self._probe(group, self._key_of(group, "probe"), waiting))
         if not self._run_for(self.timeout, lambda: not waiting):
             failed = f"{', '.join(sorted(waiting))} did not succeed ({self._last_error})"
             raise Violation("progress", f"{when}: {failed}; {self._describe_cluster()}")
@@ -138,10 +142,23 @@ class FinalChecks:
             if machine.is_removed or states.get(name) is MembershipState.GONE:
                 cluster.retire(name)
 
+    def _split_if_none_switched(self) -> None:
+        """Check that only the faults have prevented the splits of a run."""
+        splits = self._invariants.placement.splits
+        deadline = self._cluster.now + self.timeout
+        while self._config.partitions_max and not splits.children:
+            if self._cluster.now > deadline:
+                raise Violation("progress", f"the healed cluster does not split; {self._describe_cluster()}")
+            self._cluster.inject(SplitKeyspace(KEYSPACE, self._config.partitions_max))
+            self._run_for(SECOND)
+            self._await_changes()
+
     def _open_changes(self) -> list[str]:
         ring = self._invariants.placement.ring
         assert ring is not None, "the keyspace exists"
         members, found = members_of(self._cluster, ring), [str(change) for change in ring.changes]
+        if (split := self._invariants.placement.splits.running) is not None:
+            found.append(str(split))
         for name, machine in self._cluster.machines.items():
             state = members.states.get(name, MembershipState.JOINING)
             if state is MembershipState.GONE:
@@ -165,9 +182,9 @@ class FinalChecks:
             self._cluster.ask_leader(METADATA_GROUP, PlanRequest(ClearPlan()))
         return [] if plan.is_settled else [f"moves are due: {plan.running + plan.moves}, {plan.waits_for}"]
 
-    async def _probe(self, group: GroupId, waiting: set[str]) -> None:
+    async def _probe(self, group: GroupId, key: str, waiting: set[str]) -> None:
         """Write and then read a key of the group, until both succeed."""
-        db, key = self._traffic.admin.keyspace(KEYSPACE), self._key_of(group, "probe")
+        db = self._traffic.admin.keyspace(KEYSPACE)
         await self._until_done(lambda: self._write_probe(db, key))
         waiting.discard(f"group {group} write")
         await self._until_done(lambda: db.exists(key))
@@ -272,10 +289,16 @@ class FinalChecks:
             raise Violation(
                 "progress", f"some applied values are never flushed to their rows; {self._describe_cluster()}"
             )
+        if self._config.partitions_max and not self._run_until(lambda: not self._remains_of_splits()):
+            raise Violation(NOTHING_LEFT, "; ".join(self._remains_of_splits()))
         if self._config.moves_replicas and not self._run_until(lambda: not self._removed_rows()):
             raise Violation("removed replicas leave no rows", "; ".join(self._removed_rows()))
         if not self._run_until(lambda: all(map(_has_no_orphaned_rows, machines))):
             raise Violation("progress", "rows of a deleted state stay on a disk")
+
+    def _remains_of_splits(self) -> list[str]:
+        splits = self._invariants.placement.splits
+        return [left for machine in self._cluster.up() for left in splits.remains_on(machine)]
 
     def _removed_rows(self) -> list[str]:
         ring = self._invariants.placement.ring

@@ -34,7 +34,7 @@ from chaos.simulation.checks.spanning import by_partition, by_transaction
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
 from kvstore.core.commands import Status, decode_results
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, Index, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import (
     CommitBatch,
@@ -172,6 +172,8 @@ class Invariants:
             for host in self._hosts(machine):
                 if host.raft.is_leader:
                     self._check_leader(machine, host)
+        if stage := self.placement.splits.event_of(machine):
+            self._step_events.append(StepEvent(stage, machine.name, METADATA_GROUP))
         if self.events.subscriptions:
             for event in (*self._step_events, *events_in(effects, machine.name)):
                 self.events.publish(event)

@@ -11,6 +11,7 @@ from chaos.recording import CheckResult
 from chaos.simulation.checks.final_checks import FinalChecks
 from chaos.simulation.checks.leaderless_disk_state import replicas_of
 from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
+from chaos.simulation.checks.membership_invariants import ONE_OWNER
 from chaos.simulation.checks.multileader_invariants import MultileaderInvariants
 from chaos.simulation.checks.oracle import Violation
 from chaos.workloads.causal_register import CausalRegisters
@@ -128,11 +129,18 @@ class LeaderlessConvergence(FinalChecks):
         verdict = convergence.check({group: self._records(group) for group in self._traffic.groups})
         self._traffic.require_valid(CheckResult(check="convergence", verdict=verdict))
         self._check_trees(when)
+        self._check_placement_of_keys()
         self._check_values()
 
     def _check_values(self) -> None:
         """Check that the value of each key is the result of its writes. Raises Violation."""
         raise NotImplementedError
+
+    def _check_placement_of_keys(self) -> None:
+        for group in self._traffic.groups:
+            for key, _ in next(iter(self._records(group).values())):
+                if self._traffic.group_of(key.decode()) != group:
+                    raise Violation(ONE_OWNER, f"group {group} has {key!r}, which belongs to another partition")
 
     def _check_trees(self, when: str) -> None:
         """Check that each Merkle tree, updated with every change, equals a tree built now."""

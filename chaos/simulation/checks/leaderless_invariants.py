@@ -60,9 +60,10 @@ class LeaderlessInvariants(Invariants):
     def set_cluster(self, cluster: Simulator) -> None:
         super().set_cluster(cluster)
         self.cluster = cluster
-        self._tombstones = TombstoneInvariants(cluster, self._view)
+        self._tombstones = TombstoneInvariants(cluster, self._view, self.placement.splits)
 
     def stepped(self, machine: Machine, effects: Effects) -> None:
+        self.placement.observe(machine)
         for group, step in logged_steps(machine, effects.batch) if effects.batch is not None else ():
             self._tombstones.check_step(machine, group, step)
             for sibling in (each for _, record in step.records for each in decode(record).siblings):
@@ -70,6 +71,9 @@ class LeaderlessInvariants(Invariants):
         super().stepped(machine, effects)
 
     def replied(self, machine: Machine, request: Request, answer: Answer, asked_at: Micros) -> None:
+        if request.group in self.placement.splits.switched_at:
+            self.placement.splits.check_late_answer(request.group, answer, asked_at)
+            return
         if not is_leaderless(self.cluster, request.group):
             super().replied(machine, request, answer, asked_at)
             return

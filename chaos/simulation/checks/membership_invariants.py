@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.checks.split_invariants import SplitHistory
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.metadata.state import Metadata
@@ -40,6 +41,7 @@ class PlacementHistory:
         """The newest ring so far, even if all nodes that had it are down."""
         self.changes: Counter[str] = Counter()
         """The changes of replicas that have ended, and the states that nodes have reached."""
+        self.splits = SplitHistory()
         self._placements: dict[int, tuple[NodeId, object]] = {}
         self._checked: dict[NodeId, Metadata] = {}
         self._periods: dict[GroupId, list[Period]] = {}
@@ -60,6 +62,7 @@ class PlacementHistory:
             self._count_members(metadata.nodes)
             self.ring = metadata.ring()
             check_owners(self.ring)
+            self.splits.add_epoch(metadata, machine.now)
             self._add_periods(self.ring, machine.now)
 
     def _count_members(self, nodes: Iterable[NodeInfo]) -> None:
@@ -79,6 +82,8 @@ class PlacementHistory:
             running = periods[-1].replicas.change if periods else None
             if running is not None and replicas.lineage.last_change >= running.number:
                 kind = "group 0" if group == METADATA_GROUP else running.kind.name.lower()
+                if group in self.splits.children:
+                    kind = "child"
                 self.changes[f"{kind} {'cancelled' if running.is_cancelled else 'moved'}"] += 1
             periods.append(Period(now, replicas))
 

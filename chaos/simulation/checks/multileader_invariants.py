@@ -20,6 +20,7 @@ from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.checks.ledger_invariants import LedgerInvariants
 from chaos.simulation.checks.multileader_disk_state import applied_on_disk
 from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.checks.split_invariants import Child
 from kvstore.core.causality import Context, Dot, Sibling, Versions, covers, decode, includes, joined, write_order
 from kvstore.core.commands import Status, decode_batch, decode_results
 from kvstore.core.crdt.deltas import EMPTY_CONTEXT, without
@@ -94,6 +95,17 @@ class CommitIndex:
             insort(writes, (change.sibling, known.bit), key=lambda write: write_order(write[0]))
         return known
 
+    def inherited_by(self, child: Child) -> "CommitIndex":
+        """Return the commits with which a child begins: all of them, each with the changes of the child's keys."""
+        index = CommitIndex()
+        for name, known in self.commits.items():
+            changes = [change for change in known.changes if child.has_key(change.key)]
+            index.commits[name] = KnownCommit(known.bit, known.causes, changes)
+        index.operations = {operation: list(dots) for operation, dots in self.operations.items()}
+        index._by_order = {key: list(writes) for key, writes in self._by_order.items() if child.has_key(key)}
+        index._count = self._count
+        return index
+
     def last_write(self, key: bytes, applied: int) -> Sibling:
         """Return the write that wins among those of a key in these commits. There must be one."""
         return next(sibling for sibling, bit in reversed(self._by_order[key]) if bit & applied)
@@ -144,6 +156,7 @@ class MultileaderInvariants(Invariants):
         self.check_leaders(machine)
 
     def stepped(self, machine: Machine, effects: Effects) -> None:
+        self.placement.observe(machine)
         self.check_leaders(machine)
         self._ledgers.observe(machine, effects)
         super().stepped(machine, effects)
@@ -174,9 +187,15 @@ class MultileaderInvariants(Invariants):
                     self.excused.add(Excused(Reason.OTHER_PARTITION, f"commit {known.bit.bit_length()} of {group}"))
         self._just_applied.clear()
 
+    def _commits_of(self, group: GroupId) -> CommitIndex:
+        if group not in self._commits:
+            child = self.placement.splits.children.get(group)
+            self._commits[group] = self._commits_of(child.parent).inherited_by(child) if child else CommitIndex()
+        return self._commits[group]
+
     def _observe_leader(self, machine: Machine, host: MultileaderPartition, group: GroupId) -> Leader:
         """Start to observe a leader that was opened from its disk, and check its rows."""
-        commits = self._commits.setdefault(group, CommitIndex())
+        commits = self._commits_of(group)
         replica = host.replica
         vector, actor = replica.log.at(replica.persisted).vector, replica.actor
         for origin, last in [key for key in commits.commits if key[0] == actor and vector.get(actor, 0) < key[1]]:
@@ -276,6 +295,9 @@ class MultileaderInvariants(Invariants):
     # --- responses ----------------------------------------------------------------------------------------------------
 
     def replied(self, machine: Machine, request: Request, answer: Answer, asked_at: Micros) -> None:
+        if request.group in self.placement.splits.switched_at:
+            self.placement.splits.check_late_answer(request.group, answer, asked_at)
+            return
         place = self.cluster.ring.place_of(request.group) if self.cluster.ring is not None else None
         if place is None or place.keyspace.settings.mode != "multileader":
             super().replied(machine, request, answer, asked_at)
@@ -298,7 +320,7 @@ class MultileaderInvariants(Invariants):
         if receipt.on_disk < needed:
             raise Violation("responses have a quorum", f"{receipt} has fewer than {needed} acknowledgements")
         lost = {name for each in sets for name in each.nodes if self.losses.overlaps(self.machines[name], asked_at)}
-        vectors = {name: applied_on_disk(self.machines[name], group) for name in sets[-1].nodes}
+        vectors = {name: self._applied_on_disk(self.machines[name], group) for name in sets[-1].nodes}
         promised = min(receipt.on_disk, len(sets[-1].replicas))
         for command, result in zip(batch.commands, results, strict=True):
             dots = commits.operations.get((batch.client, command.sequence, result.stamp), [])
@@ -314,6 +336,11 @@ class MultileaderInvariants(Invariants):
             if len(have) < promised:
                 self.excused.add(Excused(Reason.LOST_COPY, f"{dots[0]} of {command.key!r}"))
 
+    def _applied_on_disk(self, machine: Machine, group: GroupId) -> Context:
+        """Return the vector on a disk. Until the switch is on that disk, a child has the vector of its parent."""
+        vectors = (applied_on_disk(machine, each) for each in self.placement.splits.lineage(group))
+        return next(filter(None, vectors), {})
+
     def executed_again_after_disk_loss(self) -> set[OperationId]:
         """Return the operations that one node executed both before and after the loss of its disk.
 
@@ -325,6 +352,8 @@ class MultileaderInvariants(Invariants):
     def check_ledgers(self) -> None:
         """Check that the values which last writer wins has dropped are in a ledger."""
         for group, commits in self._commits.items():
+            if group in self.placement.splits.switched_at:
+                continue  # its children have inherited its commits
             for changes in _by_key(commits.changes_in(self._applied_anywhere(group))).values():
                 self.excused.update(self._ledgers.check_key(changes, self.machines))
 
@@ -338,7 +367,7 @@ class MultileaderInvariants(Invariants):
         has_left = any(node.name not in each.nodes for each in self.placement.sets_since(group, asked_at))
         if has_left or self.losses.overlaps(node, asked_at):
             return  # another node may pass an answer on after the replica is deleted
-        vector = applied_on_disk(node, group)
+        vector = self._applied_on_disk(node, group)
         for record in _FOUND.decode(answer.versions):
             siblings: tuple[Sibling, ...] = decode(record).siblings if record else ()
             lost = [sibling.dot for sibling in siblings if not covers(vector, sibling.dot)]

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 
 from chaos.simulation.checks.leaderless_disk_state import DiskView
 from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.checks.split_invariants import SplitHistory
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, merged
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, NodeId
@@ -23,7 +24,10 @@ _INDEX_BYTES = 8
 
 
 class TombstoneInvariants:
-    def __init__(self, cluster: Simulator, disk_of: Callable[[NodeId, GroupId], DiskView]) -> None:
+    def __init__(
+        self, cluster: Simulator, disk_of: Callable[[NodeId, GroupId], DiskView], splits: SplitHistory
+    ) -> None:
+        self._splits = splits
         self._cluster, self._disk_of = cluster, disk_of
         self._removed: dict[tuple[GroupId, bytes], Versions] = {}
         """The merge of all tombstones of each key that a replica has removed."""
@@ -32,11 +36,18 @@ class TombstoneInvariants:
         """Check what a step logs. It is not on disk yet, so the disk still has the removed tombstones."""
         for key in step.removed:
             tombstone = self._disk_of(machine.name, group).versions_of(key)
-            self._removed[group, key] = merged(self._removed.get((group, key), EMPTY_VERSIONS), tombstone)
+            self._removed[group, key] = merged(self._removed_from(group, key), tombstone)
             self._check_replicas(group, key)
         for key, record in step.records:
-            if (group, key) in self._removed:
+            if self._removed_from(group, key) is not EMPTY_VERSIONS:
                 self._check_record(machine.name, group, key, decode(record))
+
+    def _removed_from(self, group: GroupId, key: bytes) -> Versions:
+        """Return the tombstones of a key that were removed from a partition, or from its ancestors."""
+        for each in self._splits.lineage(group):
+            if (each, key) in self._removed:
+                return self._removed[each, key]
+        return EMPTY_VERSIONS
 
     def _check_replicas(self, group: GroupId, key: bytes) -> None:
         for name, machine in self._cluster.machines.items():
@@ -48,7 +59,7 @@ class TombstoneInvariants:
                 continue
 
     def _check_record(self, name: NodeId, group: GroupId, key: bytes, record: Versions) -> None:
-        tombstone = self._removed[group, key]
+        tombstone = self._removed_from(group, key)
         expired = {each.dot for each in tombstone.siblings}
         for each in record.siblings:
             if each.value is not None and covers(tombstone.context, each.dot) and each.dot not in expired:

@@ -192,10 +192,13 @@ class RunConfig:
     """The fewest replicas that these changes leave to a group."""
     extra_leaders: int = 0
     """How many more leaders than at its creation these changes may give to a multileader partition."""
+    partitions_max: int = 0
+    """The keyspace is split until it has this many partitions; 0: never."""
 
     @property
     def moves_replicas(self) -> bool:
-        return bool(self.move_pause_ms or self.member_pause_ms)
+        """Whether replicas move on request, or because the cluster spreads the children of a split."""
+        return bool(self.move_pause_ms or self.member_pause_ms or self.partitions_max)
 
     @property
     def is_causal(self) -> bool:
@@ -234,6 +237,8 @@ class RunConfig:
             f"{f'moves every {self.move_pause_ms} ms, to {self.replicas_min} or more; ' * bool(self.move_pause_ms)}"
             f"{f'members change every {self.member_pause_ms} ms; ' * bool(self.member_pause_ms)}"
             f"{f'settings change every {self.alter_pause_ms} ms; ' * bool(self.alter_pause_ms)}"
+            f"{f'splits up to {self.partitions_max} partitions; ' * bool(self.partitions_max)}"
+            f"{f'{load.tags} hash tags; ' * bool(load.tags)}"
             f"{cluster.network}"
         )
 

@@ -53,6 +53,7 @@ def test_changes_of_members_are_described_and_kept_in_schedules():
     changes = (
         faults.MoveReplicas(GroupId(3), ("n2", "n4")), faults.MoveReplicas(GroupId(3)), faults.AddNode("n4"),
         faults.Drain(N1), faults.Undrain(N1), faults.RemoveNode(N1), faults.LoseNode("n2", "n5"),
+        faults.SplitKeyspace("carts", 4), faults.SplitKeyspace("carts", 4, hash_tags=True), faults.CancelSplit("carts"),
         faults.ReplaceNode("n2", "n5"),
     )  # fmt: skip
     assert len(set(map(describe, changes))) == len(changes)

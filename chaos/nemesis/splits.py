@@ -1,0 +1,172 @@
+"""Splits the keyspace of a simulated run, and aims faults at the stages of each split.
+
+A split needs a healthy cluster to begin, and then takes only milliseconds, so faults at random times would prevent it
+or miss it. The other faults therefore pause until it has begun.
+"""
+
+import asyncio
+from dataclasses import replace
+from typing import Final, Protocol
+
+from chaos.nemesis.limits import FaultLimits
+from chaos.nemesis.moves import TOLERANT_REPLICAS
+from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
+from chaos.simulation.checks.invariants import Invariants
+from chaos.simulation.checks.split_invariants import SPLIT_ENDED
+from chaos.simulation.config.run_config import KEYSPACE
+from chaos.simulation.step_events import StepEvent
+from chaos.simulation.traffic import REPEAT_SPLITS_UNTIL, Traffic
+from kvstore.core.ids import METADATA_GROUP, NodeId
+from kvstore.sim.faults import (
+    CancelSplit,
+    ClientWeather,
+    Crash,
+    Fault,
+    LeaderTransfer,
+    Partition,
+    Pause,
+    SlowDisk,
+    SplitKeyspace,
+    WipeDisk,
+    between,
+    isolated,
+)
+
+STAGE_EVENTS: Final = ("split copying", "split fenced", "split sealing", SPLIT_ENDED)
+AIMED_FAULTS: Final = {
+    "crash": 4,
+    "power cut": 2,
+    "isolate": 2,
+    "cut link": 2,
+    "pause": 1,
+    "slow disk": 1,
+    "wipe": 3,
+    "crash metadata leader": 1,
+    "transfer metadata leader": 1,
+    "cancel": 1,
+}
+"""The faults that are aimed at a stage, with their weights."""
+DURATIONS_S: Final = (0.01, 0.05, 0.3, 0.3, 1.0, 3.0)
+"""The last is longer than a split may pause the clients."""
+LOSSY_SHARE: Final = 0.4
+"""Share of the splits before which clients lose messages, so that a child gets the retry of what its parent did."""
+STORMY_SHARE: Final = 0.25
+"""Share of the splits during which the run's other faults go on."""
+WARM_UP_S: Final = 0.15
+"""For how long the clients work at their full rate before a split."""
+POLL_S: Final = 0.05
+
+
+class Host(Protocol):
+    """The nemesis of the other faults."""
+
+    recorder: FaultRecorder
+    is_held: bool
+
+    def inject_for(self, fault: Fault, seconds: float) -> None: ...
+
+    def is_rollback_noticed(self) -> bool: ...
+
+
+class SplitNemesis:
+    """Asks for one split after the other, as long as the run needs one."""
+
+    def __init__(self, host: Host, traffic: Traffic, invariants: Invariants, limits: FaultLimits) -> None:
+        self._host = host
+        self._traffic = traffic
+        self._cluster = traffic.cluster
+        self._events = invariants.events
+        self._splits = invariants.placement.splits
+        self._limits = limits
+        self._rng = traffic.cluster.streams.stream("splits")
+
+    async def run(self) -> None:
+        while self._traffic.needs_split:
+            await asyncio.sleep(self._rng.uniform(0.2, 1.5))
+            self._host.is_held = True
+            is_overdue = self._cluster.now > REPEAT_SPLITS_UNTIL  # then no fault prevents the switch
+            for _ in range(self._rng.choice((0, 1, 1, 2, 2, 3))):
+                self._aim_at(SPLIT_ENDED if is_overdue else self._rng.choice(STAGE_EVENTS))
+            await self._begin()
+            if self._rng.random() < STORMY_SHARE and not is_overdue:
+                self._host.is_held = False
+                await asyncio.sleep(1)
+                self._host.is_held = True
+            while self._splits.running is not None:  # noqa: ASYNC110  # nodes do not run in the event loop
+                await asyncio.sleep(POLL_S)
+            self._host.is_held = False
+
+    async def _begin(self) -> None:
+        """Ask for a split until the cluster begins one."""
+        config = self._traffic.config
+        partitions = min(config.partitions_max, len(self._traffic.groups) * self._rng.choice((2, 2, 2, 4)))
+        split = SplitKeyspace(KEYSPACE, partitions, hash_tags=config.load.tags > 0)
+        is_lossy = self._rng.random() < LOSSY_SHARE
+        begun = self._splits.counts["begun"]
+        while self._splits.counts["begun"] == begun:
+            if self._seems_healthy():
+                self._host.recorder.apply(ScenarioRequest("rush"))
+                await asyncio.sleep(WARM_UP_S)
+                if is_lossy:
+                    self._host.inject_for(ClientWeather(replace(config.load.behavior.network, loss_per_mille=200)), 0.1)
+                self._host.recorder.inject(split)
+            await asyncio.sleep(0.2)
+
+    def _seems_healthy(self) -> bool:
+        ring = self._cluster.ring
+        nodes = [machine.node for machine in self._cluster.in_service()]
+        return ring is not None and not ring.changes and all(node is not None and node.is_ready for node in nodes)
+
+    def _aim_at(self, stage: str) -> None:
+        """Inject a fault when the n-th node applies this stage: in that step, or while it does what the stage asks."""
+        left = self._rng.randint(1, len(self._cluster.in_service()))
+
+        def fits(event: StepEvent) -> bool:
+            nonlocal left
+            left -= event.name == stage
+            return not left
+
+        def on_event(event: StepEvent) -> None:
+            if self._rng.random() < 0.3:
+                self._strike(event)
+                return
+            settings = self._cluster.settings
+            round_us = settings.fsync_us[1] + settings.network.delay_us_max
+            self._cluster.scheduler.after(self._rng.randint(1, 3 * round_us), self._strike, event)
+
+        self._events.subscribe_once(fits, on_event)
+
+    def _strike(self, event: StepEvent) -> None:
+        if self._traffic.closed or not self._host.is_rollback_noticed():
+            return
+        (kind,) = self._rng.choices(list(AIMED_FAULTS), list(AIMED_FAULTS.values()))
+        is_tolerant = self._traffic.config.replicas_min >= TOLERANT_REPLICAS
+        if kind == "wipe" and not (is_tolerant and self._limits.may_wipe(event.node)):
+            kind = "crash"
+        self._cluster.injected[f"Aimed at {event.name}"] += 1
+        self._cluster.injected[f"Aimed {kind}"] += 1
+        self._host.inject_for(self._draw_fault(kind, event.node), self._rng.choice(DURATIONS_S))
+
+    def _draw_fault(self, kind: str, node: NodeId) -> Fault:
+        rng = self._rng
+        names = self._cluster.names
+        match kind:
+            case "crash":
+                return Crash((node,), torn=rng.random() < 0.5, in_step=self._events.is_publishing)
+            case "power cut":
+                return Crash(tuple(names), torn=rng.random() < 0.5)
+            case "isolate":
+                return isolated(node, names, holds=rng.random() < 0.5)
+            case "cut link":
+                return Partition("link", between([node], [rng.choice(names)]), holds=rng.random() < 0.5)
+            case "pause":
+                return Pause(node, in_step=True)
+            case "slow disk":
+                return SlowDisk(node, 50_000, 500_000)
+            case "wipe":
+                return WipeDisk(node)
+            case "crash metadata leader":
+                return Crash((self._cluster.leader_of(METADATA_GROUP) or node,))
+            case "transfer metadata leader":
+                return LeaderTransfer(METADATA_GROUP)
+        return CancelSplit(KEYSPACE)

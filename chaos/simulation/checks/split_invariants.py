@@ -1,0 +1,114 @@
+"""Invariants of splits.
+
+- a parent and its child never both serve: no parent answers a read or write that arrived after the switch;
+- at the end, no disk has a fence, a part of a copy or a row of a parent.
+
+The other invariants find here which partition descends from which.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from chaos.simulation.checks.oracle import Violation
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.node.causal.causal_partition import CausalPartition
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.requests.messages import Answer, Found, Written
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.placement.split import Split
+from kvstore.sim.machine import Machine
+from kvstore.sim.scheduler import Micros
+from kvstore.storage.group_metadata import load_all_metadata
+from kvstore.storage.keys import log_range
+from kvstore.storage.split_records import load_split_records
+
+NEVER_BOTH: Final = "a parent and its child never both serve"
+NOTHING_LEFT: Final = "a split leaves nothing behind"
+SPLIT_ENDED: Final = "split ended"
+"""The event of a node that applies a switch or a cancellation."""
+
+
+class Child(NamedTuple):
+    """A partition that a split has made."""
+
+    parent: GroupId
+    keyspace: Keyspace
+    number: int
+
+    def has_key(self, key: bytes) -> bool:
+        return self.keyspace.partition_of(key) == self.number
+
+
+class SplitHistory:
+    """The splits of a run, as they were first applied on any node."""
+
+    def __init__(self) -> None:
+        self.running: Split | None = None
+        self.changed_at: Micros = 0
+        """When a split last began, reached another stage or ended."""
+        self.counts: Counter[str] = Counter()
+        """How many splits were begun, retried, switched and cancelled."""
+        self.children: dict[GroupId, Child] = {}
+        self.switched_at: dict[GroupId, Micros] = {}
+        """By parent."""
+        self._known_to: dict[NodeId, Split | None] = {}
+
+    def add_epoch(self, metadata: Metadata, now: Micros) -> None:
+        """Follow the newest metadata."""
+        split = metadata.split
+        if split != self.running:
+            self.changed_at = now
+        if split is not None and self.running is not None and split.number == self.running.number:
+            self.counts["retried"] += split.attempt - self.running.attempt
+        self.running = split
+        for keyspace in metadata.keyspaces:
+            if keyspace.ancestors and keyspace.partitions[0].group not in self.children:
+                self._add_switch(keyspace, now)
+        self.counts["begun"] = metadata.next_split - 1
+        self.counts["cancelled"] = self.counts["begun"] - self.counts["switched"] - (split is not None)
+
+    def _add_switch(self, keyspace: Keyspace, now: Micros) -> None:
+        self.counts["switched"] += 1
+        former = keyspace.ancestors[-1]
+        for number, partition in enumerate(keyspace.partitions):
+            parent = GroupId(former.first_partition + number * former.partitions // len(keyspace.partitions))
+            self.children[partition.group] = Child(parent, keyspace, number)
+            self.switched_at[parent] = now
+
+    def lineage(self, group: GroupId) -> list[GroupId]:
+        """Return a partition, its parent, the parent of that, and so on."""
+        child = self.children.get(group)
+        return [group] if child is None else [group, *self.lineage(child.parent)]
+
+    def event_of(self, machine: Machine) -> str:
+        """Return the name of the event if the node has applied another stage since the last call, else nothing."""
+        assert machine.node is not None, "a machine without a node does not step"
+        split = machine.node.replicas.metadata.split
+        if split == self._known_to.get(machine.name):
+            return ""
+        self._known_to[machine.name] = split
+        return SPLIT_ENDED if split is None else f"split {split.stage.name.lower()}"
+
+    def check_late_answer(self, parent: GroupId, answer: Answer, asked_at: Micros) -> None:
+        """Check an answer that leaves after the switch. A slow node may still pass on one from before the fence."""
+        if isinstance(answer, Written | Found) and asked_at > self.switched_at[parent]:
+            late_us = asked_at - self.switched_at[parent]
+            raise Violation(
+                NEVER_BOTH,
+                f"group {parent}: {answer.receipt.node} answers {type(answer).__name__} to a request that arrived "
+                f"{late_us} µs after the switch",
+            )
+
+    def remains_on(self, machine: Machine) -> Iterator[str]:
+        """Yield what a machine still has of splits and parents. Another check finds the rows that no replica uses."""
+        engine = machine.disk.engine
+        for record in load_split_records(engine):
+            yield f"{machine.name} has {record}"
+        stored = dict(load_all_metadata(engine))
+        for parent in self.switched_at:
+            if parent in stored or any(engine.scan(*log_range(parent))):
+                yield f"{machine.name} has the row or log entries of group {parent}"
+        for host in machine.node.replicas.all() if machine.node is not None else ():
+            if isinstance(host, CausalPartition) and host.is_fenced:
+                yield f"{machine.name} has a fence for group {host.group}"

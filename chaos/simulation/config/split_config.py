@@ -1,0 +1,105 @@
+"""Run configurations at format level 3: keyspaces that are split, and keyspaces with hash tags."""
+
+from dataclasses import replace
+from random import Random
+from typing import Final
+
+from msgspec import structs
+
+from chaos.nemesis.moves import TOLERANT_REPLICAS
+from chaos.simulation.config.run_config import Load, RunConfig
+from kvstore.core.format_levels import Feature
+from kvstore.sim.cluster import SimSettings
+
+TAGGED_SHARE: Final = 0.3
+"""Share of the runs with splits whose keys have hash tags."""
+FAULT_DURATION_MS_MAX: Final = 500
+CHANGE_PAUSE_MS_MIN: Final = 1_000
+EXCHANGE_KEYS_PER_S_MIN: Final = 1_000
+"""A split begins only when all nodes are up and no replica moves. These three limits leave time for that."""
+HEARTBEAT_MS: Final = 100
+EXCHANGE_INTERVAL_MS_MIN: Final = 500
+"""With shorter intervals, idle nodes would take most of the CPU time."""
+
+
+def with_splits(config: RunConfig) -> RunConfig:
+    """Let the keyspace be split, mostly several times. Offline leaders and long scenarios would prevent that."""
+    rng = Random(f"{config.seed}/{config.keyspace.mode} splits")
+    partitions = rng.choice((1, 1, 1, 2))
+    config = replace(
+        config,
+        cluster=_cluster_during_splits(config.cluster),
+        keyspace=structs.replace(config.keyspace, partitions=partitions),
+        partitions_max=rng.choice((4, 8, 8)),
+        load=_load_during_splits(config.load, rng),
+        newest_level=Feature.SPLITS.level,
+        upgrade_ms=0,
+        has_offline_leader=False,
+        keeps_default_keyspace=False,
+        faults_from_start=False,
+        fault_kinds=tuple("partition" if kind == "scenario" else kind for kind in config.fault_kinds),
+        fault_duration_ms=min(config.fault_duration_ms, FAULT_DURATION_MS_MAX),
+        move_pause_ms=_seldom(config.move_pause_ms),
+        member_pause_ms=_seldom(config.member_pause_ms),
+        alter_pause_ms=_seldom(config.alter_pause_ms),
+        replicas_min=config.replicas_min or min(config.keyspace.replicas, TOLERANT_REPLICAS),
+    )
+    if rng.random() >= TAGGED_SHARE:
+        return config
+    tagged = with_hash_tags(config)
+    if partitions == 1 and rng.random() < 0.5:  # the first split turns hash tags on
+        return replace(tagged, keyspace=config.keyspace)
+    return tagged
+
+
+def with_hash_tags(config: RunConfig) -> RunConfig:
+    """Create the keyspace with hash tags, and give most keys one."""
+    tags = Random(f"{config.seed}/hash tags").choice((1, 2, 5))
+    return replace(
+        config,
+        keyspace=structs.replace(config.keyspace, hash_tags=True),
+        load=replace(config.load, tags=tags),
+        newest_level=Feature.HASH_TAGS.level,
+        upgrade_ms=0,
+    )
+
+
+def _cluster_during_splits(cluster: SimSettings) -> SimSettings:
+    """Slow down periodic work. Let connections break only during faults, because that ends an attempt of a split."""
+    raft = cluster.raft
+    leaderless = cluster.leaderless
+    return replace(
+        cluster,
+        raft=replace(
+            raft,
+            heartbeat_ms=HEARTBEAT_MS,
+            election_timeout_ms_min=max(raft.election_timeout_ms_min, 3 * HEARTBEAT_MS),
+            election_timeout_ms_max=max(raft.election_timeout_ms_max, 5 * HEARTBEAT_MS),
+        ),
+        leaderless=replace(
+            leaderless,
+            exchange_keys_per_s=max(leaderless.exchange_keys_per_s, EXCHANGE_KEYS_PER_S_MIN),
+            exchange_interval_ms=max(leaderless.exchange_interval_ms, EXCHANGE_INTERVAL_MS_MIN),
+        ),
+        network=replace(cluster.network, reset_per_mille=0, corrupt_per_mille=0),
+    )
+
+
+def _load_during_splits(load: Load, rng: Random) -> Load:
+    """Draw enough calls that some are in flight at each stage, and mostly so many keys that a lost write is not soon
+    replaced by the next one.
+    """
+    clients = max(2, load.clients)
+    calls_per_s = rng.choice((100, 200, 400))
+    return replace(
+        load,
+        clients=clients,
+        pause_ms=1_000 * (clients * load.lanes + load.sessions) // calls_per_s,
+        reader_pause_ms=load.reader_pause_ms and 100,
+        keys=rng.choice((3, 12, 40, 40)),
+        watchers=min(load.watchers, 1),
+    )
+
+
+def _seldom(pause_ms: int) -> int:
+    return pause_ms and max(pause_ms, CHANGE_PAUSE_MS_MIN)
