@@ -23,6 +23,7 @@ from kvstore.client.rpc.retry_policy import (
     as_unknown_outcome,
     closed_error,
     expired_error,
+    for_caller,
     interrupted_error,
     is_caused_by_split,
     more_informative,
@@ -215,7 +216,7 @@ class RequestDispatcher:
             return
         batch.state = UNASSIGNED
         batch.failed_attempts += 1
-        batch.last_error = more_informative(batch.last_error, error)
+        batch.last_error = more_informative(batch.last_error, for_caller(error))
         batch.maybe_applied = batch.maybe_applied or (batch.is_write and not error.definite)
         self._apply_error(batch, error)
         if batch.is_unretriable and batch.maybe_applied:

@@ -22,11 +22,13 @@ from kvstore.core.errors import (
     NoLeader,
     NotConnected,
     NotLeader,
+    NotReady,
     OutcomeUnknown,
     Overloaded,
     QuorumUnreachable,
     StorageFull,
     TransactionConflict,
+    WrongPartition,
     reason_of,
 )
 from kvstore.placement.keyspaces import REPLICAS_MAX
@@ -128,6 +130,13 @@ def more_informative(before: KvError | None, error: KvError) -> KvError:
 def is_caused_by_split(error: KvError) -> bool:
     """Return whether a node has refused a request because its keyspace is being split, or has been."""
     return "split" in error.facts
+
+
+def for_caller(error: KvError) -> KvError:
+    """Return the error to raise if no time is left for a retry. Programs do not expect the internal WrongPartition."""
+    if isinstance(error, WrongPartition) and is_caused_by_split(error):
+        return NotReady("the keyspace has just been split: try again", split=True)
+    return error
 
 
 def interrupted_error(is_write: bool, why: str, node: str) -> KvError:

@@ -8,7 +8,15 @@ import pytest
 
 from kvstore.client.records import Verdict
 from kvstore.client.rpc.scan import ScanCursor
-from kvstore.core.errors import ClientClosed, InvalidRequest, KvError, NotReady, OutcomeUnknown, UnknownKeyspace
+from kvstore.core.errors import (
+    ClientClosed,
+    InvalidRequest,
+    KvError,
+    NotReady,
+    OutcomeUnknown,
+    UnknownKeyspace,
+    WrongPartition,
+)
 from kvstore.core.ids import ClientId
 from tests.support.client.fake_leaderless import FakeLeaderlessCluster
 from tests.support.client.virtual_client import client_of, play
@@ -257,3 +265,11 @@ async def test_a_session_does_not_accept_a_child_that_lacks_its_write(cluster, d
     rows = cluster.group(b"k").known
     asyncio.get_running_loop().call_later(0.1, rows.update, {b"k": rows.pop(b"k")})
     assert await session.get("k") == b"v"
+
+
+@scripted
+async def test_a_call_that_expires_before_the_new_ring_arrives_is_unavailable(cluster, db):
+    for node in cluster.nodes.values():
+        node.always = lambda call: WrongPartition.of_split()
+    with pytest.raises(NotReady, match="has just been split"):
+        await db.put("k", b"v", timeout=0.3)
