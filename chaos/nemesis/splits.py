@@ -5,7 +5,9 @@ or miss it. The other faults therefore pause until it has begun.
 """
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import replace
+from itertools import count
 from typing import Final, Protocol
 
 from chaos.nemesis.limits import FaultLimits
@@ -22,6 +24,7 @@ from kvstore.sim.faults import (
     ClientWeather,
     Crash,
     Fault,
+    Heal,
     LeaderTransfer,
     Partition,
     Pause,
@@ -54,6 +57,7 @@ STORMY_SHARE: Final = 0.25
 """Share of the splits during which the run's other faults go on."""
 WARM_UP_S: Final = 0.15
 """For how long the clients work at their full rate before a split."""
+HEAL_AFTER_S: Final = 3.5
 POLL_S: Final = 0.05
 
 
@@ -92,8 +96,7 @@ class SplitNemesis:
                 self._host.is_held = False
                 await asyncio.sleep(1)
                 self._host.is_held = True
-            while self._splits.running is not None:  # noqa: ASYNC110  # nodes do not run in the event loop
-                await asyncio.sleep(POLL_S)
+            await self._wait_until(lambda: self._splits.running is None)
             self._host.is_held = False
 
     async def _begin(self) -> None:
@@ -104,13 +107,22 @@ class SplitNemesis:
         is_lossy = self._rng.random() < LOSSY_SHARE
         begun = self._splits.counts["begun"]
         while self._splits.counts["begun"] == begun:
-            if self._seems_healthy():
-                self._host.recorder.apply(ScenarioRequest("rush"))
-                await asyncio.sleep(WARM_UP_S)
-                if is_lossy:
-                    self._host.inject_for(ClientWeather(replace(config.load.behavior.network, loss_per_mille=200)), 0.1)
-                self._host.recorder.inject(split)
+            await self._wait_until(self._seems_healthy)
+            self._host.recorder.apply(ScenarioRequest("rush"))
+            await asyncio.sleep(WARM_UP_S)
+            if is_lossy:
+                self._host.inject_for(ClientWeather(replace(config.load.behavior.network, loss_per_mille=200)), 0.1)
+            self._host.recorder.inject(split)
             await asyncio.sleep(0.2)
+
+    async def _wait_until(self, holds: Callable[[], bool]) -> None:
+        """Wait for a condition, and heal the cluster if that takes long. A node may have crashed after its restart."""
+        for polls in count(1):
+            if holds():
+                return
+            if polls == round(HEAL_AFTER_S / POLL_S):
+                self._host.recorder.inject(Heal())
+            await asyncio.sleep(POLL_S)
 
     def _seems_healthy(self) -> bool:
         ring = self._cluster.ring

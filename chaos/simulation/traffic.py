@@ -404,6 +404,8 @@ class Traffic:
     async def end_watch(self) -> None:
         """Give the watcher the time to receive all writes, now that the cluster is healed."""
         assert self.watcher is not None, "the run has a watcher"
+        for machine in self.cluster.up():  # a long poll whose message was lost would be repeated only after a minute
+            machine.close_connections()
         await self._watches.finish(self.recording_client(self._watches, "last watcher", self.admin))
         self.watcher.cancel()
 

@@ -311,6 +311,10 @@ class Machine:
         open_requests, self._open_requests = self._open_requests, {}
         for _, on_answer, _ in open_requests.values():
             on_answer(None)
+        self.close_connections()
+
+    def close_connections(self) -> None:
+        """End the connections of all clients."""
         connections, self.connections = self.connections, {}
         for connection in connections:
             connection.ended()

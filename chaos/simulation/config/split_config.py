@@ -81,7 +81,12 @@ def _cluster_during_splits(cluster: SimSettings) -> SimSettings:
             exchange_keys_per_s=max(leaderless.exchange_keys_per_s, EXCHANGE_KEYS_PER_S_MIN),
             exchange_interval_ms=max(leaderless.exchange_interval_ms, EXCHANGE_INTERVAL_MS_MIN),
         ),
-        network=replace(cluster.network, reset_per_mille=0, corrupt_per_mille=0),
+        network=replace(
+            cluster.network,
+            reset_per_mille=0,
+            corrupt_per_mille=0,
+            loss_per_mille=min(cluster.network.loss_per_mille, 5),
+        ),
     )
 
 
@@ -89,12 +94,15 @@ def _load_during_splits(load: Load, rng: Random) -> Load:
     """Draw enough calls that some are in flight at each stage, and mostly so many keys that a lost write is not soon
     replaced by the next one.
     """
-    clients = max(2, load.clients)
-    calls_per_s = rng.choice((100, 200, 400))
+    clients = max(3, load.clients)
+    lanes = max(3, load.lanes)
+    calls_per_s = rng.choice((150, 250, 400))
     return replace(
         load,
         clients=clients,
-        pause_ms=1_000 * (clients * load.lanes + load.sessions) // calls_per_s,
+        lanes=lanes,
+        behavior=replace(load.behavior, loss_per_mille=min(load.behavior.loss_per_mille, 5)),
+        pause_ms=1_000 * (clients * lanes + load.sessions) // calls_per_s,
         reader_pause_ms=load.reader_pause_ms and 100,
         keys=rng.choice((3, 12, 40, 40)),
         watchers=min(load.watchers, 1),
