@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.client.results import EventKind
 
-both_modes = pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+both_modes = pytest.mark.parametrize("mode", ["multileader", "leaderless"])
 
 
 def pairs(prefix, number):
