@@ -101,9 +101,9 @@ def _divide(batches: list[ChangeBatch], keyspace: Keyspace, children: range) -> 
     for batch in [batches[0]._replace(rows=[]), *batches[1:]]:
         if batch.rows:
             ((key, _),) = batch.rows
-            number = keyspace.partition_of(key)
-            divided[number].append(batch)
-            unmarked.add(number)
+            child = keyspace.partition_of(key)
+            divided[child].append(batch)
+            unmarked.add(child)
             continue
         log = decode_context(batch.position)[ACTOR_KEY]
         for number in unmarked if log == last_log else children:
