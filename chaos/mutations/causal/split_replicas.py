@@ -21,6 +21,14 @@ Method = Callable[..., Any]
 FENCE_MS = 2_000
 
 
+def _ignoring_the_mirror(original: Callable[..., None]) -> Callable[..., None]:
+    def backfill(self: ParentCopy, batch: DiskBatch, rows_max: int) -> None:
+        self.mirrored.clear()
+        original(self, batch, rows_max)
+
+    return backfill
+
+
 def _skipping(is_skipped: Callable[[bytes, bytes | None], bool]) -> Callable[[Method], Method]:
     def wrap(original: Method) -> Method:
         def copy_row(self: ParentCopy, batch: DiskBatch, key: bytes, row: bytes | None) -> None:
@@ -108,9 +116,7 @@ RULES = (
     Rule(
         "backfill-skips-mirrored-rows",
         "The copy of a parent does not overwrite the rows of a flush that is on its way to the disk.",
-        wrap_with(
-            ParentCopy, "backfill", lambda original: lambda self, batch, rows, _: original(self, batch, rows, ())
-        ),
+        wrap_with(ParentCopy, "backfill", _ignoring_the_mirror),
         mode="multileader",
     ),
     Rule(

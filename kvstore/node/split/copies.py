@@ -30,8 +30,6 @@ class SplitCopies:
         self._states = states
         self._incarnation = incarnation
         self.by_parent = {record.parent: ParentCopy(engine, record) for record in load_split_records(engine)}
-        self.mirrored: set[bytes] = set()
-        """The keys that the latest slice of a flush has mirrored. All earlier slices are on disk."""
 
     def begin(self, rows: DiskBatch, split: Split, parent: CausalReplica, number: int) -> None:
         """Begin the copy of the parent that has this number in its keyspace."""
@@ -50,11 +48,12 @@ class SplitCopies:
             if copy.record.division.children
             for table in COPIED_TABLES
         }
-        self.mirrored = set()
+        for each in self.by_parent.values():
+            each.mirrored.clear()
         for key, row, _ in flushed.operations:
             if (copy := by_prefix.get(key[:PREFIX_BYTES])) is not None:
                 copy.copy_row(rows, key, row)
-                self.mirrored.add(key)
+                copy.mirrored.add(key)
 
     def apply_fence(self, parent: CausalReplica) -> None:
         """Fence and seal a replica, or let it serve, as its record says."""

@@ -148,7 +148,7 @@ class SplitMember:
             return
         self._pacer.begin_slice(now)
         try:
-            unfinished[0].backfill(rows, SLICE_PIECES * self._flush_scheduler.piece_rows, self._copies.mirrored)
+            unfinished[0].backfill(rows, SLICE_PIECES * self._flush_scheduler.piece_rows)
         except Corruption as error:
             self._failures = {split.number: f"{self._identity.me} cannot read its rows ({error}): replace the node"}
         self._disk_space.measure(rows.size_bytes)

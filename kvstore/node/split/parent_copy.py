@@ -10,7 +10,7 @@ A value goes to the child of its key. The outcomes of operations name no key, so
 with their checksums and are not decoded: a damaged row is found and repaired in the child.
 """
 
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
@@ -35,6 +35,8 @@ class ParentCopy:
     def __init__(self, engine: Engine, record: SplitRecord) -> None:
         self._engine = engine
         self.record = record
+        self.mirrored: set[bytes] = set()
+        """The keys that the latest slice of a flush has given to these children. All earlier slices are on disk."""
         self._ends: dict[bytes, bytes] = {}
         """Where the backfill of each table stops. It might never catch up with a writer of ascending keys."""
         self._counting = self._count()
@@ -79,10 +81,10 @@ class ParentCopy:
             else:
                 batch.put(child_key, row)
 
-    def backfill(self, batch: DiskBatch, rows_max: int, mirrored: Container[bytes]) -> None:
+    def backfill(self, batch: DiskBatch, rows_max: int) -> None:
         """Copy rows until the batch has `rows_max`. Raises Corruption if the engine cannot read them.
 
-        `mirrored` has the keys of the latest flush. The engine may still show older rows for them, so they are skipped.
+        The engine may still show older rows for the `mirrored` keys, so they are skipped.
         """
         cursor = None
         rows_copied = self.record.rows_copied
@@ -90,7 +92,7 @@ class ParentCopy:
             if len(batch.operations) >= rows_max or batch.size_bytes >= SLICE_BYTES:
                 cursor = key
                 break
-            if key not in mirrored:
+            if key not in self.mirrored:
                 self.copy_row(batch, key, row)
             rows_copied += key.startswith(VALUE)
         self.store(batch, replace(self.record, cursor=cursor, rows_copied=rows_copied))

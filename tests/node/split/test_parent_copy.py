@@ -65,7 +65,7 @@ def test_the_children_end_with_the_rows_of_the_parent(hash_tags):
                 rows.extend(flushed := random_flush(rng, 8))
                 copies.mirror(rows, flushed)
             elif action == "backfill" and not copies.by_parent[PARENT].is_backfilled:
-                copies.by_parent[PARENT].backfill(rows, 10, copies.mirrored)
+                copies.by_parent[PARENT].backfill(rows, 10)
             if rows:
                 unwritten.append((action, rows))
         for number, data_id in CHILDREN.items():
@@ -81,7 +81,7 @@ def test_the_backfill_ends_although_keys_are_appended_faster():
     copy = start(engine).by_parent[PARENT]
     for turn in range(100):
         rows = DiskBatch()
-        copy.backfill(rows, 10, ())
+        copy.backfill(rows, 10)
         if copy.is_backfilled:
             return
         for number in range(20):

@@ -139,3 +139,14 @@ def test_each_increment_counts_once_and_none_fails(mode, options):
         cluster.db.cluster.wait(timeout=120)
         cluster.wait_until_clean()
         assert {name: cluster.db.counter(name).value() for name in added} == added
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_second_split_copies_the_rows_that_a_cancelled_one_had_mirrored(mode):
+    with SplittingCluster(mode, settings={}) as cluster:
+        cluster.begin()
+        cluster.wait(lambda: cluster.metadata.split.is_pausing)
+        cluster.cancel()
+        assert cluster.wait_for_end()
+        cluster.split()
+        cluster.check()
