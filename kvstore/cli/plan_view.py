@@ -163,8 +163,9 @@ def advice_blocks(advice: Sequence["Advice"], width: int) -> Iterator[Block]:
 
 
 def split_notice(split: "SplitProgress", width: int) -> list[Block]:
-    waits = f"{', '.join(split.waits_for)}. " if split.waits_for else ""
-    return notice(str(split), "", f"{waits}To cancel it:", f"kvstore keyspace cancel-split {split.name}", width)
+    waits = f"Waiting: {', '.join(split.waits_for)}. " if split.waits_for else ""
+    command = f"kvstore keyspace cancel-split {split.name}"
+    return notice(str(split), "", f"{waits}To cancel the split:", command, width)
 
 
 def plan_blocks(plan: "ClusterPlan", width: int, *, with_all: bool = False) -> list[Block]:

@@ -159,7 +159,7 @@ class SplitProgress(msgspec.Struct, frozen=True):
             return f"switching, clients wait{attempt}"
         if not self.rows_total:
             return f"copying{attempt}"
-        return f"copying, {self.copied_share:.0%} of the {self.rows_total:,} rows of all replicas{attempt}"
+        return f"copying, {int(100 * self.copied_share)}% done{attempt}"
 
     def __str__(self) -> str:
         return f"keyspace {self.name} is being split into {self.split.partitions} partitions: {self.activity}"

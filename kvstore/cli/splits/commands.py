@@ -34,7 +34,7 @@ def split(context: Context, parsed: Parsed, name: str, hash_tags: bool | None) -
         context.note(f"the split of {name} is running already")
     else:
         plan = context.client.splits.plan(name, partitions, hash_tags=hash_tags, force=force)
-        running = _review_and_start(context, plan, force=force) if plan.partitions_before != partitions else None
+        running = _review_and_start(context, plan, force=force)
     if running and not waits:
         message = f"OK  keyspace {name} is being split\n  {next_steps(name, partitions)}"
         return DoneResult(message=message, facts=plan_view.plan_document(running), raw=name)
@@ -50,14 +50,16 @@ def split(context: Context, parsed: Parsed, name: str, hash_tags: bool | None) -
 def _report(context: Context, plan: "SplitPlan") -> ReportResult:
     document = plan_view.plan_document(plan)
     if plan.partitions == plan.partitions_before:
-        line = StyledLine(f"keyspace {plan.name} has {format_count(plan.partitions, 'partition')} already")
-        return ReportResult(blocks=[line], document=document)
+        return ReportResult(blocks=[StyledLine(review.summary(plan))], document=document)
     document |= {"consequences": list(review.consequences(plan)), "warnings": list(review.warnings(plan))}
     blocks = [*review.plan_blocks(plan, context.terminal.width), StyledLine()]
     return ReportResult(blocks=blocks, document=document, exit_code=REFUSED if plan.refusals else 0)
 
 
 def _review_and_start(context: Context, plan: "SplitPlan", *, force: bool) -> "SplitProgress | None":
+    if plan.partitions == plan.partitions_before:
+        context.note(review.summary(plan))
+        return None
     if plan.refusals:
         raise CommandRefused("\n  ".join(["nothing was changed:", *plan.refusals]), exit_code=REFUSED)
     if context.is_for_people and not context.settings.quiet:

@@ -35,6 +35,8 @@ def plan_blocks(plan: "SplitPlan", width: int) -> list[Block]:
 
 
 def summary(plan: "SplitPlan") -> str:
+    if plan.partitions == plan.partitions_before:
+        return f"{plan.name} has {format_count(plan.partitions, 'partition')} already"
     precision = "about" if plan.is_counted else "at least"
     return (
         f"{plan.name}: {plan.partitions_before} → {plan.partitions} partitions · "
@@ -46,7 +48,7 @@ def _steps(plan: "SplitPlan") -> Iterator[str]:
     yield "copy:   each node divides its own rows, while clients read and write"
     yield "switch: clients wait for a moment; until then the split can be cancelled"
     if plan.nodes_usable > len(plan.nodes_before) and plan.is_balancing:
-        yield f"spread: replicas move from {len(plan.nodes_before)} to as many as {plan.nodes_usable} nodes"
+        yield f"spread: replicas move; the keyspace can use {plan.nodes_usable} nodes, not {len(plan.nodes_before)}"
 
 
 def consequences(plan: "SplitPlan") -> Iterator[str]:
@@ -54,17 +56,18 @@ def consequences(plan: "SplitPlan") -> Iterator[str]:
     yield f"Atomic batches work only for {together}. Others are refused."
     if plan.mode == "multileader":
         yield f"Causal order holds only among {together}: a reader may see a write before one that it depends on."
-    yield "Watches continue, in order for each key; events may repeat. One that is far behind gets FeedCompacted."
+    yield "Watches continue, and events may repeat. A watch that is far behind gets FeedCompacted."
     if plan.consumer_groups is None:
         yield "The consumer groups could not be listed. They continue like watches."
     elif plan.consumer_groups:
         names = format_names(plan.consumer_groups)
         yield f"Consumer groups continue: {names}. One that is far behind gets a `compacted` event."
+    yield "The next incremental backup stores the whole keyspace again."
 
 
 def warnings(plan: "SplitPlan") -> Iterator[str]:
     if plan.partitions_before == 1 and not plan.hash_tags:
-        yield "Hash tags can be turned on only now: --hash-tags keeps keys like {ann}:cart and {ann}:orders together."
+        yield "Hash tags can be turned on only now: --hash-tags keeps {ann}:cart and {ann}:orders together."
     if plan.nodes_usable <= len(plan.nodes_before):
         yield "The keyspace is on all nodes already. More partitions cost CPU, and pay only when nodes are added."
     elif not plan.is_balancing:

@@ -112,7 +112,7 @@ class ClusterEventLog:
         last = metadata.last_split
         if last is not None and last != self._last_split:
             if last.has_switched:
-                self._log(INFO, "%s, after a pause of about %d ms", last, last.pause_ms)
+                self._log(INFO, "%s, after its replicas had agreed in %d ms", last, last.pause_ms)
             else:
                 self._log(WARNING, "%s", last)
         known = self._split

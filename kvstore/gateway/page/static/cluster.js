@@ -1,4 +1,4 @@
-// The panels about the cluster: a split, moves, nodes, traffic, partitions, offline leaders and events.
+// The panels about the cluster: moves, nodes, traffic, partitions, offline leaders and events.
 
 import { chart } from "./charts.js";
 import { h } from "./dom.js";
@@ -13,7 +13,6 @@ export function clusterPanels(overview) {
     h("div.pair", traffic(cluster)),
     h(
       "div.stack",
-      cluster.split && split(cluster.split),
       cluster.moves && moves(cluster.moves),
       cluster.offline_leaders.length > 0 && offlineLeaders(cluster),
     ),
@@ -85,20 +84,6 @@ function traffic({ traffic: points }) {
       ),
     ),
   ];
-}
-
-function split({ keyspace, text, copied_share: share, waits_for: waits }) {
-  return card(
-    "Split",
-    "kvstore cluster plan --wait",
-    h(
-      "div.card-body",
-      h("p", text),
-      meter(share, "", text),
-      waits.length > 0 && h("p.hint", waits.join(", ")),
-      h("p.hint", "To cancel it: ", h("code", `kvstore keyspace cancel-split ${keyspace}`)),
-    ),
-  );
 }
 
 function moves(plan) {

@@ -76,7 +76,19 @@ function findings(cluster) {
       lastResort && h("p.hint", "Only if a machine is lost for good: ", h("code", lastResort)),
     );
   };
-  return cluster.findings.length > 0 && h("ul.findings", cluster.findings.map(item));
+  const items = cluster.findings.map(item);
+  if (cluster.split) items.push(split(cluster.split));
+  return items.length > 0 && h("ul.findings", items);
+}
+
+function split({ keyspace, text, copied_share: share, waits_for: waits }) {
+  return h(
+    "li.notice.idle",
+    state("idle", text),
+    meter(share, "", text),
+    waits.length > 0 && h("p", `Waiting: ${waits.join(", ")}.`),
+    h("p.hint", "To cancel the split: ", h("code", `kvstore keyspace cancel-split ${keyspace}`)),
+  );
 }
 
 function figures(cluster) {
