@@ -18,6 +18,10 @@ SECONDS_MAX = 4e9
 """Longer durations count as this one, 126 years: gRPC takes no longer timeout."""
 
 
+class DefaultTimeout(float):
+    """The default of a `timeout`, for a method that must distinguish it from the same number given by its caller."""
+
+
 class Clocks(NamedTuple):
     """A monotonic and a wall clock, both in seconds."""
 

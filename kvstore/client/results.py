@@ -11,6 +11,7 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
+from kvstore.client.deadlines import DefaultTimeout
 from kvstore.client.records import KeyspaceInfo, Sibling
 from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import CodecError
@@ -26,6 +27,8 @@ from kvstore.v1 import admin_pb2
 
 MAINTENANCE_TIMEOUT_S = 60.0
 """Default timeout of such calls in seconds; much longer than that of a read or write."""
+ALTER_TIMEOUT_S = DefaultTimeout(MAINTENANCE_TIMEOUT_S)
+"""A split disregards it, because its time depends on the size of the keyspace."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -35,7 +35,7 @@ from kvstore.client.options import (
     ttl_ms_of,
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
-from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
+from kvstore.client.results import ALTER_TIMEOUT_S, MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route, pin_drop
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.status_reports import fetch_reports
@@ -313,7 +313,7 @@ class AsyncClient(AsyncSpace[bytes]):
         ttl: Ttl | None = None,
         quota_bytes: int | None = None,
         force: bool = False,
-        timeout: float | str | None = None,
+        timeout: float | str | None = ALTER_TIMEOUT_S,
     ) -> KeyspaceInfo:
         """Change settings of a keyspace while it is in use, and return all of them. See `create_keyspace`.
 
@@ -330,13 +330,14 @@ class AsyncClient(AsyncSpace[bytes]):
         is needed to give the guarantee up.
 
         Raises UnknownKeyspace, InvalidRequest, UnknownMergeFunction, or ChangeIncomplete if a step needs a node that is
-        down; then call it again. The default `timeout` is 60 s.
+        down; then call it again.
 
         `partitions`, a larger power of two, splits a leaderless or multileader keyspace for good. Atomic batches and
         causal order then hold only within each new partition. Of the other settings only `hash_tags` can change with
-        it. The call returns at the switch, by default after any time; `cluster.wait` waits until the partitions are
-        spread. It raises InvalidRequest if the split is refused, and SplitCancelled if it ends without a change.
-        After ChangeIncomplete it continues: see `splits`. `force` disregards older clients that have disconnected.
+        it. The call returns at the switch, however long that takes, unless a `timeout` is given; `cluster.wait` waits
+        until the partitions are spread. It raises InvalidRequest if the split is refused, and SplitCancelled if it ends
+        without a change. After ChangeIncomplete it continues: see `splits`. `force` disregards older clients that have
+        disconnected.
         """
         counts = {
             "value_bytes_max": value_bytes_max,
@@ -363,8 +364,7 @@ class AsyncClient(AsyncSpace[bytes]):
             if count is not None:
                 setattr(request, field, check_count(field, count))
         if partitions is not None:
-            return await self._split(request, partitions, hash_tags, timeout)
-        timeout = MAINTENANCE_TIMEOUT_S if timeout is None else timeout
+            return await self._split(request, partitions, hash_tags, None if timeout is ALTER_TIMEOUT_S else timeout)
         deadline = self._deadline(timeout)
         if acks and not write_quorum:
             check_acks_apply((await self.describe_keyspace(name, timeout=timeout)).mode)

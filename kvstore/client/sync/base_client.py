@@ -15,7 +15,7 @@ from kvstore.client.options import (
     Ttl,
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
-from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
+from kvstore.client.results import ALTER_TIMEOUT_S, MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
 from kvstore.client.sync.access_admin import AccessAdmin
 from kvstore.client.sync.cluster_admin import ClusterAdmin
 from kvstore.client.sync.space import Space
@@ -155,7 +155,7 @@ class BaseClient(Space[bytes]):
         ttl: Ttl | None = None,
         quota_bytes: int | None = None,
         force: bool = False,
-        timeout: float | str | None = None,
+        timeout: float | str | None = ALTER_TIMEOUT_S,
     ) -> KeyspaceInfo:
         """Change settings of a keyspace while it is in use, and return all of them. See `create_keyspace`.
 
@@ -172,13 +172,14 @@ class BaseClient(Space[bytes]):
         is needed to give the guarantee up.
 
         Raises UnknownKeyspace, InvalidRequest, UnknownMergeFunction, or ChangeIncomplete if a step needs a node that is
-        down; then call it again. The default `timeout` is 60 s.
+        down; then call it again.
 
         `partitions`, a larger power of two, splits a leaderless or multileader keyspace for good. Atomic batches and
         causal order then hold only within each new partition. Of the other settings only `hash_tags` can change with
-        it. The call returns at the switch, by default after any time; `cluster.wait` waits until the partitions are
-        spread. It raises InvalidRequest if the split is refused, and SplitCancelled if it ends without a change.
-        After ChangeIncomplete it continues: see `splits`. `force` disregards older clients that have disconnected.
+        it. The call returns at the switch, however long that takes, unless a `timeout` is given; `cluster.wait` waits
+        until the partitions are spread. It raises InvalidRequest if the split is refused, and SplitCancelled if it ends
+        without a change. After ChangeIncomplete it continues: see `splits`. `force` disregards older clients that have
+        disconnected.
         """
         return self._thread.run(
             self._inner.alter_keyspace(

@@ -67,16 +67,20 @@ def test_a_split_outlasts_a_timeout_and_its_cancellation_reaches_the_caller(clus
 
 
 def test_the_wait_outlasts_all_nodes_and_the_default_timeouts(cluster):
+    async def split_across_an_outage(client):
+        waiting = asyncio.create_task(client.alter_keyspace("carts", partitions=4, hash_tags=True))
+        await asyncio.sleep(4)
+        assert (await client.splits.show()).running
+        cluster.kill("n1", "n2")
+        await asyncio.sleep(70)
+        for node in cluster.nodes:
+            cluster.start(node, wait=False)
+        return await waiting
+
     db = cluster.client()
-    started = db.splits.start("carts", 4, hash_tags=True)
-    cluster.kill(*cluster.nodes)
-    back_at = cluster.now + 70
-    for progress in db.splits.follow(started):
-        if cluster.now > back_at and cluster.state("n1") == "killed":
-            assert "cannot be read" in progress.waits_for[0]
-            for node in cluster.nodes:
-                cluster.start(node, wait=False)
-    info = db.keyspace("carts").info()
+    db.splits.start("carts", 4, hash_tags=True)
+    cluster.kill("n3")
+    info = cluster.run(split_across_an_outage(cluster.async_client()), patience=200)
     assert (info.partitions, info.hash_tags) == (4, True)
     assert db.keyspace("carts").get("a") == b"1"
 
