@@ -275,6 +275,8 @@ class NodeConnection:
         for batch in batches:
             del self.in_flight[batch.call_id]
             self._hedged[batch.call_id] = _HedgedRequest(batch, copy(batch))
+            if _has_choice_of_replica(batch):
+                self._proximity.on_hedged(self.node)
             _release(batch)
 
     @property

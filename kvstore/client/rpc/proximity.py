@@ -76,6 +76,10 @@ class Proximity:
             self._next_survey_at = inf
             self.is_due = True
 
+    def on_hedged(self, node: str) -> None:
+        """Include a node in the next survey. If a nearer one always answers first, it has no slow answers itself."""
+        self._slow_nodes.add(node)
+
     async def survey(self, ping: Ping) -> None:
         """Measure round trips, and give the ranks to the cluster map."""
         slow_nodes = sorted(self._slow_nodes)

@@ -91,3 +91,17 @@ def test_closing_does_not_wait_for_a_ping():
         began = cluster.now
         db.close()
         assert cluster.now - began < 0.02
+
+
+@pytest.mark.parametrize("round_trip_ms", [250, 300])
+def test_a_client_leaves_a_distant_coordinator_whose_reads_a_near_one_always_answers_first(round_trip_ms):
+    with SimCluster(mode="leaderless") as cluster:
+        cluster.set_distance(round_trip_ms=round_trip_ms)
+        cluster.sleep(3)
+        for _ in range(4):
+            db = cluster.client(near=1, zone=None)
+            for _ in range(20):
+                cluster.sleep(0.005)
+                began = cluster.now
+                db.get("key")
+            assert 1_000 * (cluster.now - began) < round_trip_ms + 20
