@@ -22,8 +22,13 @@ class Distance(msgspec.Struct, frozen=True):
 
     def check(self, known: Collection[str]) -> None:
         """Raise InvalidRequest unless a cluster with the `known` zones can have this distance."""
-        if not isinstance(self.round_trip_ms, int | float) or not 0 <= self.round_trip_ms <= ROUND_TRIP_MS_MAX:
-            raise InvalidRequest(f"a distance is a round trip of 0 to {ROUND_TRIP_MS_MAX} ms, not {self.round_trip_ms}")
+        given_ms = self.round_trip_ms
+        if not isinstance(given_ms, int | float):
+            raise InvalidRequest(f"a distance is a round trip as a number of milliseconds, not {given_ms!r}")
+        if not 0 <= given_ms <= ROUND_TRIP_MS_MAX:
+            raise InvalidRequest(
+                f"a distance is a round trip of 0 to {ROUND_TRIP_MS_MAX} ms, not {given_ms / 1_000:g} s"
+            )
         if self.zones and (len(self.zones) != 2 or len(set(self.zones) & set(known)) != 2):
             names = ", ".join(sorted(set(known)))
             given = " and ".join(map(str, self.zones))

@@ -26,3 +26,8 @@ def test_a_wrong_distance_is_refused(text):
 def test_a_leader_zone_without_effect_is_refused(zone, has_files, advice):
     with pytest.raises(CommandRefused, match=advice):
         leader_zone_settings(zone, ZONES, has_files=has_files)
+
+
+def test_the_refusal_shows_that_a_number_without_a_unit_means_seconds():
+    with pytest.raises(CommandRefused, match="not 80 s; write 80ms"):
+        distances_of("80", ZONES)
