@@ -4,6 +4,7 @@ The state is stored in the keyspace `watch-groups`, which is created on first us
 
     NUMBER/GROUP/member/CONSUMER       exists while the consumer runs, and for a lease after that
     NUMBER/GROUP/partition/NUMBER      PartitionLease: the owner of the partition and its position
+    NUMBER/GROUP/tag                   with hash tags: the one that the group watches; empty if it watches all
 
 The partitions are assigned in turn to the consumers in the order of their names. So all consumers compute the same
 assignment, and partitions are handed over when a consumer joins. An owner renews its rows regularly, with conditional
@@ -17,6 +18,7 @@ in its place. So it is claimed when the parent's owner has released it or is dea
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -29,7 +31,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.core.change_feed import ByPartition, Positions
-from kvstore.core.errors import PreconditionFailed
+from kvstore.core.errors import InvalidRequest, PreconditionFailed
 from kvstore.core.ids import GroupId
 from kvstore.core.ranges import range_after
 from kvstore.core.versions import Version
@@ -87,6 +89,26 @@ async def consumer_groups(runtime: ClientRuntime, keyspace: str, deadline: float
         while rows := await scan.chunk():
             names |= {state.group for key, _ in rows if (state := parse_state_key(key))}
     return sorted(name.decode(errors="replace") for name in names)
+
+
+async def bind_to_tag(rows: "AsyncSpace[bytes]", group: str, tag: bytes) -> None:
+    """Record the hash tag of a new group. Raises InvalidRequest if the group has another one.
+
+    The group of a tag has no positions in other partitions, so it would skip their changes. And consumers that watch
+    different partitions would compute different assignments, which leave some partitions to nobody.
+    """
+    while (bound := await rows.get("tag")) is None:
+        with suppress(PreconditionFailed):
+            await rows.put("tag", tag, if_absent=True)
+    if bound != tag:
+        raise InvalidRequest(
+            f"the group {group} watches {_describe_tag(bound)}, and would miss events if it also watched "
+            f"{_describe_tag(tag)}: use another group name for this prefix"
+        )
+
+
+def _describe_tag(tag: bytes) -> str:
+    return f"the hash tag {tag!r}" if tag else "a prefix without a hash tag"
 
 
 async def _complete_all(writes: Iterable[Awaitable[object]]) -> None:

@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from kvstore.client import codecs
-from kvstore.client.aio.group_leases import PartitionAssignment
+from kvstore.client.aio.group_leases import PartitionAssignment, bind_to_tag
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.options import Options
 from kvstore.client.results import Event, EventKind
@@ -23,6 +23,7 @@ from kvstore.core.change_feed import ByPartition, Cursor, Positions, by_partitio
 from kvstore.core.errors import ClientClosed, FeedCompacted, InvalidRequest, KvError, WrongPartition
 from kvstore.core.ids import GroupId
 from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.placement.hashing import hash_tag, hashed_part
 from kvstore.v1 import admin_pb2
 
 if TYPE_CHECKING:
@@ -81,6 +82,8 @@ class AsyncGroupWatch(AsyncWatch[V]):
         route = await self._first_route()
         claims = self._assign(route)
         await self._create_state_keyspace()
+        if route.info.hash_tags:
+            await self._bind_to_tag(route)
         try:
             while not await self._join(claims):
                 await self._leave(claims)
@@ -93,6 +96,12 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._assignment = claims
         self._renewal_task = asyncio.get_running_loop().create_task(self._keep_renewing(claims))
         self._runtime.before_close[self._on_client_close] = None
+
+    async def _bind_to_tag(self, route: Route) -> None:
+        """The tag is stored under the first id of the keyspace, so that it outlasts splits."""
+        first_id = route.ancestors[0].id if route.ancestors else route.info.id
+        tag = hashed_part(self._key_or_prefix) if self._is_key else hash_tag(self._key_or_prefix)
+        await bind_to_tag(self._group_state(first_id), self._group_name, tag)
 
     def _assign(self, route: Route) -> PartitionAssignment:
         """Begin to use a route, without any of its partitions. Return the assignment that will take them."""

@@ -1,4 +1,4 @@
-"""A consumer group continues across a split from its stored positions."""
+"""A consumer group continues across a split from its stored positions, and keeps to its hash tag."""
 
 import asyncio
 
@@ -6,6 +6,7 @@ import pytest
 
 from kvstore.client.aio.group_leases import consumer_groups
 from kvstore.client.results import EventKind
+from kvstore.core.errors import InvalidRequest
 from kvstore.node.feeds import split_feeds
 from kvstore.testing import SimCluster
 from tests.support.client.split_watches import Reader, Writer, both_modes, drain, keys_of, pairs
@@ -14,8 +15,8 @@ BEFORE = pairs(b"before", 20)
 AFTER = pairs(b"after", 20)
 
 
-def consume(db, group="mailer"):
-    with db.watch(group=group, progress=1) as events:
+def consume(db, group="mailer", **watched):
+    with db.watch(group=group, progress=1, **watched) as events:
         return drain(events)
 
 
@@ -93,3 +94,27 @@ def test_the_groups_of_a_keyspace_are_listed_also_from_before_a_split():
         db.alter_keyspace("default", partitions=2)
         consume(db, "billing")
         assert listed() == ["billing", "mailer"]
+
+
+@pytest.mark.detects("groups-keep-their-tag")
+@pytest.mark.parametrize("partitions_later", [2, 8])
+def test_the_group_of_a_tag_refuses_prefixes_whose_events_it_would_skip(partitions_later):
+    with SimCluster(1, mode="multileader", partitions=2, hash_tags=True) as cluster:
+        db = cluster.client()
+        consume(db, prefix="{ann}:cart")
+        db.put_many({"{ann}:order": b"", **BEFORE})
+        db.alter_keyspace("default", partitions=partitions_later)
+        for watched in ({}, {"prefix": "{an"}, {"prefix": "{bob}"}, {"key": "bob"}):
+            with pytest.raises(InvalidRequest, match=r"hash tag b'ann'.*another group name"):
+                consume(db, **watched)
+        assert keys_of(consume(db, prefix="{ann}")) == [b"{ann}:order"]
+
+
+def test_the_consumer_of_a_tag_takes_no_partitions_from_a_wider_group():
+    with SimCluster(1, hash_tags=True) as cluster:
+        db = cluster.client()
+        with db.watch(group="mailer", progress=1) as events:
+            with pytest.raises(InvalidRequest, match="watches a prefix without a hash tag"):
+                consume(db, prefix="{ann}")
+            db.put_many(BEFORE)
+            assert keys_of(drain(events)) == list(BEFORE)
