@@ -113,7 +113,7 @@ class ClusterDuties:
 
     def run(self, out: StepOutput) -> None:
         self._level_raise.on_heartbeat(out)
-        self._quota_meter.on_heartbeat(out.now)
+        self._quota_meter.on_heartbeat(out)
         self._change_reporter.on_heartbeat(out)
         self._node_reporter.on_heartbeat(out)
         has_proposed = self._metadata_leader.on_heartbeat(out, self._replicas.metadata_group)

@@ -352,7 +352,7 @@ class Node:
         self.disk_health = DiskHealth(
             self.disk_space, self.pending_writes, self.liveness, self.replicas, self.config.raft.heartbeat_ms
         )
-        self.quota_meter = QuotaMeter(self.engine, self.replicas)
+        self.quota_meter = QuotaMeter(self.engine, self.replicas, self.liveness, self.forwards.notify)
         self.write_admission = WriteAdmission(self.me, self.disk_space, self.disk_health, self.quota_meter)
         self.scrubber = Scrubber(self.config.storage, self.engine, now.monotonic, self.identity.boot)
         self.ledger = ConflictLedger(self.config.conflicts, self.engine)
@@ -517,6 +517,7 @@ class Node:
             metadata_leader=self.metadata_leader,
             level_raise=self.level_raise,
             split_check=self.split_check,
+            quota_meter=self.quota_meter,
             recovery=recovery,
             functions=self.functions,
             scrubber=self.scrubber,

@@ -6,13 +6,13 @@ at present. A replica that leaves a node gives it no room, because the moves of 
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from math import inf
 from typing import Final
 
 import msgspec
 
-from kvstore.core.ids import KeyspaceId, NodeId
+from kvstore.core.ids import GroupId, KeyspaceId, NodeId
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.ring import Ring
 
@@ -20,6 +20,9 @@ NEARLY_FULL_BYTES: Final = 64 << 20
 NEARLY_FULL_PART: Final = 10
 OVERHEAD_MAX: Final = 2.0
 """Rows take up to this multiple of their size in a B-tree. What a disk has beyond that does not grow with the data."""
+
+SizeOf = Callable[[KeyspaceId, GroupId], int]
+"""Returns the bytes of a partition."""
 
 
 class DiskUsage(msgspec.Struct, frozen=True, gc=False):
@@ -73,9 +76,8 @@ def sizes_after_splits(sizes: Mapping[KeyspaceId, int], keyspaces: KeyspaceTable
 class DiskRoom:
     """The room that is left while a plan is made. A node that has not reported its disk has no limit."""
 
-    def __init__(self, ring: Ring, room: Mapping[NodeId, int], sizes: Mapping[KeyspaceId, int]) -> None:
-        """`sizes` are the bytes of one partition of each keyspace."""
-        arriving = _arriving_bytes(ring, sizes)
+    def __init__(self, ring: Ring, room: Mapping[NodeId, int], size_of: SizeOf) -> None:
+        arriving = _arriving_bytes(ring, size_of)
         self._left = {node: max(0, size - arriving[node]) for node, size in room.items()}
         self.passed_over: set[NodeId] = set()
         """The nodes that `admits` has refused something."""
@@ -100,12 +102,12 @@ class DiskRoom:
         return {node: -left for node, left in sorted(self._left.items()) if left < 0}
 
 
-def _arriving_bytes(ring: Ring, sizes: Mapping[KeyspaceId, int]) -> Counter[NodeId]:
+def _arriving_bytes(ring: Ring, size_of: SizeOf) -> Counter[NodeId]:
     """Return what the running moves copy to each node. They count in full until they end, because reports lag."""
     copying = {change.group: change.arriving for change in ring.changes if not change.is_cancelled}
     arriving = Counter[NodeId]()
-    for keyspace in filter(None, map(ring.keyspace_by_id, sizes if copying else ())):
+    for keyspace in ring.keyspaces if copying else ():
         for partition in keyspace.partitions:
             for node in copying.get(partition.carrier or partition.group, ()):
-                arriving[node] += sizes[keyspace.id]
+                arriving[node] += size_of(keyspace.id, partition.group)
     return arriving

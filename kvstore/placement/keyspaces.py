@@ -202,6 +202,11 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
         return not all(partition.carrier for partition in self.partitions)
 
     @property
+    def may_be_uneven(self) -> bool:
+        """Whether a hash tag can make one of its partitions far larger than the others."""
+        return self.settings.hash_tags and len(self.partitions) > 1
+
+    @property
     def is_marked(self) -> bool:
         """Whether a drop or a restore of it has begun and not ended."""
         return self.settings.is_dropping or self.settings.is_incomplete

@@ -93,7 +93,7 @@ class MovePlan:
 def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
     """Plan the tasks that follow the changes in progress. The same input gives the same plan."""
     domains = FailureDomains(ring.nodes.values())
-    room = DiskRoom(ring, goal.room, goal.sizes)
+    room = DiskRoom(ring, goal.room, goal.size_of)
     bundles = balance_load(ring, goal, domains, plan_layout(ring, goal, domains, room), room)
     leaders = LeaderChoice(ring, goal, bundles)
     leaders.choose()

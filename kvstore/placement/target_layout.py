@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId
 from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.failure_domains import FailureDomains
+from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.ring import Ring
 
@@ -61,10 +62,21 @@ class Goal:
     """The nodes that get the replicas of dead ones."""
     sizes: Mapping[KeyspaceId, int] = field(default_factory=dict)
     """Mean bytes of a partition."""
+    uneven_sizes: Mapping[GroupId, int] = field(default_factory=dict)
+    """Bytes of single partitions, in keyspaces with hash tags."""
     load: Mapping[KeyspaceId, float] = field(default_factory=dict)
     """Operations per second."""
     room: Mapping[NodeId, int] = field(default_factory=dict)
     """The bytes that each node can still take."""
+
+    def size_of(self, keyspace: KeyspaceId, partition: GroupId) -> int:
+        return self.uneven_sizes.get(partition, self.sizes.get(keyspace, 0))
+
+    def mean_size(self, keyspace: Keyspace) -> int:
+        """With hash tags, the mean that a node reports depends on which partitions it has."""
+        if not keyspace.may_be_uneven:
+            return self.sizes.get(keyspace.id, 0)
+        return sum(self.size_of(keyspace.id, each.group) for each in keyspace.partitions) // len(keyspace.partitions)
 
     def partition_rates(self, ring: Ring) -> dict[KeyspaceId, float]:
         """Return the operations per second of one partition of each keyspace that has any."""
@@ -96,6 +108,9 @@ class Item(NamedTuple):
     partition: GroupId
     keyspace: KeyspaceId
     cost: int
+    """Its weight in the shares of the nodes."""
+    size_bytes: int
+    """The room that it needs on a disk."""
 
 
 @dataclass(eq=False)
@@ -148,7 +163,7 @@ def _cost_of(items: list[Item]) -> int:
 
 
 def bytes_of(items: Iterable[Item]) -> int:
-    return sum(item.cost - PARTITION_BYTES for item in items)
+    return sum(item.size_bytes for item in items)
 
 
 def final_replicas(ring: Ring) -> dict[GroupId, tuple[NodeId, ...]]:
@@ -170,10 +185,11 @@ def present_bundles(ring: Ring, goal: Goal) -> dict[PoolId, list[Bundle]]:
     found: dict[tuple[GroupId, bool, int], tuple[tuple[NodeId, ...], list[Item]]] = {}
     for keyspace in ring.keyspaces:
         count = goal.replicas.get(keyspace.id, keyspace.settings.replicas)
-        cost = PARTITION_BYTES + goal.sizes.get(keyspace.id, 0)
+        cost = PARTITION_BYTES + goal.mean_size(keyspace)
         for each in keyspace.partitions:
             key = (each.carrier or each.group, bool(each.carrier), count)
-            found.setdefault(key, (each.replicas, []))[1].append(Item(each.group, keyspace.id, cost))
+            item = Item(each.group, keyspace.id, cost, goal.size_of(keyspace.id, each.group))
+            found.setdefault(key, (each.replicas, []))[1].append(item)
     pools: dict[PoolId, list[Bundle]] = {}
     for (group, is_shared, count), (replicas, items) in found.items():
         row = changing.get(group, replicas)

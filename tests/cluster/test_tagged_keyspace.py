@@ -54,3 +54,16 @@ def test_clients_gateways_and_offline_leaders_place_keys_alike(tmp_path):
         assert restarted.info().hash_tags
         while dict(restarted.scan("{ann}")) != rows:
             cluster.sleep(0.1)
+
+
+def test_a_node_without_a_large_tag_counts_it_towards_the_quota():
+    with LocalCluster(
+        nodes=2, mode="leaderless", replicas=1, partitions=8, hash_tags=True, quota_bytes=10**5
+    ) as cluster:
+        db = cluster.client(timeout=30)
+        elsewhere = next(key for key in "abcdefgh" if db.where(key).replicas != db.where("large").replicas)
+        db.put("{large}:1", bytes(10**5))
+        with pytest.raises(kvstore.errors.StorageFull, match=r"has 10\d,\d+ bytes"):
+            while True:
+                db.put(elsewhere, b"", ttl=1)
+                cluster.sleep(0.5)

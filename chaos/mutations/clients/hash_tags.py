@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Sequence
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wrap_with
+from kvstore.client.aio import group_watch
 from kvstore.client.backup.restore import RestoreRun
 from kvstore.client.rpc import routing
 from kvstore.core.change_feed import Cursor
@@ -29,6 +30,10 @@ def _ignore_hash_tags(check: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
+async def _accept_any_tag(*_: object) -> None:
+    pass
+
+
 RULES = (
     Rule(
         "a-tag-has-one-partition",
@@ -45,6 +50,16 @@ RULES = (
         "cursors-cover-their-watch",
         "A watch refuses the cursor of a hash tag if it needs other partitions.",
         wrap_with(Cursor, "check", _ignore_partitions),
+    ),
+    Rule(
+        "groups-keep-their-tag",
+        "A consumer group refuses a prefix with another hash tag than its first one.",
+        replace_with(group_watch, "bind_to_tag", _accept_any_tag),
+    ),
+    Rule(
+        "quotas-add-up-tags",
+        "A node does not extrapolate the size of a keyspace with hash tags from its own partitions.",
+        replace_with(Keyspace, "may_be_uneven", property(lambda self: False)),
     ),
     Rule(
         "tags-change-in-one-partition",

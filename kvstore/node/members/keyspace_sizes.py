@@ -3,15 +3,16 @@
 `NodeReporter` calls `measure` at heartbeats. Keys are hashed, so a few partitions show the size of a keyspace's others.
 One *pass* over all keyspaces reads their rows in small *slices*, so that no step takes long. Another pass begins when
 the disk has grown or shrunk by an eighth, a node has joined, a split has ended, or an operator has staged a change.
+
+In a keyspace with hash tags every partition is read, because one tag can make it far larger than the others.
 """
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from heapq import nlargest
-from itertools import islice
 from operator import itemgetter
 from typing import Final
 
-from kvstore.core.ids import KeyspaceId, NodeId
+from kvstore.core.ids import GroupId, KeyspaceId, NodeId
 from kvstore.node.config import MIB
 from kvstore.node.metadata.state import Metadata, is_changing
 from kvstore.node.replicas.registry import Replicas
@@ -40,6 +41,8 @@ class KeyspaceSizes:
         self._replicas = replicas
         self.partition_bytes: dict[KeyspaceId, int] = {}
         """The result of the last pass: the mean size of a partition, for the largest keyspaces."""
+        self.uneven_bytes: dict[GroupId, int] = {}
+        """The sizes of the largest partitions in keyspaces with hash tags."""
         self._row_bytes = 0
         """The size of all replicas on this node, by the same estimate."""
         self._pass: Iterator[tuple[int, int]] | None = None
@@ -94,32 +97,40 @@ class KeyspaceSizes:
     def _read_all(self, metadata: Metadata) -> Iterator[tuple[int, int]]:
         """Measure all keyspaces. Yield the rows and bytes of each scan, between which no reader is open."""
         sizes: dict[KeyspaceId, int] = {}
+        uneven: dict[GroupId, int] = {}
         row_bytes = 0
         for keyspace in metadata.keyspaces:
-            rows = size = partitions = 0
-            for data_id in islice(self._data_ids(keyspace), SAMPLE_PARTITIONS):
-                for more_rows, more_bytes in self._read(data_id):
-                    rows += more_rows
-                    size += more_bytes
-                    yield SCAN_ROWS + more_rows, more_bytes
-                partitions += 1
-                if rows >= SAMPLE_ROWS:
-                    break
-            if size:
-                sizes[keyspace.id] = size // partitions
+            partitions = yield from self._read_sample(keyspace)
+            if keyspace.may_be_uneven:
+                uneven |= partitions
+            if size := sum(partitions.values()):
+                sizes[keyspace.id] = size // len(partitions)
                 row_bytes += sizes[keyspace.id] * sum(self._me in each.replicas for each in keyspace.partitions)
             elif not partitions and keyspace.id in self.partition_bytes and self._is_here(keyspace):
                 sizes[keyspace.id] = self.partition_bytes[keyspace.id]  # the children of a split are not open yet
             yield 1, 0  # even a keyspace without rows here uses up some of the slice
         self._row_bytes = row_bytes
         self.partition_bytes = dict(nlargest(REPORTED_SIZES_MAX, sizes.items(), key=itemgetter(1)))
+        self.uneven_bytes = dict(nlargest(REPORTED_SIZES_MAX, uneven.items(), key=itemgetter(1)))
+
+    def _read_sample(self, keyspace: Keyspace) -> Generator[tuple[int, int], None, dict[GroupId, int]]:
+        """Return the sizes of enough partitions to know the mean of those on this node."""
+        sizes = {}
+        rows = 0
+        for partition in keyspace.partitions:
+            if self._me not in partition.replicas or (data_id := self._replicas.data_id_of(partition.group)) is None:
+                continue
+            sizes[partition.group] = 0
+            for more_rows, more_bytes in self._read(data_id):
+                rows += more_rows
+                sizes[partition.group] += more_bytes
+                yield SCAN_ROWS + more_rows, more_bytes
+            if not keyspace.may_be_uneven and (rows >= SAMPLE_ROWS or len(sizes) >= SAMPLE_PARTITIONS):
+                break
+        return sizes
 
     def _is_here(self, keyspace: Keyspace) -> bool:
         return any(self._me in row for row in keyspace.rows())
-
-    def _data_ids(self, keyspace: Keyspace) -> Iterator[int]:
-        here = (each.group for each in keyspace.partitions if self._me in each.replicas)
-        return (data_id for partition in here if (data_id := self._replicas.data_id_of(partition)) is not None)
 
     def _read(self, data_id: int) -> Iterator[tuple[int, int]]:
         for table in (VALUE, HISTORY):

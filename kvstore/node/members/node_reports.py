@@ -99,6 +99,7 @@ class NodeReporter:
             ledger_entries=0 if self._ledger_hand_over.is_complete else self._ledger.entries,
             disk=self._sizes.disk_usage(),
             outage=outage,
+            uneven_sizes=self._sizes.uneven_bytes,
         )
         if not self._is_due and now < self._report_at and report == self._last:
             return

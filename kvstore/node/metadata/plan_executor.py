@@ -22,7 +22,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from kvstore.core.ids import METADATA_GROUP, KeyspaceId, Millis, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, KeyspaceId, Millis, NodeId
 from kvstore.node.metadata.commands.apply import Change
 from kvstore.node.metadata.commands.plans import DropGroup, SetPlan, lost_empty_groups
 from kvstore.node.metadata.commands.replicas import CancelChange
@@ -74,12 +74,14 @@ class PlanExecutor:
     def goal(self, plan: PlanState) -> Goal:
         """Return the goal of a plan, with the sizes, the load and the free disk space of the last reports."""
         sizes: dict[KeyspaceId, int] = {}
+        uneven: dict[GroupId, int] = {}
         load: dict[KeyspaceId, float] = {}
         for report in self.reports.values():
             sizes.update({number: max(size, sizes.get(number, 0)) for number, size in report.sizes.items()})
+            uneven.update({group: max(size, uneven.get(group, 0)) for group, size in report.uneven_sizes.items()})
             load.update({number: rate + load.get(number, 0.0) for number, rate in report.load.items()})
         disks = {node: report.disk for node, report in self.reports.items() if report.disk is not None}
-        return replace_fields(goal_of(plan), sizes=sizes, load=load, room=room_on(disks))
+        return replace_fields(goal_of(plan), sizes=sizes, uneven_sizes=uneven, load=load, room=room_on(disks))
 
     def step(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
         """Return the next command, which has to be applied before the next call. `down`: members that are not up."""

@@ -131,8 +131,8 @@ class TaskList:
         if task.arriving is None:
             return ""
         goal = self._measure(metadata.plan)
-        needed_bytes = sum(goal.sizes.get(item.keyspace, 0) for item in task.items)
-        room_bytes = DiskRoom(metadata.ring(), goal.room, goal.sizes).left(task.arriving)
+        needed_bytes = sum(goal.size_of(item.keyspace, item.partition) for item in task.items)
+        room_bytes = DiskRoom(metadata.ring(), goal.room, goal.size_of).left(task.arriving)
         if needed_bytes <= room_bytes:
             return ""
         if self._lacks_room_since is None or metadata.changes:

@@ -36,6 +36,7 @@ from kvstore.node.requests.cluster_requests import (
     InventoryRequest,
     LedgerPart,
     LedgerPartStored,
+    QuotaReport,
     RestorePageRequest,
     SplitCheckRequest,
 )
@@ -61,6 +62,7 @@ from kvstore.node.requests.redirects import Redirects
 from kvstore.node.status.report import StatusReporter
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.lost_writes import LostWrites
+from kvstore.node.storage.quota_meter import QuotaMeter
 from kvstore.node.storage.scrubber import Scrubber
 from kvstore.replication.raft import effects as raft
 
@@ -79,6 +81,7 @@ class AdminRouter:
         metadata_leader: MetadataLeader,
         level_raise: LevelRaise,
         split_check: SplitCheck,
+        quota_meter: QuotaMeter,
         recovery: ReplicaRecovery,
         functions: MergeFunctionRegistry,
         scrubber: Scrubber,
@@ -99,6 +102,7 @@ class AdminRouter:
         self._metadata_leader = metadata_leader
         self._level_raise = level_raise
         self._split_check = split_check
+        self._quota_meter = quota_meter
         self._recovery = recovery
         self._functions = functions
         self._scrubber = scrubber
@@ -159,6 +163,9 @@ class AdminRouter:
                 out.reply(handle, AdminResult(msgspec.msgpack.encode(self._ledger.read_page(out, request))))
             case LedgerPart() | LedgerPartStored():
                 self._ledger_hand_over.on_request(out, request)
+                out.reply(handle, AdminResult())
+            case QuotaReport():
+                self._quota_meter.on_report(out.now.monotonic, request)
                 out.reply(handle, AdminResult())
             case FeedCopyRequest():
                 self._feed_copies.on_request(out, request)

@@ -216,6 +216,16 @@ class NodeReport(msgspec.Struct, frozen=True, gc=False):
     disk: DiskUsage | None = None
     """None if its release does not report it."""
     outage: Outage | None = None
+    uneven_sizes: dict[GroupId, int] = {}
+    """Bytes of its largest partitions in keyspaces with hash tags."""
+
+
+class QuotaReport(msgspec.Struct, frozen=True, gc=False):
+    """The bytes of the partitions on `sender`, in keyspaces with hash tags and a quota (`quota_reports.py`)."""
+
+    sender: str
+    sizes: dict[KeyspaceId, dict[GroupId, int]]
+    group: GroupId = METADATA_GROUP
 
 
 class BackupMarkRequest(msgspec.Struct, frozen=True, gc=False):

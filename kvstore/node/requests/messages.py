@@ -40,6 +40,7 @@ from kvstore.node.requests.cluster_requests import (
     LedgerPartStored,
     NodeReport,
     PlanRequest,
+    QuotaReport,
     RecoverRequest,
     RestorePageRequest,
     ShowSplitRequest,
@@ -410,6 +411,7 @@ AdminRequest = (
     | JoinRequest
     | AddressReport
     | NodeReport
+    | QuotaReport
     | RepairRequest
     | ScrubRequest
     | WhyNotGcRequest

@@ -3,26 +3,31 @@
 Each node reads the current values of its own replicas in passes, a part at each heartbeat. Keys are hashed, so these
 show the size of the other partitions, too. A pass can take minutes, and clients can write faster than it reads, so the
 meter also counts what each flush adds and replaces. The next pass corrects for all other changes, such as snapshots.
-With hash tags the partitions can differ in size, so a node that has the larger ones refuses writes early.
+With hash tags the partitions can differ in size, so the nodes exchange what they measure (`quota_reports.py`).
 
 Expired values do not count: they stay as long as old versions, or until all replicas are up. Neither do the tombstones
 of leaderless and multileader keyspaces: deletes would make no room while a replica is down.
 
-The node calls `on_heartbeat` and `on_flush`. `WriteAdmission` compares `size_of` with the quota.
+The node calls `on_heartbeat`, `on_flush` and `on_report`. `WriteAdmission` compares `size_of` with the quota.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from heapq import heappop, heappush
 from typing import Final, NamedTuple
 
 from kvstore.core.causality import decode, fully_expired_at
 from kvstore.core.checksummed import CHECKSUM_BYTES
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import Instant, KeyspaceId, Millis
+from kvstore.core.ids import GroupId, Instant, KeyspaceId, Millis, NodeId
 from kvstore.core.watch_groups import quota_of
 from kvstore.node.leader.rows.row_format import expiry_of
+from kvstore.node.members.liveness import Liveness
 from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.cluster_requests import QuotaReport
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.quota_reports import REPORT_INTERVAL_MS, ReportedSizes
 from kvstore.node.storage.row_sizes import SCAN_ROWS, TableScan, continue_pass
 from kvstore.placement.keyspace_table import NO_KEYSPACES
 from kvstore.placement.keyspaces import Keyspace
@@ -50,52 +55,52 @@ class RowBytes:
 
     def __init__(self, wall: Millis) -> None:
         self._began = wall
-        self._lasting = 0
+        self._total = 0
         self._expiring: defaultdict[int, int] = defaultdict(int)
+        self._expiry_heap: list[int] = []
 
     def add(self, size_bytes: int, expires: int) -> None:
         """Add a row, or remove one with a negative size. `expires` is 0 if it does not."""
         if not expires:
-            self._lasting += size_bytes
+            self._total += size_bytes
         elif (left_ms := expires - self._began) > 0:
             shift = max(0, left_ms.bit_length() - EXPIRY_BITS)
-            self._expiring[self._began + (left_ms >> shift << shift)] += size_bytes
+            rounded = self._began + (left_ms >> shift << shift)
+            if rounded not in self._expiring:
+                heappush(self._expiry_heap, rounded)
+            self._expiring[rounded] += size_bytes
+            self._total += size_bytes
 
     def at(self, wall: Millis) -> int:
-        return self._lasting + sum(size for expires, size in self._expiring.items() if expires > wall)
+        """Forget the rows that have expired, and return the size of the others."""
+        while self._expiry_heap and self._expiry_heap[0] <= wall:
+            self._total -= self._expiring.pop(heappop(self._expiry_heap))
+        return self._total
 
 
-class KeyspaceSize:
-    """The size of one keyspace's rows on this node."""
+class ReplicaSize:
+    """The size of one partition's rows on this node, from the beginning of a pass to that of the next."""
 
-    def __init__(self, keyspace: Keyspace, wall: Millis, inherited_bytes: int = 0) -> None:
-        self.keyspace = keyspace
-        self.inherited_bytes = inherited_bytes
-        """The size of one copy before a split. It counts until the new partitions are measured."""
-        self.scans: dict[bytes, TableScan] = {}
-        """The partitions of the latest pass, by the prefix of their rows."""
-        self._last_pass_partitions = 0
-        self._last_pass = RowBytes(wall)
+    def __init__(self, scan: TableScan, mode: str, wall: Millis, before: "ReplicaSize | None") -> None:
+        self.scan = scan
+        self.is_measured: bool = before is not None
+        """Whether a pass has ended. Until then, the size may be too small."""
+        self._mode = mode
+        self._last_pass: RowBytes = RowBytes(wall) if before is None else before._last_pass
         """The result of the last complete pass, and all changes since."""
         self._this_pass = RowBytes(wall)
         """The rows that the pass in progress has read, or will not read."""
 
-    def begin_pass(self, scans: dict[bytes, TableScan], wall: Millis) -> None:
-        self.scans = scans
-        self._this_pass = RowBytes(wall)
-
     def end_pass(self) -> None:
         self._last_pass = self._this_pass
-        self._last_pass_partitions = len(self.scans)
-        if self.scans:
-            self.inherited_bytes = 0
+        self.is_measured = True
 
     def on_read(self, key: bytes, row: bytes) -> None:
         self._this_pass.add(len(key) + len(row), self._expiry_of(row))
 
     def on_flushed(self, key: bytes, before: bytes | None, after: bytes | None) -> None:
         is_in_pass = self._this_pass is not self._last_pass  # `end_pass` makes them one object
-        is_missed_by_pass = is_in_pass and not self.scans[key[:_PREFIX_BYTES]].will_read(key)
+        is_missed_by_pass = is_in_pass and not self.scan.will_read(key)
         for sign, row in ((-1, before), (1, after)):
             if row is not None:
                 size_bytes = sign * (len(key) + len(row))
@@ -104,16 +109,11 @@ class KeyspaceSize:
                 if is_missed_by_pass:
                     self._this_pass.add(size_bytes, expires)
 
-    def of_one_copy(self, wall: Millis) -> int:
-        """Extrapolate from this node's partitions to all. Until the first pass has ended, it may be too small."""
-        here = len(self.scans)
-        total = len(self.keyspace.partitions)
-        by_last_pass = self._last_pass.at(wall) * total // max(here, self._last_pass_partitions)
-        by_this_pass = self._this_pass.at(wall) * total // here
-        return max(self.inherited_bytes, by_last_pass, by_this_pass)
+    def at(self, wall: Millis) -> int:
+        return max(self._last_pass.at(wall), self._this_pass.at(wall))
 
     def _expiry_of(self, row: bytes) -> int:
-        if self.keyspace.settings.mode == "leader":
+        if self._mode == "leader":
             return expiry_of(row)
         try:
             expires = fully_expired_at(decode(row[CHECKSUM_BYTES:]))
@@ -124,6 +124,43 @@ class KeyspaceSize:
         return max(expires, _LONG_AGO)
 
 
+class KeyspaceSize:
+    """What this node knows about the size of one keyspace."""
+
+    def __init__(self, keyspace: Keyspace, inherited_bytes: int) -> None:
+        self.keyspace = keyspace
+        self.inherited_bytes = inherited_bytes
+        """The size of one copy before a split. It counts until the new partitions are measured."""
+        self.replicas: dict[GroupId, ReplicaSize] = {}
+        """The partitions of the latest pass."""
+        self.prefixes: dict[bytes, GroupId] = {}
+        """The prefixes of their rows."""
+        self.reported = ReportedSizes()
+
+    def end_pass(self) -> None:
+        lacks_reports = self.keyspace.may_be_uneven and len(self.reported.by_partition) < len(self.keyspace.partitions)
+        if self.replicas and not lacks_reports:
+            self.inherited_bytes = 0
+
+    def to_report(self, wall: Millis) -> dict[GroupId, int]:
+        """Return the sizes of this node's partitions. An incomplete one must not replace the inherited size."""
+        return {
+            partition: replica.at(wall)
+            for partition, replica in self.replicas.items()
+            if replica.is_measured or not self.inherited_bytes
+        }
+
+    def of_one_copy(self, wall: Millis) -> int:
+        """Add up the reports, or extrapolate from this node's partitions to all."""
+        if self.keyspace.may_be_uneven:
+            measured_bytes = sum(self.reported.by_partition.values())
+        else:
+            own_bytes = sum(replica.at(wall) for replica in self.replicas.values())
+            measured_bytes = own_bytes * len(self.keyspace.partitions) // len(self.replicas)
+        return max(self.inherited_bytes, measured_bytes)
+
+
+Notify = Callable[[StepOutput, QuotaReport, NodeId], None]
 Pass = Iterator[tuple[int, int]]
 """Yields the rows and the bytes that each part has read."""
 
@@ -136,9 +173,12 @@ class _Pause(NamedTuple):
 class QuotaMeter:
     """Reads nothing while no keyspace has a quota."""
 
-    def __init__(self, engine: Engine, replicas: Replicas) -> None:
+    def __init__(self, engine: Engine, replicas: Replicas, liveness: Liveness, notify: Notify) -> None:
         self._engine = engine
         self._replicas = replicas
+        self._liveness = liveness
+        self._notify = notify
+        self._report_at = Millis(0)
         self.used_bytes: dict[KeyspaceId, int] = {}
         """The size of one copy of each keyspace that has a quota, and a replica on this node."""
         self._known = NO_KEYSPACES
@@ -151,8 +191,8 @@ class QuotaMeter:
         self._changed: dict[KeyspaceSize, None] = {}
         self._now = Instant(Millis(0), Millis(0))
 
-    def on_heartbeat(self, now: Instant) -> None:
-        self._now = now
+    def on_heartbeat(self, out: StepOutput) -> None:
+        now = self._now = out.now
         if self._replicas.metadata.keyspaces is not self._known:
             self._follow_keyspaces()
         while self._pausing and self._pausing[0].until <= now.monotonic:
@@ -160,7 +200,15 @@ class QuotaMeter:
             self._passes.append((size, self._measure(size)))
         if self._passes:
             continue_pass(self._take_turns())
-            self._publish()
+        if now.monotonic >= self._report_at:
+            self._report_at = Millis(now.monotonic + REPORT_INTERVAL_MS)
+            self._exchange_reports(out)
+        self._publish()
+
+    def on_report(self, now: Millis, report: QuotaReport) -> None:
+        for keyspace, sizes in report.sizes.items():
+            if keyspace in self._sizes:
+                self._sizes[keyspace].reported.add(now, report.sender, sizes)
 
     def on_flush(self, batch: DiskBatch) -> None:
         """Count the changes of a flush's batch that is not on disk yet. All earlier batches must be on disk."""
@@ -170,8 +218,9 @@ class QuotaMeter:
         rows = {key: row for key, row, _ in batch.operations if key[:_PREFIX_BYTES] in by_prefix}
         with suppress(Corruption):  # the scrubber handles damage
             for (key, after), before in zip(rows.items(), self._engine.get_many(list(rows)), strict=True):
-                size = by_prefix[key[:_PREFIX_BYTES]]
-                size.on_flushed(key, before, after)
+                prefix = key[:_PREFIX_BYTES]
+                size = by_prefix[prefix]
+                size.replicas[size.prefixes[prefix]].on_flushed(key, before, after)
                 self._changed[size] = None
         self._publish()
 
@@ -198,7 +247,7 @@ class QuotaMeter:
                 self._sizes[after.id].keyspace = after
             else:
                 inherited_bytes = sum(used_before.get(ancestor.id, 0) for ancestor in after.ancestors)
-                size = self._sizes[after.id] = KeyspaceSize(after, self._now.wall, inherited_bytes)
+                size = self._sizes[after.id] = KeyspaceSize(after, inherited_bytes)
                 self._changed[size] = None
                 self._passes.append((size, self._measure(size)))
         self._known = keyspaces
@@ -217,28 +266,50 @@ class QuotaMeter:
                 yield part
 
     def _measure(self, size: KeyspaceSize) -> Pass:
-        scans = {}
-        for partition in size.keyspace.partitions:
-            if (data_id := self._replicas.data_id_of(partition.group)) is not None:
-                scans[value_prefix(data_id)] = TableScan(self._engine, VALUE, data_id)
+        mode = size.keyspace.settings.mode
+        replicas = {}
+        prefixes = {}
+        for group in (partition.group for partition in size.keyspace.partitions):
+            if (data_id := self._replicas.data_id_of(group)) is not None:
+                scan = TableScan(self._engine, VALUE, data_id)
+                replicas[group] = ReplicaSize(scan, mode, self._now.wall, size.replicas.get(group))
+                prefixes[value_prefix(data_id)] = group
             yield 1, 0  # finding a partition costs as much as reading a row
         self._stop_counting(size)
-        size.begin_pass(scans, self._now.wall)
-        self._by_prefix |= dict.fromkeys(scans, size)
-        for scan in scans.values():
-            for rows, size_bytes in scan:
+        size.replicas = replicas
+        size.prefixes = prefixes
+        self._by_prefix |= dict.fromkeys(prefixes, size)
+        for replica in replicas.values():
+            for rows, size_bytes in replica.scan:
                 for key, row in rows:
-                    size.on_read(key, row)
+                    replica.on_read(key, row)
                 yield SCAN_ROWS + len(rows), size_bytes
+            replica.end_pass()
         size.end_pass()
 
     def _stop_counting(self, size: KeyspaceSize) -> None:
-        for prefix in size.scans:
+        for prefix in size.prefixes:
             self._by_prefix.pop(prefix, None)
+
+    def _exchange_reports(self, out: StepOutput) -> None:
+        """Send this node's sizes to the other nodes of each keyspace with hash tags, and combine them with theirs."""
+        me = self._liveness.identity.me
+        reports: defaultdict[NodeId, QuotaReport] = defaultdict(lambda: QuotaReport(me, {}))
+        for size in self._sizes.values():
+            if size.keyspace.may_be_uneven and size.replicas:
+                own = size.to_report(out.now.wall)
+                size.reported.add(out.now.monotonic, me, own)
+                size.reported.combine(out.now.monotonic)
+                self._changed[size] = None
+                for node in sorted({node for row in size.keyspace.rows() for node in row} - {me}):
+                    reports[node].sizes[size.keyspace.id] = own
+        for node, report in reports.items():
+            if self._liveness.is_up(node):
+                self._notify(out, report, node)
 
     def _publish(self) -> None:
         for size in self._changed:
-            if size.scans:
+            if size.replicas:
                 self.used_bytes[size.keyspace.id] = size.of_one_copy(self._now.wall)
             elif size.inherited_bytes:
                 self.used_bytes[size.keyspace.id] = size.inherited_bytes

@@ -37,6 +37,7 @@ class ModelCluster:
         self.rng, self.zones, self.now = Random(seed), zones, 0
         self.metadata, self.executor = Metadata(), PlanExecutor(0)
         self.down, self.sizes, self.load, self.hint_stores = set(), {}, {}, 0
+        self.uneven_sizes = {}
         self.room = {}
         """The bytes that nodes with a small disk can hold."""
         self.copied, self.begun = Counter(), []
@@ -135,7 +136,9 @@ class ModelCluster:
         assert gone.isdisjoint(node for row in rows for node in row), "a node that is gone has a replica"
 
     def _partitions(self):
-        return ((each, self.sizes[keyspace.id]) for keyspace in self.metadata.keyspaces for each in keyspace.partitions)
+        for keyspace in self.metadata.keyspaces:
+            for each in keyspace.partitions:
+                yield each, self.uneven_sizes.get(each.group, self.sizes[keyspace.id])
 
     def held(self, keyspace=None):
         """Return the bytes on each node, or its partitions of one keyspace."""
@@ -158,7 +161,7 @@ class ModelCluster:
             if node.id in self.room:
                 disk = DiskUsage(free_bytes=NEARLY_FULL_BYTES + self.room[node.id] - self.held()[node.id])
             self.executor.reports[node.id] = NodeReport(
-                node.id, self.sizes, load, 0, is_leaving, self.hint_stores, disk=disk
+                node.id, self.sizes, load, 0, is_leaving, self.hint_stores, disk=disk, uneven_sizes=self.uneven_sizes
             )
 
     def step(self, ms=500):

@@ -130,6 +130,7 @@ ADMIN_REQUESTS = st.one_of(
     drawn(cluster_requests.BackupPageRequest),
     drawn(cluster_requests.BackupLogRequest),
     drawn(cluster_requests.RestorePageRequest),
+    st.just(cluster_requests.QuotaReport("n1", {2: {12: 4_096}})),
     drawn(cluster_requests.LedgerPart),
     drawn(cluster_requests.LedgerPartStored),
     drawn(cluster_requests.FeedCopyRequest),
