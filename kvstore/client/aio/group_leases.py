@@ -95,7 +95,7 @@ async def bind_to_tag(rows: "AsyncSpace[bytes]", group: str, tag: bytes) -> None
     """Record the hash tag of a new group. Raises InvalidRequest if the group has another one.
 
     The group of a tag has no positions in other partitions, so it would skip their changes. And consumers that watch
-    different partitions would compute different assignments, which leave some partitions to nobody.
+    different partitions would compute different assignments, which leave some partitions unread.
     """
     while (bound := await rows.get("tag")) is None:
         with suppress(PreconditionFailed):
