@@ -325,10 +325,15 @@ def add_node(folder: Path, record: ClusterRecord, name: str | None, zone: str | 
     added = NodeRecord(name, zone or min(zones, key=zones.__getitem__), client, http, peer, join=seeds)
     added.redis = redis if record.redis_url else ""
     added.ca = record.nodes[0].ca
-    tables = tomllib.loads(read_text(config_file(folder, names[0])))
-    _write_node_file(folder, record, added, {section: tables[section] for section in SETTINGS if section in tables})
+    _write_node_file(folder, record, added, settings_of(folder, names[0]))
     record.nodes.append(added)
     return added
+
+
+def settings_of(folder: Path, node: str) -> dict[str, dict[str, Any]]:
+    """Return the tables of a node's configuration file that all nodes have in common."""
+    tables = tomllib.loads(read_text(config_file(folder, node)))
+    return {section: tables[section] for section in SETTINGS if section in tables}
 
 
 def _node_toml(record: ClusterRecord, node: NodeRecord, settings: Mapping[str, Mapping[str, Any]]) -> str:

@@ -93,6 +93,15 @@ def kept_nodes(name: str | None = None, dir: str | Path | None = None) -> list[s
     return [node.id for node in nodes if not node.is_removed]
 
 
+def kept_leader_zone(name: str | None, dir: str | Path | None) -> str:
+    """Return the leader zone of the existing cluster that `up` starts again; empty if there is none."""
+    folder = _kept_folder(name or Topology.plain(1).name, dir)
+    if folder is None:
+        return ""
+    settings = cluster_files.settings_of(folder, kept_nodes(name, dir)[0])
+    return str(settings.get("raft", {}).get("leader_zone", ""))
+
+
 def zones_for(n: int, name: str | None, file: str | Path | None, dir: str | Path | None) -> set[str]:
     """Return the zones of the cluster that `up` starts for these arguments. Raises ConfigError."""
     topology = read_topology(file) if file is not None else Topology.plain(n)

@@ -73,6 +73,7 @@ def _name_at(address: str) -> str:
 def up(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.cli.zone_options import distances_of, leader_zone_settings
     from kvstore.local import clusters
+    from kvstore.local.fault_store import faults_in_force
 
     count, file = parsed.number("nodes"), parsed.text("file")
     began = time.monotonic()
@@ -82,7 +83,10 @@ def up(context: Context, parsed: Parsed) -> CliResult:
             context.warn("--nodes has no effect on an existing cluster; kvstore local add adds a node")
         zones = clusters.zones_for(3 if count is None else count, parsed.text("name"), file, parsed.text("dir"))
         distances = distances_of(parsed.text("distance"), zones)
-        settings = leader_zone_settings(parsed.text("leader_zone"), zones, has_files=bool(file or kept))
+        leader_zone = parsed.text("leader_zone")
+        if kept and leader_zone and leader_zone == clusters.kept_leader_zone(parsed.text("name"), parsed.text("dir")):
+            leader_zone = None  # the command that has created the cluster also starts it again
+        settings = leader_zone_settings(leader_zone, zones, has_files=bool(file or kept))
         what = f"the nodes of {file}" if file else format_count(len(kept) or count or 0, "node")
         context.note(f"starting {what}{' of the existing cluster' if kept else ''} ...")
         cluster = clusters.up(
@@ -111,7 +115,7 @@ def up(context: Context, parsed: Parsed) -> CliResult:
             *([StyledLine(f"  redis    {record.redis_url}")] if record.redis_url else []),
             StyledLine(f"  page     http{'s' * bool(record.nodes[0].ca)}://{record.nodes[0].http}/"),
             StyledLine(f"  data     {data}"),
-            *(StyledLine(f"  network  {distance}") for distance in distances),
+            *(StyledLine(f"  network  {distance}") for distance in faults_in_force(cluster.folder).distances),
             StyledLine(_next_step(context, record.name, record.url), "faint"),
         ],
         document=_described(cluster),
