@@ -46,11 +46,13 @@ AIMED_FAULTS: Final = {
     "wipe": 3,
     "crash metadata leader": 1,
     "transfer metadata leader": 1,
-    "cancel": 1,
+    "cancel": 2,
 }
 """The faults that are aimed at a stage, with their weights."""
 DURATIONS_S: Final = (0.01, 0.05, 0.3, 0.3, 1.0, 3.0)
 """The last is longer than a split may pause the clients."""
+GAPS_S: Final = (0.0, 0.4, 0.8, 1.5)
+"""Times between two splits. After the first of these, nodes are still cleaning up."""
 LOSSY_SHARE: Final = 0.4
 """Share of the splits before which clients lose messages, so that a child gets the retry of what its parent did."""
 STORMY_SHARE: Final = 0.25
@@ -86,7 +88,7 @@ class SplitNemesis:
 
     async def run(self) -> None:
         while self._traffic.needs_split:
-            await asyncio.sleep(self._rng.uniform(0.2, 1.5))
+            await asyncio.sleep(self._rng.choice(GAPS_S))
             self._host.is_held = True
             is_overdue = self._cluster.now > REPEAT_SPLITS_UNTIL  # then no fault prevents the switch
             for _ in range(self._rng.choice((0, 1, 1, 2, 2, 3))):

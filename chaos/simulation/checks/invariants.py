@@ -31,6 +31,7 @@ from chaos.simulation.checks.membership_invariants import PlacementHistory, poss
 from chaos.simulation.checks.oracle import GroupOracle, Oracle, Violation
 from chaos.simulation.checks.read_invariants import SnapshotReadInvariants, check_feed
 from chaos.simulation.checks.spanning import by_partition, by_transaction
+from chaos.simulation.checks.split_invariants import check_sealed_copies
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
 from kvstore.core.commands import Status, decode_results
 from kvstore.core.errors import Corruption
@@ -173,6 +174,7 @@ class Invariants:
                 if host.raft.is_leader:
                     self._check_leader(machine, host)
         if stage := self.placement.splits.event_of(machine):
+            check_sealed_copies(machine)
             self._step_events.append(StepEvent(stage, machine.name, METADATA_GROUP))
         if self.events.subscriptions:
             for event in (*self._step_events, *events_in(effects, machine.name)):

@@ -1,6 +1,7 @@
 """Invariants of splits.
 
 - a parent and its child never both serve: no parent answers a read or write that arrived after the switch;
+- the children of a sealed parent have exactly its values, even those that no client reads before the next write;
 - at the end, no disk has a fence, a part of a copy or a row of a parent.
 
 The other invariants find here which partition descends from which.
@@ -10,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from chaos.simulation.checks.disk_losses import was_flipped
 from chaos.simulation.checks.oracle import Violation
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.causal.causal_partition import CausalPartition
@@ -19,12 +21,13 @@ from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.split import Split
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import Micros
-from kvstore.storage.group_metadata import load_all_metadata
-from kvstore.storage.keys import log_range
+from kvstore.storage.group_metadata import load_all_metadata, load_metadata
+from kvstore.storage.keys import VALUE, log_range, table_range
 from kvstore.storage.split_records import load_split_records
 
 NEVER_BOTH: Final = "a parent and its child never both serve"
 NOTHING_LEFT: Final = "a split leaves nothing behind"
+COMPLETE_COPY: Final = "children have the rows of their parent"
 SPLIT_ENDED: Final = "split ended"
 """The event of a node that applies a switch or a cancellation."""
 
@@ -112,3 +115,21 @@ class SplitHistory:
         for host in machine.node.replicas.all() if machine.node is not None else ():
             if isinstance(host, CausalPartition) and host.is_fenced:
                 yield f"{machine.name} has a fence for group {host.group}"
+
+
+def check_sealed_copies(machine: Machine) -> None:
+    """Compare each sealed parent on a disk with its children. Raises Violation."""
+    engine = machine.disk.engine
+    for record in load_split_records(engine):
+        parent = load_metadata(engine, record.parent)
+        if record.seal is None or not record.division.children or parent is None or parent.data_id != record.data_id:
+            continue
+        copied = {row for data_id in record.division.children.values() for row in _values(machine, data_id)}
+        differing = {key for key, _ in copied ^ _values(machine, record.data_id)}
+        if keys := sorted(key for key in differing if not was_flipped(machine, key)):
+            raise Violation(COMPLETE_COPY, f"group {record.parent}: on {machine.name}, they differ in {keys[:3]}")
+
+
+def _values(machine: Machine, data_id: int) -> set[tuple[bytes, bytes]]:
+    start, end = table_range(VALUE, data_id)
+    return {(key.removeprefix(start), row) for key, row in machine.disk.engine.scan(start, end)}
