@@ -21,7 +21,7 @@ Method = Callable[..., Any]
 FENCE_MS = 2_000
 
 
-def _ignoring_the_mirror(original: Callable[..., None]) -> Callable[..., None]:
+def _ignoring_the_mirror(original: Method) -> Method:
     def backfill(self: ParentCopy, batch: DiskBatch, rows_max: int) -> None:
         self.mirrored.clear()
         original(self, batch, rows_max)

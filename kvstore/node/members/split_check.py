@@ -12,6 +12,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import CountRowsRequest, SplitCheckRequest
 from kvstore.node.requests.older_clients import OlderClients
 from kvstore.node.storage.row_sizes import SLICE_BYTES, SLICE_ROWS
+from kvstore.placement.disk_room import OVERHEAD_MAX, DiskUsage, missing_for_copy
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.split import NodeCheck, RowCount
 
@@ -39,6 +40,20 @@ class SplitCheck:
                 f"{format_size(missing_bytes)} there"
             )
         return NodeCheck(row_bytes, tuple(refusals), self._sizes.disk_usage().free_bytes)
+
+    def lack_of_space(self, value_bytes: int, outcome_bytes: int) -> str:
+        """Return why the counted rows of the children do not fit; "" if they do. `answer` omits the outcomes."""
+        disk = self._sizes.disk_usage()
+        taken_bytes = int(OVERHEAD_MAX * outcome_bytes)
+        with_outcomes = DiskUsage(disk.free_bytes - taken_bytes, disk.used_bytes + taken_bytes)
+        missing_bytes = missing_for_copy(with_outcomes, value_bytes, unmeasured_bytes=0)
+        if not missing_bytes:
+            return ""
+        return (
+            f"{self._me} has too little disk space for {format_size(value_bytes)} of values, and for "
+            f"{format_size(outcome_bytes)} of outcomes of recent writes, which every new partition gets: free or add "
+            f"about {format_size(missing_bytes)} there, or choose fewer partitions"
+        )
 
     def count_rows(self, request: CountRowsRequest) -> RowCount:
         """Unlike the sizes in `answer`, this includes the latest writes. Raises NotReady or Corruption."""

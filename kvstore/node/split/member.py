@@ -30,6 +30,7 @@ from kvstore.node.storage.pacer import SlicePacer
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.split import ParentReport, Split, SplitStage
 from kvstore.storage.engine import DiskBatch
+from kvstore.storage.keys import OUTCOME, VALUE
 
 SLICE_PIECES: Final = 10
 """A slice of the copy has as many rows as this number of the pieces in which flushes are built."""
@@ -146,12 +147,24 @@ class SplitMember:
             uncounted[0].count_some()
             self.wake_at = Millis(now + 1)
             return
+        if obstacle := self._lack_of_space(copies):
+            self._failures = {split.number: obstacle}
+            return
         self._pacer.begin_slice(now)
         try:
             unfinished[0].backfill(rows, SLICE_PIECES * self._flush_scheduler.piece_rows)
         except Corruption as error:
             self._failures = {split.number: f"{self._identity.me} cannot read its rows ({error}): replace the node"}
         self._disk_space.measure(rows.size_bytes)
+
+    def _lack_of_space(self, copies: list[ParentCopy]) -> str:
+        """Check the counted rows before the first slice. A disk that they fill would refuse the writes of everyone."""
+        if any(copy.has_begun for copy in copies):
+            return ""
+        return self._split_check.lack_of_space(
+            value_bytes=sum(copy.counted_bytes[VALUE] for copy in copies),
+            outcome_bytes=sum(copy.counted_bytes[OUTCOME] for copy in copies),
+        )
 
     def _reconcile(self, out: StepOutput, split: Split, parents: list[_Parent]) -> None:
         """Let each parent exchange its differences once after the copy, and once behind the fence."""

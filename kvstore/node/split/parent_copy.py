@@ -41,9 +41,15 @@ class ParentCopy:
         """Where the backfill of each table stops. It might never catch up with a writer of ascending keys."""
         self._counting = self._count()
         self._rows_counted = 0
+        self.counted_bytes = dict.fromkeys(COPIED_TABLES, 0)
+        """What all children together get of each table."""
         self.is_counted = self.is_backfilled
         self.reconciled_at: int | None = None
         """The end of the parent's log when it began to exchange its differences in this stage; None: not yet."""
+
+    @property
+    def has_begun(self) -> bool:
+        return self.record.cursor != b""
 
     @property
     def is_backfilled(self) -> bool:
@@ -57,12 +63,16 @@ class ParentCopy:
         return max(self.record.rows_copied, self._rows_counted)
 
     def count_some(self) -> None:
-        """Count the next slice of values, for the report of progress."""
+        """Count the next slice of rows, for the check of space and the report of progress."""
         self.is_counted = continue_pass(self._counting)
 
     def _count(self) -> Iterator[tuple[int, int]]:
         for rows, size_bytes in measure_rows(self._engine, VALUE, self.record.data_id):
             self._rows_counted += rows
+            self.counted_bytes[VALUE] += size_bytes
+            yield rows, size_bytes
+        for rows, size_bytes in measure_rows(self._engine, OUTCOME, self.record.data_id):
+            self.counted_bytes[OUTCOME] += size_bytes * len(self.record.division.children)
             yield rows, size_bytes
 
     def copy_row(self, batch: DiskBatch, key: bytes, row: bytes | None) -> None:

@@ -270,3 +270,18 @@ def test_a_full_disk_cancels_the_split():
         cluster.inject(FullDisk("n2"))
         assert "the disk of n2 is full" in cluster.wait_for_end()
         cluster.check()
+
+
+def test_outcomes_that_would_fill_the_disk_cancel_the_split_before_they_are_copied():
+    with SplittingCluster("multileader", 1) as cluster:
+        for number in range(600):
+            cluster.put(b"%d" % number, b"v")
+        cluster.sleep(1)
+        engine = cluster.machines["n1"].disk.engine
+        engine.size_bytes_max = engine.size_bytes() + (5 << 19)
+        cluster.begin(256)
+        cluster.wait(lambda: cluster.metadata.split is None or engine.free_bytes() < 2 << 20)
+        assert engine.free_bytes() >= 2 << 20
+        assert "choose fewer partitions" in cluster.wait_for_end()
+        cluster.split(4)
+        cluster.check()

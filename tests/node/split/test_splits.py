@@ -141,7 +141,7 @@ def test_each_increment_counts_once_and_none_fails(mode, options):
         assert {name: cluster.db.counter(name).value() for name in added} == added
 
 
-@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+@both_modes
 def test_a_second_split_copies_the_rows_that_a_cancelled_one_had_mirrored(mode):
     with SplittingCluster(mode, settings={}) as cluster:
         cluster.begin()
