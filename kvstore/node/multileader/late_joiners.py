@@ -7,6 +7,7 @@ Changes of replicas are numbered. `joined` is the number of the change that adde
 first; a smaller number means an older replica.
 """
 
+from kvstore.core.change_feed import ACTOR_KEY
 from kvstore.core.errors import OperationExpired
 from kvstore.core.ids import Index, NodeId
 from kvstore.core.limits import OUTCOME_WINDOW_MS
@@ -38,9 +39,23 @@ def leaders_with_older_log(
 
     Raises InvalidRequest or Corruption.
     """
-    if not joined or not cursor or replica.is_recovering:
-        return ()
-    if replica.log.find_position(decode_position(cursor), replica.vector, Index(0)) is not None:
+    if not joined or not _is_before_log(replica, cursor):
         return ()
     numbers = {peer: replicas.joined_by(peer) or 0 for peer in replica.up}
     return tuple(peer for peer, number in numbers.items() if number == min(numbers.values()) < joined)
+
+
+def leaders_with_parents_feed(replica: MultileaderReplica, cursor: bytes) -> tuple[NodeId, ...]:
+    """Return the leaders that are up, if a cursor needs the feed that this child of a split has lost in a restart.
+
+    Raises InvalidRequest or Corruption.
+    """
+    if cursor and decode_position(cursor).get(ACTOR_KEY) != replica.log_id and _is_before_log(replica, cursor):
+        return tuple(replica.up)
+    return ()
+
+
+def _is_before_log(replica: MultileaderReplica, cursor: bytes) -> bool:
+    if not cursor or replica.is_recovering:
+        return False
+    return replica.log.find_position(decode_position(cursor), replica.vector, Index(0)) is None

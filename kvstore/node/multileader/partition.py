@@ -362,9 +362,11 @@ class MultileaderPartition(CausalPartition):
         return bool(cursor) and replica.serves_feed_in_merge and decode_position(cursor).get(ACTOR_KEY) == replica.actor
 
     def leaders_with_older_log(self, cursor: bytes) -> tuple[NodeId, ...]:
-        """Return the leaders that are up and came first, if a change brought this one after a cursor of the change
-        feed. Raises InvalidRequest or Corruption.
+        """Return the leaders that are up and may continue a cursor of the change feed from before this one's log: it
+        was brought by a change, or has lost the feed of a split's parent. Raises InvalidRequest or Corruption.
         """
+        if self.keyspace.ancestors and not self.group_metadata.joined and self.feed_history is None:
+            return late_joiners.leaders_with_parents_feed(self.replica, cursor)
         return late_joiners.leaders_with_older_log(self.replica, self.replica_set, self.group_metadata.joined, cursor)
 
     def _defer_if_early(

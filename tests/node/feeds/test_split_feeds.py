@@ -165,3 +165,17 @@ def test_a_watch_of_a_tag_follows_a_split_that_turns_hash_tags_on():
             db.alter_keyspace("default", partitions=8, hash_tags=True)
             db.put("{ada}later", b"v")
             assert [event.key for event in drain(watch)] == [*tagged, b"{ada}later"]
+
+
+@both_modes
+def test_a_cursor_continues_at_a_replica_that_has_restarted_since_the_split(mode):
+    with SimCluster(3, mode=mode, partitions=1) as cluster:
+        db = cluster.client()
+        cursor = cursor_of(db)
+        db.put_many(BEFORE)
+        db.alter_keyspace("default", partitions=2)
+        cluster.sleep(1)
+        cluster.stop("n2")
+        cluster.start("n2")
+        db.put_many(AFTER)
+        assert set(keys_of(events_since(cluster.client(near="n2"), cursor))) == {*BEFORE, *AFTER}
