@@ -72,6 +72,7 @@ from kvstore.node.requests.redirects import Redirects
 from kvstore.node.requests.request_router import RequestRouter
 from kvstore.node.requests.write_router import WriteRouter
 from kvstore.node.split.copies import SplitCopies
+from kvstore.node.split.lagging_watches import LaggingWatches
 from kvstore.node.split.member import SplitMember
 from kvstore.node.status.health import Health
 from kvstore.node.status.readiness import Readiness
@@ -426,6 +427,7 @@ class Node:
             flush_scheduler=self.flush_scheduler,
             disk_space=self.disk_space,
             split_check=self.split_check,
+            lagging_watches=LaggingWatches(self.feeds),
             report_sender=self._report_sender,
         )
 

@@ -81,6 +81,7 @@ class ParentReport(msgspec.Struct, frozen=True):
     rows_total: int = 0
     digest: bytes = b""
     """From the fence on: equal for two replicas if they have the same writes."""
+    waits_for_watch: bool = False
 
 
 class NodeCheck(msgspec.Struct, frozen=True):

@@ -146,6 +146,8 @@ class Feeds:
         changes = watched.search.find(now, position, key_filter)
         self.examined += changes.examined
         found = self._answer_with(watched, changes, key_filter)
+        if found.behind_ms:
+            watched.behind_at = now
         if found.feed != EMPTY_FEED or found.behind_ms or not request.wait_ms:
             out.reply(handle, found)
             return
@@ -171,6 +173,11 @@ class Feeds:
             recent = [cursor.entry for cursor in watched.cursors]
             oldest[feed_id.partition] = min([oldest.get(feed_id.partition, watched.end), *waiting, *recent])
         return oldest
+
+    def last_behind_at(self, partition: GroupId) -> Millis | None:
+        """Return when a watch of a leaderless or multileader partition was last seen catching up."""
+        watched = self._watched.get(FeedId(partition, has_expirations=False))
+        return None if watched is None else watched.behind_at
 
     def finish(self, out: StepOutput, replicas: Replicas) -> None:
         """At the end of a step: send the changes that it applied."""

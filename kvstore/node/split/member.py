@@ -11,6 +11,8 @@ parents like the replicas of a dropped keyspace.
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NEVER, Millis
 from kvstore.node.members.identity import Identity
@@ -22,6 +24,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import SplitReport
 from kvstore.node.split import agreement
 from kvstore.node.split.copies import SplitCopies, has_ended, position_of
+from kvstore.node.split.lagging_watches import LaggingWatches
 from kvstore.node.split.parent_copy import ParentCopy
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_space import DiskSpace
@@ -54,6 +57,7 @@ class SplitMember:
         flush_scheduler: FlushScheduler,
         disk_space: DiskSpace,
         split_check: SplitCheck,
+        lagging_watches: LaggingWatches,
         report_sender: ReportSender,
     ) -> None:
         self._identity = identity
@@ -63,6 +67,7 @@ class SplitMember:
         self._flush_scheduler = flush_scheduler
         self._disk_space = disk_space
         self._split_check = split_check
+        self._lagging_watches = lagging_watches
         self._report_sender = report_sender
         self._pacer = SlicePacer(NEVER)
         self._ticket = 0
@@ -201,10 +206,16 @@ class SplitMember:
             split.number,
             split.attempt,
             split.stage,
-            parents=tuple(_report_of(parent, split.stage) for parent in parents),
+            parents=tuple(self._parent_report(out.now.monotonic, split, parent) for parent in parents),
             has_hints=self._has_hints(keyspace),
             obstacle="; ".join(obstacles),
         )
+
+    def _parent_report(self, now: Millis, split: Split, parent: _Parent) -> ParentReport:
+        report = _report_of(parent, split.stage)
+        if report.is_done and self._lagging_watches.delays(now, split, report.parent):
+            return replace(report, is_done=False, waits_for_watch=True)
+        return report
 
     def _has_hints(self, keyspace: Keyspace) -> bool:
         return any(partition.group in self._replicas.hint_stores for partition in keyspace.partitions)

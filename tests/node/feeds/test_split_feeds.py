@@ -179,3 +179,34 @@ def test_a_cursor_continues_at_a_replica_that_has_restarted_since_the_split(mode
         cluster.start("n2")
         db.put_many(AFTER)
         assert set(keys_of(events_since(cluster.client(near="n2"), cursor))) == {*BEFORE, *AFTER}
+
+
+@both_modes
+@pytest.mark.parametrize("can_catch_up", [True, False])
+def test_a_split_waits_a_limited_time_for_a_watch_that_is_behind(mode, can_catch_up, monkeypatch):
+    monkeypatch.setattr(split_feeds, "CHANGES_MAX", 5)
+    monkeypatch.setattr("kvstore.node.feeds.change_search.EXAMINED_MAX", 2)
+    loaded = pairs(b"loaded", 20 if can_catch_up else 200)
+
+    def read_slowly(watch):
+        for _ in loaded:
+            yield next(watch)
+            cluster.sleep(0.25)
+
+    with SimCluster(1, mode=mode, partitions=1) as cluster:
+        db = cluster.client()
+        cursor = cursor_of(db)
+        db.put_many(loaded)
+        with db.watch(since=cursor) as watch:
+            events = read_slowly(watch)
+            first = next(events)
+            db.splits.start("default", 2)
+            cluster.sleep(1)
+            assert db.splits.show().running.waits_for == ("n1 lets a watch catch up with partition 0",)
+            if can_catch_up:
+                assert keys_of([first, *events]) == list(loaded)
+            else:
+                with pytest.raises(FeedCompacted):
+                    list(events)
+        cluster.sleep(4)
+        assert len(db.partitions()) == 2

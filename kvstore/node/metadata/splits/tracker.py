@@ -185,7 +185,13 @@ def _unfinished_replicas(keyspace: Keyspace, stage: SplitStage, reports: Reports
         finished = _finished(partition, reports)
         for node in partition.replicas:
             if node in reports and node not in finished:
-                yield f"{node} {_WORK[stage]} partition {number}"
+                yield f"{node} {_work_on(partition, stage, reports[node])} partition {number}"
+
+
+def _work_on(partition: Partition, stage: SplitStage, report: SplitReport) -> str:
+    if any(parent.parent == partition.group and parent.waits_for_watch for parent in report.parents):
+        return "lets a watch catch up with"
+    return _WORK[stage]
 
 
 def _undelivered_hints(reports: Reports) -> Iterator[str]:
