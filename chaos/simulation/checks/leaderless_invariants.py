@@ -80,6 +80,7 @@ class LeaderlessInvariants(Invariants):
         self.replies += 1
         check_refused_key(self.machines.values(), answer)
         if isinstance(answer, Written) and isinstance(request, WriteRequest):
+            self.placement.splits.check_executed_once(machine, request, answer)
             self._check_stored(machine, request, answer, asked_at)
             self._record_executions(request, answer)
         elif isinstance(answer, Found) and isinstance(request, ReadRequest):

@@ -305,6 +305,7 @@ class MultileaderInvariants(Invariants):
         self.replies += 1
         check_refused_key(self.machines.values(), answer)
         if isinstance(answer, Written) and isinstance(request, WriteRequest):
+            self.placement.splits.check_executed_once(machine, request, answer)
             self._check_stored(request, answer, request.write_quorum or place.keyspace.settings.w, asked_at)
         elif isinstance(answer, Found):
             self._check_returned(request.group, answer, asked_at)

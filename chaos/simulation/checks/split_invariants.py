@@ -2,6 +2,7 @@
 
 - a parent and its child never both serve: no parent answers a read or write that arrived after the switch;
 - the children of a sealed parent have exactly its values, even those that no client reads before the next write;
+- a child does not execute a write again that its parent on the same disk has acknowledged;
 - at the end, no disk has a fence, a part of a copy or a row of a parent.
 
 The other invariants find here which partition descends from which.
@@ -13,10 +14,11 @@ from typing import Final, NamedTuple
 
 from chaos.simulation.checks.disk_losses import was_flipped
 from chaos.simulation.checks.oracle import Violation
+from kvstore.core.commands import Status, decode_batch, decode_results
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.metadata.state import Metadata
-from kvstore.node.requests.messages import Answer, Found, Written
+from kvstore.node.requests.messages import Answer, Found, WriteRequest, Written
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.split import Split
 from kvstore.sim.machine import Machine
@@ -43,6 +45,11 @@ class Child(NamedTuple):
         return self.keyspace.partition_of(key) == self.number
 
 
+class Acknowledgement(NamedTuple):
+    group: GroupId
+    stamp: int
+
+
 class SplitHistory:
     """The splits of a run, as they were first applied on any node."""
 
@@ -55,6 +62,8 @@ class SplitHistory:
         self.children: dict[GroupId, Child] = {}
         self.switched_at: dict[GroupId, Micros] = {}
         """By parent."""
+        self._acknowledged: dict[tuple[int, int, int], Acknowledgement] = {}
+        """The first one for each incarnation of a node, client and sequence number."""
         self._known_to: dict[NodeId, Split | None] = {}
 
     def add_epoch(self, metadata: Metadata, now: Micros) -> None:
@@ -102,6 +111,23 @@ class SplitHistory:
                 f"group {parent}: {answer.receipt.node} answers {type(answer).__name__} to a request that arrived "
                 f"{late_us} µs after the switch",
             )
+
+    def check_executed_once(self, machine: Machine, request: WriteRequest, answer: Written) -> None:
+        """Check the writes that a machine has coordinated. The checks of the clients' history excuse every retry, since
+        another node may execute it again.
+        """
+        host = machine.node.replicas.causal_partition(request.group) if machine.node is not None else None
+        if host is None or host.group_metadata.joined or answer.receipt.node != machine.name:
+            return
+        batch = decode_batch(request.commands)
+        for command, result in zip(batch.commands, decode_results(answer.results), strict=True):
+            if result.status != Status.WRITTEN:
+                continue
+            operation = (machine.incarnation, batch.client, command.sequence)
+            first = self._acknowledged.setdefault(operation, Acknowledgement(request.group, result.stamp))
+            if first.group != request.group and first.stamp != result.stamp:
+                what = f"{machine.name} writes {command.key!r} again, as it did in group {first.group}"
+                raise Violation("exactly once", f"group {request.group}: {what}")
 
     def remains_on(self, machine: Machine) -> Iterator[str]:
         """Yield what a machine still has of splits and parents. Another check finds the rows that no replica uses."""

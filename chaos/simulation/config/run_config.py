@@ -10,7 +10,6 @@ from random import Random
 
 from chaos.workloads.workload import RequestMix
 from kvstore.core import format_levels
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import KIB, MIB, LimitsConfig, RaftConfig, StorageConfig
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
@@ -94,6 +93,8 @@ SUSPENSIONS_STREAM = "suspensions 14710"
 ROLLBACKS_STREAM = "rollbacks 3"
 """Label of the random stream, chosen like `DEVICE_FAULTS_STREAM`."""
 
+NEWEST_LEVEL = format_levels.NEWEST_LEVEL
+"""A run replaces the original while it lasts."""
 FIRST_LEVEL_STREAM = "first level 569"
 """Label of the random stream, chosen like `DEVICE_FAULTS_STREAM`."""
 FIRST_LEVEL_SHARE = 0.05
@@ -496,7 +497,7 @@ def with_level(config: "RunConfig") -> "RunConfig":
     pause_ms = rng.choice((0, 100, 500, 2_000)) if config.keyspace.mode == "leader" else 0
     if config.keyspace.mode == "leader" and config.keyspace.partitions > 1 and config.load.mix and rng.random() < 0.7:
         config = replace(config, load=replace(config.load, mix=(*config.load.mix, ("many", 12))))
-    return replace(config, newest_level=GROUPS_LEVEL, upgrade_ms=upgrade_ms, hand_over_pause_ms=pause_ms)
+    return replace(config, newest_level=NEWEST_LEVEL, upgrade_ms=upgrade_ms, hand_over_pause_ms=pause_ms)
 
 
 def _kinds(rng: Random, nodes: int) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""Run configurations at format level 3: keyspaces that are split, and keyspaces with hash tags."""
+"""Run configurations of keyspaces that are split, and of keyspaces with hash tags."""
 
 from dataclasses import replace
 from random import Random
@@ -7,8 +7,7 @@ from typing import Final
 from msgspec import structs
 
 from chaos.nemesis.moves import TOLERANT_REPLICAS
-from chaos.simulation.config.run_config import Load, RunConfig
-from kvstore.core.format_levels import Feature
+from chaos.simulation.config.run_config import NEWEST_LEVEL, Load, RunConfig
 from kvstore.sim.cluster import SimSettings
 
 TAGGED_SHARE: Final = 0.3
@@ -32,7 +31,7 @@ def with_splits(config: RunConfig) -> RunConfig:
         keyspace=structs.replace(config.keyspace, partitions=partitions),
         partitions_max=rng.choice((4, 8, 8)),
         load=_load_during_splits(config.load, rng),
-        newest_level=Feature.SPLITS.level,
+        newest_level=NEWEST_LEVEL,
         upgrade_ms=0,
         has_offline_leader=False,
         keeps_default_keyspace=False,
@@ -59,7 +58,7 @@ def with_hash_tags(config: RunConfig) -> RunConfig:
         config,
         keyspace=structs.replace(config.keyspace, hash_tags=True),
         load=replace(config.load, tags=tags),
-        newest_level=Feature.HASH_TAGS.level,
+        newest_level=NEWEST_LEVEL,
         upgrade_ms=0,
     )
 
