@@ -25,6 +25,7 @@ _names = (f"keyspace{number}" for number in count())
 def nodes(tmp_path_factory, request):
     """With four nodes, one has no replica and forwards."""
     with RedisNodes(tmp_path_factory.mktemp("splits"), request.param) as nodes:
+        nodes.client().cluster.set_balancing(False)  # a split is refused while replicas move
         yield nodes
 
 
