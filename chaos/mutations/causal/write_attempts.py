@@ -2,7 +2,7 @@
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.client.rpc.write_attempts import SeenPositions
+from kvstore.client.rpc.seen_positions import SeenPositions
 from kvstore.node.requests.forwards import Forwards
 from kvstore.replication import attempts
 from kvstore.replication.attempts import Attempt

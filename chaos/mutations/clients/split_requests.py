@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.request_batch import KeysBatch, RequestBatch
-from kvstore.client.rpc.write_attempts import SeenPositions
+from kvstore.client.rpc.seen_positions import SeenPositions
 from kvstore.client.rpc.write_requests import WriteCall
 from kvstore.core.commands import decode_batch, encode
 from kvstore.core.errors import KvError

@@ -7,6 +7,6 @@ direct calls  `direct_calls`, `direct_channel`: the calling thread of a synchron
 decisions     `routing`, `proximity`, `retry_policy`, `request_timeouts`, `write_attempts`
 transports    `transport` (the interface), `grpc_transport`, `framed_transport`
 other calls   `bulk`, `scan`, `long_polls`, `replica_reads`, `status_reports`
-sessions      `session_state`
+sessions      `session_state`; `seen_positions` for clients without one
 after a fork  `pure_python_channel`
 """

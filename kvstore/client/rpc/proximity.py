@@ -14,7 +14,7 @@ from math import inf
 from typing import Final
 
 from kvstore.client.rpc.routing import ClusterMap
-from kvstore.client.rpc.write_attempts import SeenPositions
+from kvstore.client.rpc.seen_positions import SeenPositions
 from kvstore.v1 import kv_pb2 as pb
 
 NEAR_S: Final = 0.010

@@ -43,8 +43,8 @@ from kvstore.client.rpc.in_flight_limit import BYTES_MAX, OPERATIONS_MAX, InFlig
 from kvstore.client.rpc.proximity import Proximity
 from kvstore.client.rpc.request_timeouts import TimeoutMonitor
 from kvstore.client.rpc.routing import ClusterMap
+from kvstore.client.rpc.seen_positions import SeenPositions
 from kvstore.client.rpc.transport import DirectNode, Transport
-from kvstore.client.rpc.write_attempts import SeenPositions
 from kvstore.client.rpc.write_requests import OperationIdAllocator
 from kvstore.core.errors import ClientClosed, InvalidRequest
 from kvstore.core.ids import ClientId
