@@ -23,7 +23,7 @@ from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from chaos.simulation.config.transaction_config import draw_transaction_config
-from chaos.simulation.step_events import EventBus, StepEvent
+from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import Traffic
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
@@ -230,12 +230,18 @@ class AnomalyRunner(Traffic):
     """Runs scenarios, and repeats inconclusive ones."""
 
     def __init__(
-        self, testbed: SimTestbed, config: RunConfig, events: EventBus, scenarios: Iterable[Scenario], *, locks: bool
+        self,
+        testbed: SimTestbed,
+        config: RunConfig,
+        invariants: Invariants,
+        scenarios: Iterable[Scenario],
+        *,
+        locks: bool,
     ) -> None:
-        super().__init__(testbed, config)
+        super().__init__(testbed, config, invariants.placement)
         self.level, self.locks = config.transactions, locks
         self.finished_runs: list[AnomalyRun] = []
-        self._events = events
+        self._events = invariants.events
         self._waiting = deque(scenarios)
         self._number = self._clients = 0
 
@@ -295,7 +301,7 @@ def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks
     cluster = Simulator(config.cluster, invariants)
     invariants.set_cluster(cluster)
     testbed, order = SimTestbed(cluster), list(scenarios)
-    runner = AnomalyRunner(testbed, config, invariants.events, rng.sample(order, len(order)), locks=locks)
+    runner = AnomalyRunner(testbed, config, invariants, rng.sample(order, len(order)), locks=locks)
     nemesis = SimNemesis(testbed, config, invariants, runner)
     try:
         cluster.start()

@@ -8,6 +8,7 @@ from msgspec import structs
 
 from chaos.nemesis.moves import TOLERANT_REPLICAS
 from chaos.simulation.config.run_config import NEWEST_LEVEL, Load, RunConfig
+from kvstore.node.config import LeaderlessConfig
 from kvstore.sim.cluster import SimSettings
 
 TAGGED_SHARE: Final = 0.3
@@ -78,6 +79,7 @@ def _cluster_during_splits(cluster: SimSettings) -> SimSettings:
         leaderless=replace(
             leaderless,
             exchange_keys_per_s=max(leaderless.exchange_keys_per_s, EXCHANGE_KEYS_PER_S_MIN),
+            exchange_bytes_per_s=LeaderlessConfig().exchange_bytes_per_s,
             exchange_interval_ms=max(leaderless.exchange_interval_ms, EXCHANGE_INTERVAL_MS_MIN),
         ),
         network=replace(
