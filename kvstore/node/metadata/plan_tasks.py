@@ -9,6 +9,7 @@ that was cancelled begins again, and one that no longer fits makes the plan outd
 
 from collections import Counter
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -80,6 +81,11 @@ class TaskList:
                     return command
             busy |= groups
         return None
+
+    def unfinished(self, ring: Ring) -> list[Task]:
+        """Return the tasks without the moves that have ended since the last call of `next_command`."""
+        first = {task.group: task for task in reversed(self.tasks)}
+        return [task for task in self.tasks if not (task is first[task.group] and _has_moved(task, ring))]
 
     def _with_indexes(self) -> Iterator[tuple[int, Task]]:
         """Yield each task with its index, while the caller removes some."""
@@ -164,6 +170,12 @@ class TaskList:
         for keyspace in ring.keyspaces:
             needed = self._goal.replicas.get(keyspace.id, keyspace.settings.replicas)
             _expect(needed <= len(task.after) or all(each.carrier != task.group for each in keyspace.partitions))
+
+
+def _has_moved(task: Task, ring: Ring) -> bool:
+    with suppress(OutdatedPlanError):
+        return isinstance(task, ChangeMembers) and _rest_of(task, ring) is None
+    return False
 
 
 def _rest_of(task: Task, ring: Ring) -> Task | None:

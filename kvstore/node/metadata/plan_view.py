@@ -62,7 +62,7 @@ def show_plan(
     tasks: Sequence[Task]
     if commit is None and executor.tasks is not None and state.activity and executor.is_current(metadata):
         target = executor.tasks.plan
-        tasks = executor.tasks.tasks
+        tasks = executor.tasks.unfinished(ring)
     elif future.plan.activity or will_balance:
         target = plan_cluster(ring, goal)
         tasks = target.tasks
