@@ -62,7 +62,7 @@ def up(
     topology = replace(topology, name=name) if name is not None else topology
     kept = _kept_folder(topology.name, dir)
     _check_name(topology.name, kept)
-    if kept is not None and port is not None:
+    if kept is not None and port is not None and not ProcessCluster(kept).record.nodes[0].client.endswith(f":{port}"):
         raise InvalidRequest(f"the data in {kept} belongs to a cluster that has its ports: start it without --port")
     if kept is not None and tls and not ProcessCluster(kept).record.nodes[0].ca:
         raise InvalidRequest(f"the data in {kept} belongs to a cluster without TLS: choose another name")

@@ -170,7 +170,8 @@ def test_the_first_port_is_chosen(tmp_path: Path) -> None:
     assert cluster.url == f"kv://{HOST}:{port}"
     cluster.down()
     with pytest.raises(InvalidRequest, match="start it without --port"):
-        up(1, "picked", port=port, command=FAKE)
+        up(1, "picked", port=port + 1, command=FAKE)
+    assert up(1, "picked", port=port, command=FAKE, keep=True).url == f"kv://{HOST}:{port}"
     with pytest.raises(ConfigError, match="port 65500: expected a number from 1 to"):
         up(1, "other", port=65_500, command=FAKE)
 
