@@ -15,6 +15,7 @@ from kvstore.core.edits import SetFields
 from kvstore.core.errors import SiblingsExceeded
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.fault_store import faults_in_force
+from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 from tests.support.gateway.browser import DESKTOP, PHONE, Tab, chromium, fill_shop, load
 from tests.support.nginx import documented_configuration, needs_nginx, nginx
@@ -355,6 +356,42 @@ def test_moves_are_shown(new_tab, db):
     tab.sees("new → n")
     tab.look("moves")
     tab.sees("has ended")
+
+
+def test_a_split_is_advised_followed_and_brings_hash_tags(new_tab, tmp_path):
+    with (
+        ProcessCluster.create(Topology.plain(4, name="grow"), folder=tmp_path) as four,
+        Client(four.url, timeout=60) as db,
+    ):
+        for name in ("carts", "notes"):
+            db.create_keyspace(name, mode="leaderless", replicas=3, partitions=1)
+        carts = db.keyspace("carts")
+        carts.put_many({f"cart:{number}": b"tea" for number in range(3_000)})
+        replica = max(carts.partitions()[0].replicas)
+        tab = new_tab(of=four)
+        row = tab.page.get_by_role("row", name="carts leaderless")
+        tab.sees("kvstore keyspace alter carts --partitions 8")
+        expect(row).not_to_contain_text("hash tags")
+
+        db.cluster.wait()
+        db.splits.start("carts", 4, hash_tags=True)
+        four.pause(replica)  # the split waits for it
+        notices = tab.page.locator(".findings .notice.idle")
+        expect(notices).to_contain_text([f"Waiting: {replica} is down", "keyspace notes has 1 partition"])
+        bar = tab.page.get_by_role("img", name=re.compile(r"carts is being split into 4 partitions: copying, \d+%"))
+        expect(bar.locator("rect")).to_have_attribute("width", re.compile(r"^[6-9]\d|^100"))
+        tab.sees("kvstore keyspace cancel-split carts")
+        tab.look("split")
+        db.splits.cancel("carts")
+        four.resume(replica)
+        tab.sees("the split of carts was cancelled")
+        expect(bar).to_have_count(0)
+
+        assert wait_until(lambda: not db.splits.plan("carts", 4).refusals, 60)
+        db.alter_keyspace("carts", partitions=4, hash_tags=True)
+        expect(row.get_by_text("hash tags")).to_be_visible()
+        expect(tab.page.locator(".findings")).not_to_contain_text("carts")
+        tab.look("hash-tags")
 
 
 def test_a_node_that_cannot_start_gives_the_reason(new_tab, tmp_path):

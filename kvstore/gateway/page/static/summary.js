@@ -76,8 +76,9 @@ function findings(cluster) {
       lastResort && h("p.hint", "Only if a machine is lost for good: ", h("code", lastResort)),
     );
   };
-  const items = cluster.findings.map(item);
+  const items = cluster.findings.filter((each) => !each.is_advice).map(item);
   if (cluster.split) items.push(split(cluster.split));
+  items.push(...cluster.findings.filter((each) => each.is_advice).map(item));
   return items.length > 0 && h("ul.findings", items);
 }
 
