@@ -128,7 +128,7 @@ class Verbs(click.Group):
                 raise click.UsageError(
                     f"{name} is a command of the shell; kvstore without a verb starts the shell", ctx
                 )
-            if not self._group and (hint := hint_for(args)):
+            if hint := hint_for([name, *args[1:]]):
                 raise UnknownCommand(unknown_command_message(name, ()), hint, ctx)
             in_groups = self._registry.with_verb(name, Availability.CLI)
             raise UnknownCommand(unknown_command_message(name, self.list_commands(ctx), in_groups), "", ctx)

@@ -285,6 +285,7 @@ ALIASES = {
 }
 """Other names of commands, with the same arguments."""
 
+_SPLIT = ("NAME", "keyspace alter NAME --partitions N", "")
 _QUEUE = ("KEY VALUE", "put KEY:1 VALUE", "a key for each element; watch --group hands them to workers")
 _LIST_KEYS = ("", "scan --keys", "with a prefix: scan user: --keys")
 EQUIVALENTS = {
@@ -310,6 +311,9 @@ EQUIVALENTS = {
     "incrby": ("KEY N", "increment KEY N", ""),
     "info": ("", "status --detail", ""),
     "keys": _LIST_KEYS,
+    "keyspace grow": _SPLIT,
+    "keyspace resize": _SPLIT,
+    "keyspace split": _SPLIT,
     "lease": ("", "put KEY VALUE --ttl SECONDS", "a time to live is set together with the value"),
     "list": _LIST_KEYS,
     "lpush": _QUEUE,

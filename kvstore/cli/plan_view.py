@@ -192,7 +192,7 @@ def plan_blocks(plan: "ClusterPlan", width: int, *, with_all: bool = False) -> l
     return [
         *blocks,
         *paragraphs("waiting", waiting, "warn", width),
-        *paragraphs("less safe until the moves end", plan.less_safe, "warn", width),
+        *paragraphs("less safe until the moves end" if has_moves else "less safe", plan.less_safe, "warn", width),
         *paragraphs("warnings", [*plan.warnings, *switches], "warn", width),
         *advice_blocks(() if plan.staged else plan.advice, width),
         *paragraphs("needs --force", plan.needs_force, "bad", width),

@@ -184,7 +184,10 @@ class Shell:
             verbs = [command.path[1] for command in groups[head]]
             if len(words) == 1:
                 return CommandRefused(f"{head} needs a verb: {' | '.join(verbs)}")
-            return CommandRefused(unknown_command_message(f"{head} {words[1]}", verbs), f"help {head} lists its verbs")
+            name = f"{head} {words[1]}"
+            if hint := hint_for([name, *words[2:]]):
+                return CommandRefused(unknown_command_message(name, ()), hint)
+            return CommandRefused(unknown_command_message(name, verbs), f"help {head} lists its verbs")
         if registry.get(head) is not None:
             return CommandRefused(
                 f"{head} is only available on the command line, not in the shell", f"see: help {head}"

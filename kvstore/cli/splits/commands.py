@@ -17,10 +17,12 @@ from kvstore.cli.splits.progress import INTERRUPTED, follow_split, next_steps
 from kvstore.cli.verbs.keyspaces import facts_of
 from kvstore.cli.verbs.members import FOLLOW, INCOMPLETE, REFUSED, follow_moves
 from kvstore.client.cluster_view import natural_order
-from kvstore.core.errors import ChangeIncomplete, PermissionDenied
+from kvstore.core.errors import ChangeIncomplete, KvError, PermissionDenied
 
 if TYPE_CHECKING:
     from kvstore.placement.split import SplitPlan, SplitProgress
+
+LOOKUP_TIMEOUT_S = 2.0
 
 
 def split(context: Context, parsed: Parsed, name: str, hash_tags: bool | None) -> CliResult:
@@ -36,7 +38,7 @@ def split(context: Context, parsed: Parsed, name: str, hash_tags: bool | None) -
         plan = context.client.splits.plan(name, partitions, hash_tags=hash_tags, force=force)
         running = _review_and_start(context, plan, force=force)
     if running and not waits:
-        message = f"OK  keyspace {name} is being split\n  {next_steps(name, partitions)}"
+        message = f"OK  keyspace {name} is being split\n  {next_steps(name, running.split)}"
         return DoneResult(message=message, facts=plan_view.plan_document(running), raw=name)
     began = time.monotonic()
     if running:
@@ -72,7 +74,7 @@ def _review_and_start(context: Context, plan: "SplitPlan", *, force: bool) -> "S
         return context.client.splits.start(plan.name, plan.partitions, hash_tags=plan.hash_tags, force=force)
     except KeyboardInterrupt:
         message = "interrupted: the split may have begun"
-        raise CommandRefused(message, next_steps(plan.name, plan.partitions), INTERRUPTED) from None
+        raise CommandRefused(message, next_steps(plan.name, plan), INTERRUPTED) from None
 
 
 def _follow_spreading(context: Context, name: str) -> None:
@@ -94,6 +96,17 @@ def _outcome(context: Context, name: str, seconds: float) -> DoneResult:
     layout = f"{format_count(info.partitions, 'partition')} on {format_count(len(nodes), 'node')}"
     message = f"OK  keyspace {name} has {layout} ({span(max(1, round(seconds)))})"
     return DoneResult(message=message, facts=facts_of(info) | {"nodes": sorted(nodes, key=natural_order)}, raw=name)
+
+
+def refuse_during_split(context: Context, name: str) -> None:
+    """Raise CommandRefused if the keyspace is being split. A change of its settings would wait without a message."""
+    try:
+        running = context.client.splits.show(name, timeout=LOOKUP_TIMEOUT_S).running
+    except KvError:  # older nodes lack this request, and the change itself reports any other cause
+        return
+    if running:
+        message = f"nothing was changed: the settings of {name} cannot change while it is being split"
+        raise CommandRefused(message, next_steps(name, running.split), INCOMPLETE)
 
 
 def cancel(context: Context, parsed: Parsed) -> CliResult:

@@ -8,7 +8,7 @@ from kvstore.cli.plan_view import STALLED_S, Bar, Progress, progress_display
 from kvstore.core.errors import ChangeIncomplete
 
 if TYPE_CHECKING:
-    from kvstore.placement.split import SplitProgress
+    from kvstore.placement.split import Split, SplitPlan, SplitProgress
 
 INTERRUPTED = 130
 
@@ -28,13 +28,15 @@ def follow_split(context: Context, started: "SplitProgress") -> None:
                 show(Progress(bar, milestone=progress.split, stalls=progress.waits_for if is_stalled else ()))
     except KeyboardInterrupt:
         message = "interrupted: the split continues in the cluster"
-        raise CommandRefused(message, next_steps(started.name, started.split.partitions), INTERRUPTED) from None
+        raise CommandRefused(message, next_steps(started.name, started.split), INTERRUPTED) from None
     except ChangeIncomplete as error:
-        raise CommandRefused(str(error), next_steps(started.name, started.split.partitions), error.exit_code) from None
+        raise CommandRefused(str(error), next_steps(started.name, started.split), error.exit_code) from None
 
 
-def next_steps(name: str, partitions: int) -> str:
+def next_steps(name: str, target: "Split | SplitPlan") -> str:
+    """The first command begins a new split if this one was cancelled, so it must not omit the hash tags."""
+    tags = " --hash-tags" if target.hash_tags else ""
     return (
-        f"follow it: kvstore keyspace alter {name} --partitions {partitions}\n"
+        f"follow it: kvstore keyspace alter {name} --partitions {target.partitions}{tags}\n"
         f"  cancel it: kvstore keyspace cancel-split {name}"
     )

@@ -27,6 +27,7 @@ def plan_blocks(plan: "SplitPlan", width: int) -> list[Block]:
         StyledLine(summary(plan), "strong"),
         StyledLine(),
         TableResult(columns=DISK_COLUMNS, rows=rows, one="node", many="nodes"),
+        StyledLine("Each new partition also needs room for the outcomes of recent writes.", "faint"),
         *paragraphs("steps", list(_steps(plan)), "strong", width),
         *paragraphs("what changes for applications", list(consequences(plan)), "warn", width),
         *paragraphs("warnings", list(warnings(plan)), "warn", width),

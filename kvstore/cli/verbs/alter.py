@@ -8,7 +8,7 @@ from kvstore.cli.formats import format_count, size, span
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult
-from kvstore.cli.splits.commands import split
+from kvstore.cli.splits.commands import refuse_during_split, split
 from kvstore.cli.verbs import keyspaces, members
 from kvstore.cli.verbs.keyspace_levels import given_levels
 
@@ -77,6 +77,8 @@ def alter(context: Context, parsed: Parsed) -> CliResult:
     if parsed.flag("stage") or parsed.flag("no_wait"):
         raise CommandRefused("--stage and --no-wait are for changes that move data; other settings take effect at once")
     before = context.client.describe_keyspace(name)
+    if before.is_leaderless:
+        refuse_during_split(context, name)
     if context.settings.timeout is not None:
         settings["timeout"] = context.settings.timeout
     after = context.client.alter_keyspace(name, force=parsed.flag("force"), **settings)

@@ -231,7 +231,10 @@ def spread(context: Context, parsed: Parsed) -> CliResult:
 
     name = str(parsed.word("name"))
     if context.client.describe_keyspace(name).is_leaderless:
-        raise CommandRefused(f"{name} has no single leader: each of its replicas accepts writes")
+        raise CommandRefused(
+            f"{name} has no single leader: each of its replicas accepts writes",
+            f"to spread its data over more nodes: kvstore keyspace alter {name} --partitions N",
+        )
     partitions = context.client.keyspace(name).partitions()
     led = Counter(partition.replicas[0] for partition in partitions)
     nodes = sorted(

@@ -458,7 +458,7 @@ COMMANDS = (
         "start a new node that joins the cluster",
         add,
         advice=ADVICE | {"ConfigError": ""},
-        arguments=(Argument("node", metavar="NAME", required=False, help="its id (default: the next number)"),),
+        arguments=(Argument("node", metavar="NEW_NODE", required=False, help="its id (default: the next number)"),),
         options=(Option("zone", metavar="ZONE", help="its zone (default: the one with the fewest nodes)"),),
         examples=(Example("local add"), Example("local add n9 --zone z2")),
         about="Returns when the node serves requests. Its share of the data moves to it afterwards.",

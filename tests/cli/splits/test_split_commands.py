@@ -1,6 +1,7 @@
 """`keyspace alter --partitions` and `keyspace cancel-split`, on simulated clusters."""
 
 import json
+import re
 
 import pytest
 
@@ -94,3 +95,40 @@ def test_without_balancing_the_status_says_how_to_spread(kvstore):
     (advice,) = document(kvstore, "status")["advice"]
     assert kvstore(*advice["command"].split()[1:], "--yes").code == 0
     assert document(kvstore, "status")["advice"] == []
+
+
+def test_the_advised_command_keeps_the_hash_tags_after_a_cancellation(cluster, kvstore):
+    started = kvstore(*SPLIT, "--hash-tags", "--yes", "--no-wait", "-o", "table")
+    advised = re.search("follow it: kvstore (.*)", started.text)[1]
+    assert kvstore("keyspace", "cancel-split", "notes").code == 0
+    assert document(kvstore, *advised.split(), "--yes")["hash_tags"]
+    assert "export the keys" in kvstore(*SPLIT, "--no-hash-tags").err
+
+
+def test_other_changes_are_refused_at_once_during_a_split(cluster, kvstore):
+    kvstore(*SPLIT, "--yes", "--no-wait")
+    cluster.kill("n4")
+    cluster.sleep(5)
+    refused = kvstore("keyspace", "alter", "notes", "--ttl", "1h")
+    assert refused.code == 5 and "while it is being split" in refused.err
+    assert "without hash tags: wait for that, or run `keyspace cancel-split" in kvstore(*SPLIT, "--hash-tags").err
+    assert "less safe\n" in kvstore("cluster", "plan").text
+    assert kvstore("keyspace", "cancel-split", "notes").code == 0
+    assert kvstore("keyspace", "alter", "notes", "--ttl", "1h").code == 0
+
+
+def test_a_move_that_has_just_ended_counts_once(cluster):
+    db = cluster.client()
+    db.alter_keyspace("notes", partitions=8)
+    totals = set()
+    while not (plan := db.cluster.plan()).is_settled:
+        if plan.moves_done:
+            totals.add(plan.moves_done + len(plan.running) + len(plan.moves))
+        cluster.sleep(0.03)
+    assert len(totals) == 1
+
+
+def test_guessed_verbs_lead_to_the_command(kvstore):
+    for verb in ("split", "spread"):
+        for words in (["keyspace", verb, "notes"], ["shell", "-e", f"keyspace {verb} notes"]):
+            assert "keyspace alter notes --partitions N" in kvstore(*words).err

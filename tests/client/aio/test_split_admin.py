@@ -25,7 +25,7 @@ def test_refusals_name_their_reason_and_change_nothing(cluster):
         ("carts", {"partitions": 0}, "power of two"),
         ("carts", {"partitions": "8"}, "partitions"),
         ("carts", {"partitions": 8, "sloppy": False}, "partitions and sloppy in separate calls"),
-        ("carts", {"partitions": 1, "hash_tags": True}, "hash tags without them"),
+        ("carts", {"partitions": 1, "hash_tags": True}, "only the setting for hash tags"),
         ("default", {"partitions": 16}, "leader"),
         ("cards", {"partitions": 8}, "no keyspace"),
     ]:

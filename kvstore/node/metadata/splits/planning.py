@@ -40,7 +40,8 @@ def plan_split(
         request_id=request.request_id,
     )
     if split.partitions == settings.partitions and split.hash_tags != settings.hash_tags:
-        raise InvalidRequest(f"keyspace {keyspace.name} has that many partitions: change its hash tags without them")
+        _check_target(keyspace, split)
+        raise InvalidRequest(f"keyspace {keyspace.name} has 1 partition already: give only the setting for hash tags")
     is_new = split.partitions != settings.partitions and not _is_repetition(state, split)
     refusals: list[str] = []
     if is_new:
@@ -111,7 +112,8 @@ def _check_target(keyspace: Keyspace, split: Split) -> None:
 def _cluster_refusals(state: Metadata, down: Collection[NodeId]) -> Iterator[str]:
     if state.split is not None:
         name = keyspace_of(state, state.split).name
-        yield f"keyspace {name} is being split into {state.split.partitions} partitions: wait for that, or cancel it"
+        target = f"{state.split.partitions} partitions {'with' if state.split.hash_tags else 'without'} hash tags"
+        yield f"keyspace {name} is being split into {target}: wait for that, or run `keyspace cancel-split {name}`"
     for node in state.nodes:
         if node.id in down:
             yield f"{node.id} is down, and may have writes that the others lack: start it, or replace it"

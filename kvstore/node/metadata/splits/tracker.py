@@ -108,7 +108,7 @@ class SplitTracker:
     def _silence(self, now: Millis, metadata: Metadata) -> str:
         for node in _members(metadata):
             if now - self._heard_at.setdefault(node, now) >= SILENCE_MS_MAX:
-                return f"{node} has been down or cut off for {SILENCE_MS_MAX // 1000} s: try again when it is up"
+                return f"{node} was down or cut off for {SILENCE_MS_MAX // 1000} s: try again when it is up"
         return ""
 
     def _waits_for(self, now: Millis, metadata: Metadata, up: Processes) -> list[str]:

@@ -241,7 +241,7 @@ def test_a_node_that_fails_ends_the_pause_at_once_and_the_split_later():
     assert progress.waits_for == ("n2 is down",)
     assert (progress.rows_copied, progress.rows_total) == (12, 16)
     model.round(1)
-    assert model.ending.reason.startswith("n2 has been down")
+    assert model.ending.reason.startswith("n2 was down")
 
 
 def test_an_obstacle_cancels_even_in_the_last_stage():
