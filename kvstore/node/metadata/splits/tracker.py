@@ -89,12 +89,16 @@ class SplitTracker:
         )
 
     def progress(self, now: Millis, metadata: Metadata, up: Processes) -> SplitProgress:
+        """A replica that has not counted its rows is assumed to have the average of the others."""
+        keyspace = keyspace_of(metadata, self.split)
         parents = [parent for report in self._reports.values() for parent in report.parents]
+        totals = [max(each.rows_total, each.rows_copied) for each in parents if each.rows_total or each.is_done]
+        replicas = sum(len(row) for row in keyspace.rows())
         return SplitProgress(
             self.split,
-            keyspace_of(metadata, self.split).name,
+            keyspace.name,
             rows_copied=sum(parent.rows_copied for parent in parents),
-            rows_total=sum(max(parent.rows_total, parent.rows_copied) for parent in parents),
+            rows_total=sum(totals) * replicas // max(1, len(totals)),
             waits_for=tuple(self._waits_for(now, metadata, up)),
         )
 

@@ -254,3 +254,12 @@ def test_an_obstacle_cancels_even_in_the_last_stage():
         model.tracker.on_report(0, node.report("an old client" if node.name == "n5" else ""))
     model.decide()
     assert model.ending.reason == "an old client"
+
+
+def test_the_progress_includes_replicas_that_have_never_reported():
+    model = SplitModel()
+    model.down = {"n2"}
+    model.round()
+    progress = model.tracker.progress(model.now, model.cluster.metadata, model.up)
+    assert progress.rows_copied < 12
+    assert progress.rows_total == 16
