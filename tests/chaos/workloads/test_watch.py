@@ -91,7 +91,7 @@ class Forgetful:
         return SimpleNamespace(receipt=None)
 
     @asynccontextmanager
-    async def watch(self) -> AsyncIterator[Any]:
+    async def watch(self, prefix) -> AsyncIterator[Any]:
         yield self.events()
 
     async def events(self) -> AsyncIterator[Any]:
