@@ -69,7 +69,7 @@ _STATUS: tuple[tuple[type[errors.KvError], grpc.StatusCode], ...] = (  # the fir
     (errors.WrongPartition, UNAVAILABLE),
     (errors.ClockTooFarAhead, UNAVAILABLE),
     (errors.OutcomeUnknown, UNAVAILABLE),
-    (errors.SplitCancelled, grpc.StatusCode.ABORTED),
+    (errors.SplitCancelled, grpc.StatusCode.FAILED_PRECONDITION),
     (errors.ChangeIncomplete, grpc.StatusCode.FAILED_PRECONDITION),
     (errors.UnknownError, grpc.StatusCode.UNKNOWN),
     (errors.TransactionTooLarge, grpc.StatusCode.INVALID_ARGUMENT),
