@@ -188,7 +188,8 @@ def test_the_tab_key_of_bash(
         return [found.partition(",")[2] for found in capsys.readouterr().out.splitlines()]
 
     assert complete("kvstore ge") == ["get"]
-    assert complete("kvstore keyspace ") == ["create", "list", "describe", "spread", "accept", "drop", "alter"]
+    verbs = ["create", "list", "describe", "spread", "accept", "drop", "alter", "cancel-split"]
+    assert complete("kvstore keyspace ") == verbs
     assert complete("kvstore get a --ra") == ["--raw"]
     assert complete("kvstore get a --output js") == ["json", "jsonl"]
     assert complete("kvstore completion ") == ["bash", "zsh", "fish"]
