@@ -288,6 +288,26 @@ def heal(trial: Trial) -> None:
     trial.inject(faults.Pause(N2))
 
 
+@about(*get_args(faults.SplitFault))
+def split(trial):
+    db = trial.client
+
+    def is_cancelled():
+        """The split may be refused while a node recovers, or may switch before the cancellation."""
+        db.create_keyspace("grown", mode="leaderless")
+        trial.inject(faults.SplitKeyspace("grown", 2))
+        trial.inject(faults.CancelSplit("grown"))
+        last = db.splits.show().last
+        db.drop_keyspace("grown")
+        return last is not None and "operator" in last.reason
+
+    assert trial.sees(is_cancelled)
+    db.create_keyspace("grown", mode="leaderless")
+    grown = db.keyspace("grown")
+    assert trial.sees(lambda: len(grown.partitions()) == 2 or trial.inject(faults.SplitKeyspace("grown", 2)))
+    db.drop_keyspace("grown")
+
+
 @about(*get_args(faults.MemberFault))
 def change_members(trial):
     def repeat(fault, has_effect):
