@@ -10,11 +10,12 @@ import pytest
 
 import kvstore
 from kvstore.core.errors import InvalidRequest
+from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.gateway.api_client import api_of
 from tests.support.gateway.redis_nodes import RedisNodes, wait_until
 from tests.support.server.locked_cluster import add_user, lock, may
-from tests.support.server.real_nodes import refused, running_cluster
+from tests.support.server.real_nodes import TIMEOUT_S, refused, running_cluster, until
 
 MODES = ["leaderless", "multileader"]
 KEYS = [f"key{number:02}" for number in range(20)]
@@ -147,6 +148,40 @@ def test_page_tokens_and_contexts_stay_valid(nodes):
 
     nodes.run(main())
     assert db.keyspace(name).get_many(KEYS) == dict.fromkeys(KEYS, b"new")
+
+
+@pytest.mark.heavy
+async def test_a_gateway_that_is_behind_the_switch_accepts_a_newer_context(tmp_path, monkeypatch):
+    send = NodeRuntime.send
+    delayed = []
+
+    def has_switched(runtime):
+        return len(runtime.node.ring.keyspace("carts").partitions) > 1
+
+    def delay_switch(runtime, peer, messages):
+        if peer == behind and has_switched(runtime):
+            delayed.append((runtime, peer, messages))
+        else:
+            send(runtime, peer, messages)
+
+    async with running_cluster(tmp_path, 3) as cluster:
+        ahead = cluster.one.node.leader_of(0)
+        behind = max(cluster.runtimes.keys() - {ahead})
+        async with kvstore.AsyncClient(cluster.config(ahead).listen.client, timeout=TIMEOUT_S) as db:
+            await db.create_keyspace("carts", mode="leaderless", partitions=1)
+            await db.keyspace("carts").put("ann", b"first", write="all")
+            monkeypatch.setattr(NodeRuntime, "send", delay_switch)
+            await db.splits.start("carts", 4)
+            await until(lambda: has_switched(cluster.runtimes[ahead]), "the split never switched")
+            version = (await cluster.kv(ahead).Get(pb.GetRequest(keyspace="carts", key=b"ann"))).record.version
+            put = cluster.kv(behind).Put(pb.PutRequest(keyspace="carts", key=b"ann", value=b"last", context=version))
+            await asyncio.sleep(0.2)
+            assert not has_switched(cluster.runtimes[behind])
+            monkeypatch.undo()
+            for arguments in delayed:
+                send(*arguments)
+            await put
+            assert await db.keyspace("carts").get("ann") == b"last"
 
 
 async def test_a_user_with_a_restricted_ring_follows(tmp_path):
