@@ -13,16 +13,14 @@ from kvstore.cli.parameters import Argument, ArgumentType
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult, ReportResult, StyledLine
 from kvstore.cli.splits import review
-from kvstore.cli.splits.progress import INTERRUPTED, follow_split, next_steps
+from kvstore.cli.splits.progress import INTERRUPTED, follow_split, next_steps, running_split
 from kvstore.cli.verbs.keyspaces import facts_of
 from kvstore.cli.verbs.members import FOLLOW, INCOMPLETE, REFUSED, follow_moves
 from kvstore.client.cluster_view import natural_order
-from kvstore.core.errors import ChangeIncomplete, KvError, PermissionDenied
+from kvstore.core.errors import ChangeIncomplete, PermissionDenied
 
 if TYPE_CHECKING:
     from kvstore.placement.split import SplitPlan, SplitProgress
-
-LOOKUP_TIMEOUT_S = 2.0
 
 
 def split(context: Context, parsed: Parsed, name: str, hash_tags: bool | None) -> CliResult:
@@ -100,11 +98,7 @@ def _outcome(context: Context, name: str, seconds: float) -> DoneResult:
 
 def refuse_during_split(context: Context, name: str) -> None:
     """Raise CommandRefused if the keyspace is being split. A change of its settings would wait without a message."""
-    try:
-        running = context.client.splits.show(name, timeout=LOOKUP_TIMEOUT_S).running
-    except KvError:  # older nodes lack this request, and the change itself reports any other cause
-        return
-    if running:
+    if running := running_split(context, name):
         message = f"nothing was changed: the settings of {name} cannot change while it is being split"
         raise CommandRefused(message, next_steps(name, running.split), INCOMPLETE)
 

@@ -5,12 +5,21 @@ from typing import TYPE_CHECKING
 
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.plan_view import STALLED_S, Bar, Progress, progress_display
-from kvstore.core.errors import ChangeIncomplete
+from kvstore.core.errors import ChangeIncomplete, KvError
 
 if TYPE_CHECKING:
     from kvstore.placement.split import Split, SplitPlan, SplitProgress
 
 INTERRUPTED = 130
+LOOKUP_TIMEOUT_S = 2.0
+
+
+def running_split(context: Context, name: str) -> "SplitProgress | None":
+    """Return the split of a keyspace; None also if the nodes are too old for the request, or lack a majority."""
+    try:
+        return context.client.splits.show(name, timeout=LOOKUP_TIMEOUT_S).running
+    except KvError:
+        return None
 
 
 def follow_split(context: Context, started: "SplitProgress") -> None:

@@ -15,6 +15,7 @@ from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, size, span
 from kvstore.cli.global_options import ACKS
 from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.plan_view import plan_document
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import (
     CliResult,
@@ -26,6 +27,7 @@ from kvstore.cli.results import (
     StyledLine,
     TableResult,
 )
+from kvstore.cli.splits.progress import running_split
 from kvstore.cli.verbs.inspect import view_cluster
 from kvstore.cli.verbs.keyspace_levels import given_levels
 from kvstore.core.limits import PARTITIONS_DEFAULT
@@ -163,10 +165,12 @@ def describe(context: Context, parsed: Parsed) -> CliResult:
     name = parsed.text("name") or context.connection.keyspace_name(context.settings)
     info = context.client.describe_keyspace(name)
     partitions = context.client.keyspace(name).partitions()
+    running = running_split(context, name) if info.is_leaderless else None
     facts = {
         "mode": info.mode,
         "replicas": f"{info.replicas} of each partition",
         "partitions": str(info.partitions),
+        **({"split": f"into {running.split.partitions} partitions: {running.activity}"} if running else {}),
         **({"hash tags": "keys with the same text in braces share a partition"} if info.hash_tags else {}),
         **(_leaderless_facts(info) if info.is_leaderless else _leader_mode_facts(info)),
         "values": f"up to {size(info.value_bytes_max)}",
@@ -194,7 +198,7 @@ def describe(context: Context, parsed: Parsed) -> CliResult:
     ]
     return ReportResult(
         blocks=[StyledLine(info.name, "strong"), *lines, StyledLine(), table],
-        document=facts_of(info) | {"layout": layout},
+        document=facts_of(info) | {"layout": layout, "split": plan_document(running) if running else None},
     )
 
 

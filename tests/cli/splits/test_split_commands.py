@@ -75,6 +75,8 @@ def test_a_running_split_is_shown_followed_and_cancelled(cluster, kvstore, monke
     for words in (["status"], ["cluster", "plan"]):
         assert "notes is being split into 4 partitions" in kvstore(*words).text
         assert "n4 is down" in document(kvstore, *words)["split"]["waits_for"]
+    assert "into 4 partitions: copying" in kvstore("keyspace", "describe", "notes", "-o", "table").text
+    assert document(kvstore, "keyspace", "describe", "notes")["split"] == document(kvstore, "status")["split"]
     late = kvstore(*SPLIT, "--timeout", "2s")
     assert late.code == 5 and "running already" in late.err and "after the timeout: n4 is down" in late.err
     monkeypatch.setattr(plan_view._ProgressLines, "show", interrupt)
@@ -86,6 +88,7 @@ def test_a_running_split_is_shown_followed_and_cancelled(cluster, kvstore, monke
     cluster.sleep(1)
     for words in (["status"], ["cluster", "plan"]):
         assert "the split of notes was cancelled, and nothing was changed" in kvstore(*words).text
+    assert document(kvstore, "keyspace", "describe", "notes")["split"] is None
 
 
 def test_without_balancing_the_status_says_how_to_spread(kvstore):

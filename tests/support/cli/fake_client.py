@@ -27,6 +27,7 @@ from kvstore.core.ids import ClientId, GroupId, Millis, NodeId, OperationId, Par
 from kvstore.core.versions import Version
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import KeyLocation
+from kvstore.placement.split import SplitView
 
 WRITTEN_MS = Millis(1_700_000_000_000)
 NODES = ("n1", "n2", "n3")
@@ -64,8 +65,15 @@ class FakeClientState:
     closed: int = 0
 
 
+class NoSplits:
+    def show(self, name: str, *, timeout: float) -> SplitView:
+        return SplitView(epoch=1)
+
+
 class FakeClient:
     """Also its own views: `keyspace` and `with_options` give another one on the same store."""
+
+    splits = NoSplits()
 
     def __init__(self, store: FakeClientState | None = None, name: str = "default") -> None:
         self.store, self.name = store or FakeClientState(), name
