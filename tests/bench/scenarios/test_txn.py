@@ -65,7 +65,7 @@ def requested(monkeypatch: pytest.MonkeyPatch) -> list[LoadPlan]:
 
 @pytest.mark.cluster
 def test_every_scenario_on_real_processes(tmp_path: Path) -> None:
-    rows = measure_scenarios(SCENARIOS, ASK, 1, tmp_path, lambda _: None)
+    rows = measure_scenarios(SCENARIOS, replace(ASK, seconds=2), 1, tmp_path, lambda _: None)
     assert list(rows) == [scenario.name for scenario in SCENARIOS]
     for row in rows.values():
         assert (row.errors, row.first_error) == (0, "")
