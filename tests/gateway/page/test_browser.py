@@ -366,14 +366,18 @@ def test_a_split_is_advised_followed_and_brings_hash_tags(new_tab, tmp_path):
         for name in ("carts", "notes"):
             db.create_keyspace(name, mode="leaderless", replicas=3, partitions=1)
         carts = db.keyspace("carts")
-        carts.put_many({f"cart:{number}": b"tea" for number in range(3_000)})
-        replica = max(carts.partitions()[0].replicas)
+        carts.put_many({f"cart:{number}": b"tea" for number in range(3_000)}, write="all")
+        replicas = carts.partitions()[0].replicas
+        for node in replicas:
+            four.restart(node)  # which flushes: the bar counts only the rows on disk
+        replica = max(replicas)
         tab = new_tab(of=four)
         row = tab.page.get_by_role("row", name="carts leaderless")
         tab.sees("kvstore keyspace alter carts --partitions 8")
         expect(row).not_to_contain_text("hash tags")
 
         db.cluster.wait()
+        assert wait_until(lambda: not db.splits.plan("carts", 4).refusals, 60)
         db.splits.start("carts", 4, hash_tags=True)
         four.pause(replica)  # the split waits for it
         notices = tab.page.locator(".findings .notice.idle")
