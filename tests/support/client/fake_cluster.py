@@ -17,6 +17,7 @@ from kvstore.core.commands import Command, Condition, Kind, Result, StampRun, St
 from kvstore.core.errors import DeadlineExceeded, KvError, NotConnected, NotLeader, UnknownKeyspace, WrongPartition
 from kvstore.core.transaction_messages import Release, decode_any
 from kvstore.placement.hashing import partition_of
+from kvstore.placement.split import SplitView
 from kvstore.server.admin.api import CALLS
 from kvstore.v1 import admin_pb2, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
@@ -412,6 +413,10 @@ class FakeTransport:
         if request.name not in self.cluster.keyspaces:
             raise UnknownKeyspace(f"there is no keyspace {request.name!r}")
         self.cluster.drop_keyspace(request.name)
+
+    async def show_split(self, request: admin_pb2.ShowSplitRequest, timeout_s: float) -> admin_pb2.SplitReply:
+        await self._admin()
+        return admin_pb2.SplitReply(view_json=msgspec.json.encode(SplitView(epoch=1)))
 
     async def status(self, request: admin_pb2.StatusRequest, timeout_s: float) -> admin_pb2.StatusReply:
         node = await self._admin()
