@@ -16,7 +16,7 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with
 from chaos.mutations.results import Detection, Results
 from chaos.mutations.rules import RULES
 from chaos.simulation.process_pool import limit_memory
-from chaos.simulation.run import Report
+from chaos.simulation.run import DRAW_FUNCTIONS, Report
 from kvstore.storage import entry_log
 
 PRODUCT = """
@@ -54,6 +54,10 @@ def test_answer():
         found = product.answer()
     assert found == 42
 """.replace("MARK", "@pytest.mark.detects")
+
+
+def test_every_rule_names_a_mode_of_the_simulator():
+    assert {rule.mode for rule in RULES.values()} <= DRAW_FUNCTIONS.keys()
 
 
 def test_only_a_failure_that_the_patch_causes_is_a_detection(tmp_path):
