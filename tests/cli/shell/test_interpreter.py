@@ -93,7 +93,10 @@ def test_an_empty_line_does_nothing(shell: ShellDriver) -> None:
         ("loss 10%", "error: no such command: loss (did you mean local loss?)\n  \\? lists all commands\n"),
         ("gett a", "error: no such command: gett (did you mean get?)\n  \\? lists all commands\n"),
         ("txn", "error: txn is only available on the command line, not in the shell\n  see: help txn\n"),
-        ("keyspace", "error: keyspace needs a verb: create | list | describe | spread | accept | drop | alter"),
+        (
+            "keyspace",
+            "error: keyspace needs a verb: create | list | describe | spread | accept | drop | alter | cancel-split\n",
+        ),
         (
             "keyspace liist",
             "error: no such command: keyspace liist (did you mean list?)\n  help keyspace lists its verbs\n",
