@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.local.process import AwakeTimeout, Process, start, start_watching, wait_until
+from kvstore.system.processes import facts_of
 
 SLEEPER = ("/bin/sh", "-c", "echo $$ is up; exec sleep 1000")
 TIMEOUT_S = 60.0
@@ -122,12 +123,13 @@ def test_a_process_is_there_until_its_last_thread_is_gone(tmp_path: Path) -> Non
 
 
 def test_an_unreaped_zombie_counts_as_ended(tmp_path: Path) -> None:
-    parent = run(tmp_path, "/bin/sh", "-c", "sleep 0 & echo $!; exec sleep 1000")
-    assert wait_until(lambda: (tmp_path / "log").read_text().endswith("\n"), TIMEOUT_S)
-    pid = (tmp_path / "log").read_text().strip()
-    stat = Path("/proc", pid, "stat")
-    assert wait_until(lambda: stat.read_text().rpartition(")")[2].split()[0] == "Z", TIMEOUT_S)
-    began = int(stat.read_text().rpartition(")")[2].split()[19])
-    assert not Process(pid=int(pid), began=began).is_alive
+    """The child ends only after `sleep` has replaced its parent, because the shell would reap it."""
+    parent = run(tmp_path, "/bin/sh", "-c", "sleep 1000 & echo $!; exec sleep 1000")
+    assert wait_until(lambda: Path(f"/proc/{parent.pid}/comm").read_text() == "sleep\n", TIMEOUT_S)
+    pid = int((tmp_path / "log").read_text())
+    child = Process(pid=pid, began=facts_of(pid).began)
+    assert child.signal(signal.SIGKILL)
+    assert wait_until(lambda: facts_of(pid).state == "Z", TIMEOUT_S)
+    assert not child.is_alive
     parent.signal(signal.SIGKILL)
     assert parent.wait(TIMEOUT_S)
