@@ -1,12 +1,13 @@
 """Rules of what sessions, change feeds and locks guarantee to a client."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from chaos.checkers.locks import Resource
 from chaos.mutations.patching import Rule, replace_with, return_false, return_true, wrap_with
 from chaos.workloads.lock import LOCK
 from kvstore.client.aio import space
+from kvstore.client.aio.group_subscription import SubscriptionGuard
 from kvstore.client.keys import WriteCondition
 from kvstore.client.rpc import session_state
 from kvstore.core.log_entries import Entry
@@ -23,8 +24,17 @@ def _drop_last_event(read: Callable[..., Iterator[CountedChanges]]) -> Callable[
     return broken
 
 
+async def _admit_all(self: SubscriptionGuard, members: Mapping[str, bytes | None]) -> set[str]:
+    return set(members)
+
+
 _FEED_RULES = (
     Rule("feeds-are-whole", "A watcher receives every write.", wrap_with(LogFeed, "_read", _drop_last_event)),
+    Rule(
+        "groups-have-one-subscription",
+        "A consumer group refuses a consumer that watches other keys than the running ones.",
+        replace_with(SubscriptionGuard, "admit", _admit_all),
+    ),
     Rule(
         "feeds-tell-what-happened",
         "A watcher receives no refused write.",

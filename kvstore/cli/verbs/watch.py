@@ -149,7 +149,7 @@ COMMANDS = (
             "fails, the watch ends.\n"
             "With --group, each event is delivered to one of the group's watches. The cluster stores their\n"
             "positions in the keyspace watch-groups. Events that a watch has not processed when it ends go to\n"
-            "another one."
+            "another one. A watch is refused while others of its group watch different keys."
         ),
         advice={"WrongTimeline": "watch again without --since; --snapshot prints all current keys"},
     ),

@@ -11,4 +11,5 @@
 `cluster_admin`, `split_admin`  changes of the members; more partitions for a keyspace
 `watch`, `group_watch`          streams of changes, for one consumer or a group
 `group_leases`                  the owners and positions of a consumer group's partitions
+`group_subscription`            the check that the consumers of a group watch the same keys
 """

@@ -2,8 +2,9 @@
 
 The state is stored in the keyspace `watch-groups`, which is created on first use:
 
-    NUMBER/GROUP/member/CONSUMER       exists while the consumer runs, and for a lease after that
+    NUMBER/GROUP/member/CONSUMER       its Subscription; exists while the consumer runs, and for a lease after that
     NUMBER/GROUP/partition/NUMBER      PartitionLease: the owner of the partition and its position
+    NUMBER/GROUP/subscription          the Subscription of the group (`group_subscription.py`)
     NUMBER/GROUP/tag                   with hash tags: the one that the group watches; empty if it watches all
 
 The partitions are assigned in turn to the consumers in the order of their names. So all consumers compute the same
@@ -18,12 +19,12 @@ in its place. So it is claimed when the parent's owner has released it or is dea
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from kvstore.client.aio.group_subscription import SubscriptionGuard
 from kvstore.client.options import Options
 from kvstore.client.records import Record
 from kvstore.client.rpc.connection_pool import find_route
@@ -31,7 +32,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.core.change_feed import ByPartition, Positions
-from kvstore.core.errors import InvalidRequest, PreconditionFailed
+from kvstore.core.errors import PreconditionFailed
 from kvstore.core.ids import GroupId
 from kvstore.core.ranges import range_after
 from kvstore.core.versions import Version
@@ -73,6 +74,10 @@ async def _read_rows(rows: "AsyncSpace[bytes]") -> dict[str, Record[bytes]]:
     return {record.key.decode(): record async for record in rows.scan_records()}
 
 
+def _member_rows(rows: dict[str, Record[bytes]]) -> dict[str, bytes | None]:
+    return {key.removeprefix("member/"): record.value for key, record in rows.items() if key.startswith("member/")}
+
+
 async def consumer_groups(runtime: ClientRuntime, keyspace: str, deadline: float) -> list[str]:
     """Return the names of the groups that have stored positions in a keyspace, whether they run or not.
 
@@ -89,26 +94,6 @@ async def consumer_groups(runtime: ClientRuntime, keyspace: str, deadline: float
         while rows := await scan.chunk():
             names |= {state.group for key, _ in rows if (state := parse_state_key(key))}
     return sorted(name.decode(errors="replace") for name in names)
-
-
-async def bind_to_tag(rows: "AsyncSpace[bytes]", group: str, tag: bytes) -> None:
-    """Record the hash tag of a new group. Raises InvalidRequest if the group has another one.
-
-    The group of a tag has no positions in other partitions, so it would skip their changes. And consumers that watch
-    different partitions would compute different assignments, which leave some partitions unread.
-    """
-    while (bound := await rows.get("tag")) is None:
-        with suppress(PreconditionFailed):
-            await rows.put("tag", tag, if_absent=True)
-    if bound != tag:
-        raise InvalidRequest(
-            f"the group {group} watches {_describe_tag(bound)}, and would miss events if it also watched "
-            f"{_describe_tag(tag)}: use another group name for this prefix"
-        )
-
-
-def _describe_tag(tag: bytes) -> str:
-    return f"the hash tag {tag!r}" if tag else "a prefix without a hash tag"
 
 
 async def _complete_all(writes: Iterable[Awaitable[object]]) -> None:
@@ -131,6 +116,7 @@ class PartitionAssignment:
         groups: list[GroupId],
         me: str,
         lease_s: float,
+        guard: SubscriptionGuard,
         handled: Callable[[], ByPartition],
         here: Callable[[GroupId], Awaitable[Positions]],
         present: Callable[[GroupId], Awaitable[Positions]],
@@ -138,6 +124,7 @@ class PartitionAssignment:
         self._rows_of = rows_of
         self._rows = rows_of(route.info.id)
         self._route = route
+        self._guard = guard
         self._timeline: int = route.timeline
         self._present_position = present
         self.restarted: set[GroupId] = set()
@@ -158,9 +145,9 @@ class PartitionAssignment:
 
         All rows are written at the same time: thousands, one after the other, would take longer than a lease.
         """
-        await self._rows.put(f"member/{self._consumer}", b"", ttl=self._lease_s)
+        await self._rows.put(f"member/{self._consumer}", self._guard.member_row, ttl=self._lease_s)
         found = await _read_rows(self._rows)
-        members = sorted({key.removeprefix("member/") for key in found if key.startswith("member/")} | {self._consumer})
+        members = sorted(await self._guard.admit(_member_rows(found)) | {self._consumer})
         records = {group: found.get(f"partition/{group}") for group in self._groups}
         leases = records | await self._inherited_rows([group for group in self._groups if records[group] is None])
         ours = self._groups[members.index(self._consumer) :: len(members)]

@@ -12,7 +12,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from kvstore.client import codecs
-from kvstore.client.aio.group_leases import PartitionAssignment, bind_to_tag
+from kvstore.client.aio.group_leases import PartitionAssignment
+from kvstore.client.aio.group_subscription import Subscription, SubscriptionGuard, bind_to_tag
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.options import Options
 from kvstore.client.results import Event, EventKind
@@ -98,10 +99,8 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._runtime.before_close[self._on_client_close] = None
 
     async def _bind_to_tag(self, route: Route) -> None:
-        """The tag is stored under the first id of the keyspace, so that it outlasts splits."""
-        first_id = route.ancestors[0].id if route.ancestors else route.info.id
         tag = hashed_part(self._key_or_prefix) if self._is_key else hash_tag(self._key_or_prefix)
-        await bind_to_tag(self._group_state(first_id), self._group_name, tag)
+        await bind_to_tag(self._lasting_state(route), self._group_name, tag)
 
     def _assign(self, route: Route) -> PartitionAssignment:
         """Begin to use a route, without any of its partitions. Return the assignment that will take them."""
@@ -111,6 +110,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._route_found = route
         self._polls = polls
         self._cursor = Cursor(route.timeline, route.info.id, {})
+        subscription = Subscription(self._key_or_prefix, self._is_key, bool(self._expirations))
         return PartitionAssignment(
             self._group_state,
             route,
@@ -118,6 +118,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._watched_groups(route),
             self._consumer,
             self.lease_s,
+            SubscriptionGuard(self._lasting_state(route), self._group_name, subscription),
             handled=self._handled_positions,
             here=partial(self._start_position, polls),
             present=polls.current_positions,
@@ -187,6 +188,10 @@ class AsyncGroupWatch(AsyncWatch[V]):
         prefix = f"{keyspace_id}/{self._group_name}/"
         return AsyncSpace(self._runtime, WATCH_GROUPS, prefix.encode(), codecs.raw, Options())
 
+    def _lasting_state(self, route: Route) -> "AsyncSpace[bytes]":
+        """Return the group's state under the first id of the keyspace, where it outlasts splits."""
+        return self._group_state(route.ancestors[0].id if route.ancestors else route.info.id)
+
     async def _start_position(self, polls: LongPolls, group: GroupId) -> Positions:
         """Return the start position of a partition that the group has never consumed."""
         if self._since is not None:
@@ -202,9 +207,12 @@ class AsyncGroupWatch(AsyncWatch[V]):
                 await self._renew(claims)
             except ClientClosed:
                 return
-            except InvalidRequest as error:  # the keyspace with the positions was dropped
+            except InvalidRequest as error:
                 assert self._polls is not None, "it has begun"
-                self._polls.fail(type(error)(f"the group {self._group_name} has lost its positions: {error}"))
+                if "consumer_group" in error.facts:  # the SubscriptionGuard has refused this consumer
+                    self._polls.fail(error)
+                else:  # the keyspace with the positions was dropped
+                    self._polls.fail(type(error)(f"the group {self._group_name} has lost its positions: {error}"))
                 return
             except KvError as error:
                 log.debug("the leases of group %s could not be renewed: %s", self._group_name, error)
