@@ -1,6 +1,6 @@
 """Rules of what sessions, change feeds and locks guarantee to a client."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from chaos.checkers.locks import Resource
@@ -24,8 +24,8 @@ def _drop_last_event(read: Callable[..., Iterator[CountedChanges]]) -> Callable[
     return broken
 
 
-async def _admit_all(self: SubscriptionGuard, members: Mapping[str, bytes | None]) -> set[str]:
-    return set(members)
+async def _no_subscriber(*_: object) -> bool:
+    return False
 
 
 _FEED_RULES = (
@@ -33,7 +33,7 @@ _FEED_RULES = (
     Rule(
         "groups-have-one-subscription",
         "A consumer group refuses a consumer that watches other keys than the running ones.",
-        replace_with(SubscriptionGuard, "admit", _admit_all),
+        replace_with(SubscriptionGuard, "_has_subscriber", _no_subscriber),
     ),
     Rule(
         "feeds-tell-what-happened",

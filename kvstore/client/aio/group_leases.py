@@ -2,10 +2,8 @@
 
 The state is stored in the keyspace `watch-groups`, which is created on first use:
 
-    NUMBER/GROUP/member/CONSUMER       its Subscription; exists while the consumer runs, and for a lease after that
+    NUMBER/GROUP/member/CONSUMER       exists while the consumer runs, and for a lease after that
     NUMBER/GROUP/partition/NUMBER      PartitionLease: the owner of the partition and its position
-    NUMBER/GROUP/subscription          the Subscription of the group (`group_subscription.py`)
-    NUMBER/GROUP/tag                   with hash tags: the one that the group watches; empty if it watches all
 
 The partitions are assigned in turn to the consumers in the order of their names. So all consumers compute the same
 assignment, and partitions are handed over when a consumer joins. An owner renews its rows regularly, with conditional
@@ -24,7 +22,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from kvstore.client.aio.group_subscription import SubscriptionGuard
 from kvstore.client.options import Options
 from kvstore.client.records import Record
 from kvstore.client.rpc.connection_pool import find_route
@@ -74,10 +71,6 @@ async def _read_rows(rows: "AsyncSpace[bytes]") -> dict[str, Record[bytes]]:
     return {record.key.decode(): record async for record in rows.scan_records()}
 
 
-def _member_rows(rows: dict[str, Record[bytes]]) -> dict[str, bytes | None]:
-    return {key.removeprefix("member/"): record.value for key, record in rows.items() if key.startswith("member/")}
-
-
 async def consumer_groups(runtime: ClientRuntime, keyspace: str, deadline: float) -> list[str]:
     """Return the names of the groups that have stored positions in a keyspace, whether they run or not.
 
@@ -116,7 +109,6 @@ class PartitionAssignment:
         groups: list[GroupId],
         me: str,
         lease_s: float,
-        guard: SubscriptionGuard,
         handled: Callable[[], ByPartition],
         here: Callable[[GroupId], Awaitable[Positions]],
         present: Callable[[GroupId], Awaitable[Positions]],
@@ -124,7 +116,6 @@ class PartitionAssignment:
         self._rows_of = rows_of
         self._rows = rows_of(route.info.id)
         self._route = route
-        self._guard = guard
         self._timeline: int = route.timeline
         self._present_position = present
         self.restarted: set[GroupId] = set()
@@ -145,9 +136,9 @@ class PartitionAssignment:
 
         All rows are written at the same time: thousands, one after the other, would take longer than a lease.
         """
-        await self._rows.put(f"member/{self._consumer}", self._guard.member_row, ttl=self._lease_s)
+        await self._rows.put(f"member/{self._consumer}", b"", ttl=self._lease_s)
         found = await _read_rows(self._rows)
-        members = sorted(await self._guard.admit(_member_rows(found)) | {self._consumer})
+        members = sorted({key.removeprefix("member/") for key in found if key.startswith("member/")} | {self._consumer})
         records = {group: found.get(f"partition/{group}") for group in self._groups}
         leases = records | await self._inherited_rows([group for group in self._groups if records[group] is None])
         ours = self._groups[members.index(self._consumer) :: len(members)]

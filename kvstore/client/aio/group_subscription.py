@@ -2,16 +2,22 @@
 
 A group has one position in each partition. A consumer moves it past the changes of all keys, also of those that it does
 not watch. So consumers with different subscriptions would each miss the events in the partitions of the other.
+
+The rows are in the keyspace `watch-groups`. NUMBER is the first id of the watched keyspace, so they outlast splits:
+
+    NUMBER/GROUP/subscription          the Subscription of the group
+    NUMBER/GROUP/subscriber/CONSUMER   the Subscription of a consumer, while it runs and for a lease after that
+    NUMBER/GROUP/tag                   with hash tags: the one that the group watches; empty if it watches all
 """
 
 import logging
-from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
+from kvstore.core.text_format import quoted
 
 if TYPE_CHECKING:
     from kvstore.client.aio.space import AsyncSpace
@@ -36,8 +42,7 @@ class Subscription(msgspec.Struct, array_like=True, frozen=True):
 
     def __str__(self) -> str:
         kind = "key" if self.is_key else "prefix"
-        text = self.key_or_prefix.decode(errors="backslashreplace")
-        keys = f"the {kind} {text!r}" if text else "all keys"
+        keys = f"the {kind} {quoted(self.key_or_prefix)}" if self.key_or_prefix else "all keys"
         return f"{keys} with expirations" if self.expirations else keys
 
 
@@ -45,28 +50,45 @@ _DECODER = msgspec.msgpack.Decoder(Subscription)
 
 
 class SubscriptionGuard:
-    """Compares the subscription of one consumer with that of its group, which is stored in `rows`."""
+    """Holds a group to the subscription of one consumer, for as long as that consumer renews its lease."""
 
-    def __init__(self, rows: "AsyncSpace[bytes]", group: str, subscription: Subscription) -> None:
+    def __init__(
+        self, rows: "AsyncSpace[bytes]", group: str, consumer: str, subscription: Subscription, lease_s: float
+    ) -> None:
         self._rows = rows
         self._group = group
+        self._own_key = f"subscriber/{consumer}"
         self._subscription = subscription
-        self.member_row = msgspec.msgpack.encode(subscription)
+        self._encoded = msgspec.msgpack.encode(subscription)
+        self._lease_s = lease_s
 
-    async def admit(self, members: Mapping[str, bytes | None]) -> set[str]:
-        """Given the rows of the running consumers, return the names of those that share partitions with this one.
+    async def renew(self) -> None:
+        """Make this the group's subscription. Raises InvalidRequest if a running consumer holds another one."""
+        await self._rows.put(self._own_key, self._encoded, ttl=self._lease_s)
+        while True:
+            try:
+                return await self._store()
+            except PreconditionFailed:
+                if await self._rows.get("subscription") == self._encoded:
+                    return
 
-        If their subscriptions differ, the stored one prevails, and the other consumers get InvalidRequest. If they
-        agree, theirs is stored. The row of an older client is empty, and agrees with all.
-        """
-        differing = {name: row for name, row in members.items() if row and row != self.member_row}
-        stored = await _get_or_create(self._rows, "subscription", self.member_row)
-        if stored != self.member_row:
-            if differing:
-                raise self._refusal(_DECODER.decode(min(differing.values())))
-            self._warn_of_skipped_events(_DECODER.decode(stored))
-            await self._rows.put("subscription", self.member_row)
-        return members.keys() - differing
+    async def release(self) -> None:
+        await self._rows.delete(self._own_key)
+
+    async def _store(self) -> None:
+        """An unchanged subscription is written, too. That fails the write of a consumer that has not seen this one."""
+        stored = await self._rows.read("subscription")
+        if stored.value is None:
+            await self._rows.put("subscription", self._encoded, if_absent=True)
+            return
+        before = _DECODER.decode(stored.value)
+        if before != self._subscription and await self._has_subscriber(stored.value):
+            raise self._refusal(before)
+        await self._rows.put("subscription", self._encoded, if_version=stored.version)
+        self._warn_of_skipped_events(before)
+
+    async def _has_subscriber(self, subscription: bytes) -> bool:
+        return subscription in [record.value async for record in self._rows.scan_records(prefix="subscriber/")]
 
     def _refusal(self, running: Subscription) -> InvalidRequest:
         return InvalidRequest(
@@ -92,7 +114,9 @@ async def bind_to_tag(rows: "AsyncSpace[bytes]", group: str, tag: bytes) -> None
 
     The group of a tag has no positions in other partitions, so it would skip their changes.
     """
-    bound = await _get_or_create(rows, "tag", tag)
+    while (bound := await rows.get("tag")) is None:
+        with suppress(PreconditionFailed):
+            await rows.put("tag", tag, if_absent=True)
     if bound != tag:
         raise InvalidRequest(
             f"the group {group} watches {_describe_tag(bound)}, and would miss events if it also watched "
@@ -102,10 +126,3 @@ async def bind_to_tag(rows: "AsyncSpace[bytes]", group: str, tag: bytes) -> None
 
 def _describe_tag(tag: bytes) -> str:
     return f"the hash tag {tag!r}" if tag else "a prefix without a hash tag"
-
-
-async def _get_or_create(rows: "AsyncSpace[bytes]", key: str, initial: bytes) -> bytes:
-    while (value := await rows.get(key)) is None:
-        with suppress(PreconditionFailed):
-            await rows.put(key, initial, if_absent=True)
-    return value

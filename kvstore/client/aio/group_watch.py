@@ -1,6 +1,7 @@
 """AsyncGroupWatch: a watch whose partitions are shared by a group of consumers, for asyncio.
 
-`group_leases.py` assigns the partitions to the consumers, and stores their positions.
+`group_leases.py` assigns the partitions to the consumers, and stores their positions. `group_subscription.py` keeps
+them to the same keys.
 """
 
 import asyncio
@@ -102,6 +103,11 @@ class AsyncGroupWatch(AsyncWatch[V]):
         tag = hashed_part(self._key_or_prefix) if self._is_key else hash_tag(self._key_or_prefix)
         await bind_to_tag(self._lasting_state(route), self._group_name, tag)
 
+    def _guard(self) -> SubscriptionGuard:
+        rows = self._lasting_state(self._route_found)
+        subscription = Subscription(self._key_or_prefix, self._is_key, bool(self._expirations))
+        return SubscriptionGuard(rows, self._group_name, self._consumer, subscription, self.lease_s)
+
     def _assign(self, route: Route) -> PartitionAssignment:
         """Begin to use a route, without any of its partitions. Return the assignment that will take them."""
         polls = self._polls_of(route, [])
@@ -110,7 +116,6 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._route_found = route
         self._polls = polls
         self._cursor = Cursor(route.timeline, route.info.id, {})
-        subscription = Subscription(self._key_or_prefix, self._is_key, bool(self._expirations))
         return PartitionAssignment(
             self._group_state,
             route,
@@ -118,7 +123,6 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._watched_groups(route),
             self._consumer,
             self.lease_s,
-            SubscriptionGuard(self._lasting_state(route), self._group_name, subscription),
             handled=self._handled_positions,
             here=partial(self._start_position, polls),
             present=polls.current_positions,
@@ -153,7 +157,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._renewal_task = asyncio.create_task(self._keep_renewing(self._assignment, after=self._renewal))
 
     async def _renew(self, claims: PartitionAssignment) -> None:
-        self._renewal = asyncio.create_task(claims.renew(self._add_partitions, self._remove_partitions))
+        self._renewal = asyncio.create_task(self._write_leases(claims))
         await asyncio.wait([self._renewal])  # which continues if this is cancelled
         self._drop_overdue(claims)
         if claims.restarted and (cursor := self._cursor) is not None:
@@ -161,6 +165,10 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._events.append(Event(EventKind.COMPACTED, place=lambda: cursor))
             self._recovery = self._events[-1], list(claims.unreported)
         self._renewal.result()
+
+    async def _write_leases(self, claims: PartitionAssignment) -> None:
+        await self._guard().renew()
+        await claims.renew(self._add_partitions, self._remove_partitions)
 
     def _drop_overdue(self, claims: PartitionAssignment) -> None:
         """Stop consuming partitions whose lease has ended, now and at the end of the next lease.
@@ -308,13 +316,15 @@ class AsyncGroupWatch(AsyncWatch[V]):
         try:
             if self._renewal is not None:
                 await asyncio.gather(self._renewal, return_exceptions=True)
-            await self._leave(claims)
+            await self._leave(claims, unsubscribe=True)
         finally:
             self.close()
 
-    async def _leave(self, claims: PartitionAssignment) -> None:
+    async def _leave(self, claims: PartitionAssignment, *, unsubscribe: bool = False) -> None:
         try:
             await claims.release()
+            if unsubscribe:
+                await self._guard().release()
         except KvError as failed:
             log.debug("the group %s could not be left: %s", self._group_name, failed)
 

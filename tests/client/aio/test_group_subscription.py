@@ -38,11 +38,12 @@ def test_a_consumer_of_other_keys_is_refused_and_the_running_one_misses_nothing(
             consume(cluster.client(), **other)
         db.put_many(MAILS | TEXTS)
         assert keys_of(drain(events)) == list(MAILS)
-    assert not [key for key in db.keyspace(WATCH_GROUPS).scan(keys_only=True) if b"/member/" in key]
+    assert not [key for key in db.keyspace(WATCH_GROUPS).scan(keys_only=True) if b"/subscriber/" in key]
 
 
-@pytest.mark.parametrize("seed", range(5))
-def test_one_of_two_subscriptions_that_begin_together_gets_all_its_events(seed):
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("former_prefix", [None, "mail:", "fax:"])
+def test_one_of_two_subscriptions_that_begin_together_gets_all_its_events(former_prefix, seed):
     async def receive(db, prefix, written):
         async with db.watch(prefix=prefix, group="sender") as events, asyncio.timeout(LEASE_S):
             await db.put_many(written)
@@ -52,6 +53,8 @@ def test_one_of_two_subscriptions_that_begin_together_gets_all_its_events(seed):
         return await asyncio.gather(receive(db, "mail:", MAILS), receive(db, "text:", TEXTS), return_exceptions=True)
 
     with SimCluster(3, seed=seed) as cluster:
+        if former_prefix:
+            consume(cluster.client(), prefix=former_prefix)
         results = cluster.run(scenario(cluster.async_client()))
     results.remove(True)
     assert isinstance(results[0], InvalidRequest)
@@ -93,27 +96,41 @@ def test_only_additional_events_cause_a_warning(cluster, caplog, before, after, 
     assert caplog.text.count("skips earlier events") == warnings
 
 
-def test_the_subscription_outlasts_a_split(caplog):
+def test_a_consumer_that_is_busy_during_a_split_keeps_its_group():
     with SimCluster(1, mode="multileader", partitions=1) as cluster:
         db = cluster.client()
-        consume(db, prefix="mail:")
-        db.alter_keyspace("default", partitions=2)
-        consume(db, prefix="text:")
-    assert "skips earlier events" in caplog.text
+        with db.watch(prefix="mail:", group="sender", progress=LEASE_S) as busy:
+            db.alter_keyspace("default", partitions=2)
+            with pytest.raises(InvalidRequest, match="has a consumer of"):
+                consume(cluster.client(), prefix="mail:1")
+            db.put_many(MAILS)
+            assert keys_of(drain(busy)) == list(MAILS)
 
 
 def test_a_consumer_fails_if_its_group_has_changed_keys_during_its_absence(cluster):
     db = cluster.client()
     rows = db.keyspace(WATCH_GROUPS)
     with db.watch(prefix="mail:", group="sender", progress=LEASE_S) as absent:
-        rows.delete(next(key for key in rows.scan(keys_only=True) if b"/member/" in key))  # as if it had expired
+        rows.delete(next(key for key in rows.scan(keys_only=True) if b"/subscriber/" in key))  # as if it had expired
         with db.watch(prefix="text:", group="sender"), pytest.raises(InvalidRequest, match=r"^the group sender has a "):
             drain(absent)
 
 
-def test_older_clients_get_partitions_and_refused_consumers_get_none(cluster):
+def test_a_consumer_that_joins_during_a_change_of_keys_prevents_it(cluster, monkeypatch):
     rows = cluster.async_client().space("state/")
-    mails = SubscriptionGuard(rows, "sender", Subscription(b"mail:", is_key=False, expirations=False))
-    texts = SubscriptionGuard(rows, "sender", Subscription(b"text:", is_key=False, expirations=False))
-    members = {"same": mails.member_row, "older": b"", "refused": texts.member_row}
-    assert cluster.run(mails.admit(members)) == {"same", "older"}
+    mails, texts = [
+        SubscriptionGuard(rows, "sender", name, Subscription(name.encode(), is_key=False, expirations=False), LEASE_S)
+        for name in ("mail:", "text:")
+    ]
+    has_subscriber = texts._has_subscriber
+
+    async def overtaken(subscription):
+        found = await has_subscriber(subscription)
+        await mails.renew()
+        return found
+
+    cluster.run(mails.renew())
+    cluster.run(mails.release())
+    monkeypatch.setattr(texts, "_has_subscriber", overtaken)
+    with pytest.raises(InvalidRequest, match="has a consumer of"):
+        cluster.run(texts.renew())
