@@ -3,7 +3,7 @@
 NAME.running := Marker, as JSON
 """
 
-from asyncio import Event, create_task, to_thread, wait_for
+from asyncio import Event, create_task, timeout, to_thread
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Final
@@ -47,7 +47,8 @@ async def marked_as_running(target: Target, name: str, parent: str, now_ms: Call
     async def renew() -> None:
         while not has_ended.is_set():
             try:
-                await wait_for(has_ended.wait(), RENEWAL_S)
+                async with timeout(RENEWAL_S):
+                    await has_ended.wait()
             except TimeoutError:
                 with suppress(BackupError):
                     await to_thread(write, now_ms() + VALID_MS)

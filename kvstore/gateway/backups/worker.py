@@ -50,7 +50,8 @@ class NodeLink:
         timeout_ms = max(1, int(timeout_s * 1000))
         send(self._writer, Call(number, type(request).__name__, request.SerializeToString(), timeout_ms))
         try:
-            reply = await asyncio.wait_for(self._waiting[number], timeout_s)
+            async with asyncio.timeout(timeout_s):
+                reply = await self._waiting[number]
         except TimeoutError:
             raise DeadlineExceeded("the node has not answered in time") from None
         finally:

@@ -70,7 +70,8 @@ class Writer:
         self._runtime.watch_ring(changed.set)
         try:
             with suppress(TimeoutError):
-                await asyncio.wait_for(changed.wait(), wait_s)
+                async with asyncio.timeout(wait_s):
+                    await changed.wait()
         finally:
             self._runtime.unwatch_ring(changed.set)
         return changed.is_set()

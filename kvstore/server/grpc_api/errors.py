@@ -151,7 +151,8 @@ async def handle_refusals(context: Context, *, is_stream: bool) -> AsyncIterator
         except errors.KvError:
             if is_stream:
                 with suppress(TimeoutError, DecodeError):
-                    await asyncio.wait_for(context.read(), FIRST_MESSAGE_S_MAX)
+                    async with asyncio.timeout(FIRST_MESSAGE_S_MAX):
+                        await context.read()
             raise
 
 

@@ -1,12 +1,14 @@
 """The job of a worker, without its process."""
 
 import asyncio
+from unittest.mock import Mock
 
 from kvstore import verify_backups
 from kvstore.client.backup.schedule_state import Settings
 from kvstore.core.ids import origin_of
-from kvstore.gateway.backups.messages import Job
-from kvstore.gateway.backups.worker import run_job
+from kvstore.gateway.backups.messages import Job, Reply
+from kvstore.gateway.backups.worker import NodeLink, run_job
+from kvstore.v1 import admin_pb2
 from tests.support.server.locked_cluster import lock
 from tests.support.server.real_nodes import running_cluster
 
@@ -16,6 +18,17 @@ async def run(db, target, full_every_ms):
     await db.connect()
     settings = Settings(str(target), every_ms=1, keep_ms=0, full_every_ms=full_every_ms)
     return await run_job(db._runtime, Job(settings, origin_of(db._runtime.cluster_map.timeline)), lambda: None)
+
+
+async def test_a_call_that_is_cancelled_as_its_reply_arrives_ends():
+    """Otherwise the task that follows a log would continue, and the backup would wait for it without end."""
+    link = NodeLink(Mock(), Mock())
+    call = asyncio.create_task(link.call(admin_pb2.BackupLogRequest(), 60))
+    await asyncio.sleep(0)
+    link._waiting[0].set_result(Reply(0, b""))
+    call.cancel()
+    await asyncio.wait([call])
+    assert call.cancelled()
 
 
 async def test_two_runners_at_once_leave_only_intact_backups(tmp_path):
