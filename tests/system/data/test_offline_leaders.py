@@ -1,10 +1,8 @@
 """Embedded databases as offline leaders: they are disconnected for long, and converge when they are back."""
 
 import shutil
-import time
 from asyncio import InvalidStateError
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -126,14 +124,12 @@ def test_a_forgotten_leader_is_refused_and_rejoins_under_another_name(
         laptop.put("1", b"sent")
         laptop.sync(timeout=TIMEOUT_S)
         assert wait_until(lambda: outside(notes) == {"laptop": True}, TIMEOUT_S)
+        # A hello of the first join that is still on its way to a node would admit the leader again.
+        assert wait_until(lambda: sum(outside(laptop).values()) == 3, TIMEOUT_S)
         notes.forget_leader("laptop")
         assert wait_until(lambda: not any(outside(laptop).values()), TIMEOUT_S)
         with pytest.raises(ForgottenLeader, match="rejoin"):
-            while True:  # a first connection that was still being made can admit it again
-                laptop.sync(timeout=TIMEOUT_S)
-                with suppress(InvalidRequest):
-                    notes.forget_leader("laptop")
-                time.sleep(0.5)
+            laptop.sync(timeout=TIMEOUT_S)
         laptop.put("2", b"written after that")
         assert wait_until(lambda: outside(notes) == {}, TIMEOUT_S)
     with kvstore.open(folder, join=cluster.url, keyspace="notes", name="again", rejoin=True) as laptop:
