@@ -105,22 +105,23 @@ def test_a_consumer_group_is_refused_after_a_split(old, db):
     db.alter_keyspace("jobs", partitions=2)
     refusal = old.error_of("with db.keyspace('jobs').watch(prefix='', group='workers') as events: next(events)")
     assert refusal.startswith("VersionSkew: keyspace 'jobs' was split")
-    keys = db.keyspace("watch-groups").scan(keys_only=True)
-    assert not [key for key in keys if b"/workers/" in key], "a refused member must not be given partitions"
+    assert not list(db.keyspace("watch-groups").scan()), "a refused member must not be given partitions"
 
 
-def test_a_group_changes_hands_between_released_and_present_consumers(old, db):
-    db.create_keyspace("mails", partitions=1)
-    mails = db.keyspace("mails")
-    with mails.watch(prefix="mail:", group="sender"):
-        old.run("watch = lambda: db.keyspace('mails').watch(prefix='mail:', group='sender')", "with watch(): pass")
-        with pytest.raises(InvalidRequest, match="has a consumer of"), mails.watch(prefix="text:", group="sender"):
-            pass
-    mails.put("mail:1", b"")
-    old.run("with watch() as events: assert next(events).key == b'mail:1'")
-    mails.put("mail:2", b"")
-    with mails.watch(prefix="mail:", group="sender") as events:
-        assert next(events).key == b"mail:2"
+def test_a_group_changes_hands_between_released_and_present_consumers(old):
+    with ProcessCluster.create(Topology.plain(1)) as cluster, kvstore.Client(cluster.url, timeout=60) as db:
+        db.create_keyspace("mails", partitions=1)
+        mails = db.keyspace("mails")
+        old.run(f"mails = kvstore.Client({cluster.url!r}, keyspace='mails', timeout=60)")
+        with mails.watch(prefix="mail:", group="sender"):
+            old.run("watch = lambda: mails.watch(prefix='mail:', group='sender')", "with watch(): pass")
+            with pytest.raises(InvalidRequest, match="has a consumer of"), mails.watch(prefix="text:", group="sender"):
+                pass
+        mails.put("mail:1", b"")
+        old.run("with watch() as events: assert next(events).key == b'mail:1'", "mails.close()")
+        mails.put("mail:2", b"")
+        with mails.watch(prefix="mail:", group="sender") as events:
+            assert next(events).key == b"mail:2"
 
 
 def test_backups_work_in_both_directions_without_hash_tags(old, db, release, tmp_path):
