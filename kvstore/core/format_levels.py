@@ -13,7 +13,7 @@ from enum import Enum
 from kvstore.core.errors import NotYetAvailable, VersionSkew
 
 FIRST_LEVEL = 1
-NEWEST_LEVEL = 3
+NEWEST_LEVEL = 4
 """The newest level that this version reads, and to which it raises a cluster. Read it as an attribute of this module:
 tests replace it.
 
