@@ -10,7 +10,7 @@ from kvstore.core.errors import ConflictError
 from kvstore.core.ids import OperationId
 from kvstore.core.vector_clocks import VectorClock
 from kvstore.core.versions import Version
-from kvstore.placement.keyspaces import ALL_TO_ALL, CONFLICTS, STRATEGIES, majority_of
+from kvstore.placement.keyspaces import STRATEGIES, majority_of, public_settings
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 
@@ -317,23 +317,8 @@ class KeyspaceInfo:
 
     @classmethod
     def of(cls, keyspace: ring_pb2.RingKeyspace) -> "KeyspaceInfo":
-        return cls(
-            id=keyspace.id,
-            name=keyspace.name,
-            mode=keyspace.mode or "leader",
-            replicas=keyspace.replicas,
-            partitions=len(keyspace.partitions or keyspace.raft_groups),
-            value_bytes_max=keyspace.value_bytes_max,
-            history_versions=keyspace.history_versions,
-            history_seconds=keyspace.history_seconds,
-            acks=keyspace.acks or "majority",
-            transactions=keyspace.transactions or STRATEGIES[0],
-            ttl_ms=keyspace.ttl_ms,
-            quota_bytes=keyspace.quota_bytes,
-            is_incomplete=keyspace.is_incomplete,
-            hash_tags=keyspace.hash_tags,
-            **_leaderless_settings(keyspace),
-        )
+        settings = public_settings(keyspace) | _settings_of_mode(keyspace)
+        return cls(id=keyspace.id, partitions=len(keyspace.partitions or keyspace.raft_groups), **settings)
 
     def __str__(self) -> str:
         partitions = f"partitions={self.partitions}{' hash_tags' if self.hash_tags else ''}"
@@ -347,22 +332,18 @@ class KeyspaceInfo:
         return f"{self.name} mode={self.mode} n={self.replicas} {partitions} acks={self.acks}"
 
 
-def _leaderless_settings(keyspace: ring_pb2.RingKeyspace) -> dict[str, Any]:
-    """Return the settings that only leaderless and multileader keyspaces have. A quorum of 0 is the default of the
-    mode.
-    """
-    if keyspace.mode in ("", "leader"):
-        return {}
-    is_multileader = keyspace.mode == "multileader"
-    default = 1 if is_multileader else majority_of(keyspace.replicas)
-    return {
-        "read_quorum": keyspace.read_quorum or default,
-        "write_quorum": keyspace.write_quorum or default,
-        "sloppy": keyspace.sloppy,
-        "conflicts": keyspace.conflicts or CONFLICTS[0],
-        "topology": (keyspace.topology or ALL_TO_ALL) if is_multileader else "",
-        "hub": keyspace.hub,
-    }
+def _settings_of_mode(keyspace: ring_pb2.RingKeyspace) -> dict[str, Any]:
+    """Return the quorums that are in effect, and an empty text for each setting that the mode does not have."""
+    if keyspace.mode == "multileader":
+        return {"read_quorum": keyspace.read_quorum or 1, "write_quorum": keyspace.write_quorum or 1}
+    if keyspace.mode == "leaderless":
+        majority = majority_of(keyspace.replicas)
+        return {
+            "read_quorum": keyspace.read_quorum or majority,
+            "write_quorum": keyspace.write_quorum or majority,
+            "topology": "",
+        }
+    return {"conflicts": "", "topology": ""}
 
 
 @dataclass(frozen=True, slots=True)

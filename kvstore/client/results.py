@@ -19,7 +19,7 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import OperationId
 from kvstore.core.versions import Version
 from kvstore.placement.guarantees import Guarantee, guarantees_of
-from kvstore.placement.keyspaces import ALL_TO_ALL, Settings
+from kvstore.placement.keyspaces import Settings, public_settings
 from kvstore.replication.leaderless.staleness import StalenessCounts
 from kvstore.v1 import admin_pb2
 
@@ -174,26 +174,7 @@ class Explanation:
 
 def settings_of(info: KeyspaceInfo) -> Settings:
     """Return the settings of a keyspace, as nodes have them."""
-    return Settings(
-        info.name,
-        info.mode,
-        info.replicas,
-        info.partitions,
-        info.value_bytes_max,
-        info.history_versions,
-        info.history_seconds,
-        info.acks,
-        info.read_quorum,
-        info.write_quorum,
-        info.sloppy,
-        info.conflicts or "siblings",
-        info.topology or ALL_TO_ALL,
-        info.hub,
-        info.transactions,
-        info.ttl_ms,
-        info.quota_bytes,
-        hash_tags=info.hash_tags,
-    )
+    return Settings(partitions=info.partitions, **public_settings(info))
 
 
 # ── lost values ──────────────────────────────────────────────────────────────────────────────────────────────────────

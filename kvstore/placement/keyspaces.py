@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -100,7 +100,9 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
 
     def single_replica(self) -> "Settings":
         """Return the settings for the single node of an offline leader."""
-        return msgspec.structs.replace(self, replicas=1, write_quorum=0, topology=ALL_TO_ALL, hub="", quota_bytes=0)
+        return msgspec.structs.replace(
+            self, replicas=1, write_quorum=0, topology=ALL_TO_ALL, hub="", quota_bytes=0, is_incomplete=False
+        )
 
     @property
     def merges(self) -> bool:
@@ -120,6 +122,17 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
             if self.conflicts.startswith(MERGE_FUNCTION_PREFIX)
             else ""
         )
+
+
+PUBLIC_SETTINGS: Final = tuple(name for name in Settings.__struct_fields__ if name not in ("partitions", "is_dropping"))
+"""The fields that `Settings`, `CreateKeyspaceRequest`, `RingKeyspace` and `KeyspaceInfo` have in common."""
+_DEFAULTS: Final = Settings("")
+
+
+def public_settings(source: object) -> dict[str, Any]:
+    """Return the `PUBLIC_SETTINGS` of one of these objects. An empty text stands for the default."""
+    values = {name: getattr(source, name) for name in PUBLIC_SETTINGS}
+    return {name: getattr(_DEFAULTS, name) if value == "" else value for name, value in values.items()}
 
 
 def types_of(conflicts: str) -> tuple[Type, ...]:

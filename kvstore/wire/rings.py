@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
 from kvstore.placement.keyspace_table import KeyspacePage
-from kvstore.placement.keyspaces import STRATEGIES, Ancestor, Keyspace, Partition, Settings
+from kvstore.placement.keyspaces import Ancestor, Keyspace, Partition, Settings, public_settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
@@ -147,27 +147,9 @@ def encode_keyspace(keyspace: Keyspace, leader_of: LeaderOf) -> pb.RingKeyspace:
 
 
 def _encode_settings(keyspace: Keyspace) -> pb.RingKeyspace:
-    settings = keyspace.settings
     return pb.RingKeyspace(
         id=keyspace.id,
-        name=settings.name,
-        mode=settings.mode,
-        replicas=settings.replicas,
-        value_bytes_max=settings.value_bytes_max,
-        history_versions=settings.history_versions,
-        history_seconds=settings.history_seconds,
-        acks=settings.acks,
-        read_quorum=settings.read_quorum,
-        write_quorum=settings.write_quorum,
-        sloppy=settings.sloppy,
-        conflicts=settings.conflicts,
-        topology=settings.topology,
-        hub=settings.hub,
-        transactions=settings.transactions,
-        ttl_ms=settings.ttl_ms,
-        quota_bytes=settings.quota_bytes,
-        is_incomplete=settings.is_incomplete,
-        hash_tags=settings.hash_tags,
+        **public_settings(keyspace.settings),
         ancestors=[
             pb.RingAncestor(id=each.id, first_partition=each.first_partition, partitions=each.partitions)
             for each in keyspace.ancestors
@@ -189,26 +171,7 @@ def decode_ring(ring: pb.Ring) -> Ring:
 def decode_keyspace(keyspace: pb.RingKeyspace) -> Keyspace:
     return Keyspace(
         id=KeyspaceId(keyspace.id),
-        settings=Settings(
-            name=keyspace.name,
-            mode=keyspace.mode,
-            replicas=keyspace.replicas,
-            partitions=len(keyspace.partitions),
-            value_bytes_max=keyspace.value_bytes_max,
-            history_versions=keyspace.history_versions,
-            history_seconds=keyspace.history_seconds,
-            acks=keyspace.acks,
-            read_quorum=keyspace.read_quorum,
-            write_quorum=keyspace.write_quorum,
-            sloppy=keyspace.sloppy,
-            conflicts=keyspace.conflicts,
-            topology=keyspace.topology,
-            hub=keyspace.hub,
-            transactions=keyspace.transactions or STRATEGIES[0],
-            ttl_ms=keyspace.ttl_ms,
-            quota_bytes=keyspace.quota_bytes,
-            hash_tags=keyspace.hash_tags,
-        ),
+        settings=Settings(partitions=len(keyspace.partitions), **public_settings(keyspace)),
         partitions=tuple(
             Partition(GroupId(part.group), tuple(NodeId(node) for node in part.replicas))
             for part in keyspace.partitions

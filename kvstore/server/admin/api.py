@@ -28,7 +28,6 @@ from kvstore.core.errors import (
 )
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.effects import DiskCondition
@@ -49,7 +48,7 @@ from kvstore.node.requests.messages import (
     TransferRequest,
 )
 from kvstore.placement.cluster_plan import ShowPlan
-from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
+from kvstore.placement.keyspaces import PUBLIC_SETTINGS, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.server.access.admin_rules import WITH_KNOWN_RIGHTS, WITHOUT_METADATA_LEADER, check_admin_call
@@ -417,30 +416,11 @@ class AdminApi(AccessApi, BackupApi):
 
 def _decode_settings(request: pb.CreateKeyspaceRequest, nodes: tuple[NodeInfo, ...]) -> Settings:
     """Return the requested settings, with defaults for fields that are not set."""
-    given: dict[str, Any] = {}
-    if request.HasField("history_versions"):
-        given["history_versions"] = request.history_versions
-    if request.HasField("history_seconds"):
-        given["history_seconds"] = request.history_seconds
-    return Settings(
-        request.name,
-        mode=request.mode or "leader",
-        replicas=request.replicas,
-        partitions=request.partitions or default_partitions(request.mode or "leader", request.replicas, nodes),
-        value_bytes_max=request.value_bytes_max or VALUE_BYTES_DEFAULT,
-        acks=request.acks or "majority",
-        read_quorum=request.read_quorum,
-        write_quorum=request.write_quorum,
-        sloppy=request.sloppy,
-        conflicts=request.conflicts or "siblings",
-        topology=request.topology or ALL_TO_ALL,
-        hub=request.hub,
-        transactions=request.transactions or STRATEGIES[0],
-        ttl_ms=request.ttl_ms,
-        quota_bytes=request.quota_bytes,
-        hash_tags=request.hash_tags,
-        **given,
-    )
+    given = {field.name: value for field, value in request.ListFields() if field.name in PUBLIC_SETTINGS}
+    given["name"] = request.name
+    given["replicas"] = request.replicas  # the metadata leader replaces 0
+    partitions = request.partitions or default_partitions(request.mode or "leader", request.replicas, nodes)
+    return Settings(partitions=partitions, **given)
 
 
 # ── for nodes in the same process ─────────────────────────────────────────────────────────────────────────────────────
