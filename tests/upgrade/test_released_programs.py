@@ -1,4 +1,4 @@
-"""Programs that import a released package, in processes of their own, with a real node or database of level 3."""
+"""Programs that import a released package, in processes of their own, with a real node or database of level 4."""
 
 from contextlib import closing
 
@@ -187,4 +187,4 @@ def test_an_embedded_database_stays_readable_until_its_level_is_released(old, re
         assert wait_until(lambda: level_of(own) == 3, 60)
         own.alter_keyspace("carts", partitions=2)
         assert dict(own.keyspace("carts").scan()) == ROWS
-    assert "is of format 3" in old.error_of(opening + "pass")
+    assert "is of format 4" in old.error_of(opening + "pass")
