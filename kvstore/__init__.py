@@ -91,7 +91,7 @@ if TYPE_CHECKING:
 
     open, open_async = embedded.open_database, embedded.open_database_async
 
-__version__ = "0.1.0"
+__version__: str
 
 released_paths.install()
 
@@ -143,6 +143,8 @@ def __getattr__(name: str) -> Any:
 
     if name in _MODULES:
         value: Any = import_module(_MODULES[name])
+    elif name == "__version__":
+        value = import_module("kvstore.system.build").version()
     elif name in _EMBEDDED:
         value = getattr(import_module("kvstore.local.embedded"), _EMBEDDED[name])
     elif name in _DEFINED_IN:
@@ -154,7 +156,7 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_DEFINED_IN, *_EMBEDDED, *_MODULES})
+    return sorted({*globals(), *__all__, *_EMBEDDED})
 
 
 def _close_clients() -> None:

@@ -1,9 +1,10 @@
 # The image of a node, with the command line. Build it in the root of the repository:
-#     docker build -f cluster/deploy/Dockerfile -t kvstore:0.1.0 .
+#     git archive HEAD | docker build -f cluster/deploy/Dockerfile -t IMAGE -
+# A build from the folder works too, but its version does not name the commit.
 
 FROM python:3.13-slim AS build
 WORKDIR /source
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY kvstore kvstore
 COPY chaos chaos
 RUN python -m venv /opt/kvstore && /opt/kvstore/bin/pip install --no-cache-dir .

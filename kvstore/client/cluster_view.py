@@ -24,6 +24,8 @@ QUOTA_WARNING = 0.9
 UNUSED_BYTES_MIN = 96 << 20
 """Compaction is advised if the files exceed twice the data by this. The journal and the reserve take less."""
 TWO_NODES = "a cluster of two nodes tolerates no failure, because its majority is both: add a third one"
+UNREPORTED_VERSION = "0.1.0"
+"""The version of all nodes whose reports have none."""
 
 _NUMBERS = re.compile(r"(\d+)", re.ASCII)
 
@@ -68,6 +70,7 @@ class NodeView:
     """The size of its files, of which `disk` bytes are in use."""
     is_cut_off: bool = False
     """Whether it is DOWN for its peers, but answers the client."""
+    version: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,12 +182,20 @@ class ClusterView:
         return sum(node.membership != "dead" for node in self.nodes)
 
     @property
+    def versions(self) -> dict[str, list[str]]:
+        """The nodes that answered, by the version that they run."""
+        versions = sorted({node.version for node in self.nodes if node.version}, key=natural_order)
+        return {version: [node.id for node in self.nodes if node.version == version] for version in versions}
+
+    @property
     def warnings(self) -> list[str]:
         """What is weak in a cluster that may be healthy."""
         lacking = f"{format_count(self.lacking_replicas, 'partition')} with too few replicas: see kvstore cluster plan"
+        versions = [f"{version} on {format_names(names)}" for version, names in self.versions.items()]
         return (
             [TWO_NODES] * (self.members == 2)
             + [lacking] * bool(self.lacking_replicas)
+            + [f"the nodes run different versions: {'; '.join(versions)}"] * (len(versions) > 1)
             + list(self.node_warnings)
             + ([str(self.cancelled_split)] if self.cancelled_split else [])
             + ([self.backups["warning"]] if self.backups and self.backups["warning"] else [])
@@ -323,6 +334,7 @@ def _node(report: Report, committed: Mapping[int, int], answered: Sequence[Repor
         hints=_hints(report),
         suspicion=max([0.0, *(_suspicion(other, name) for other in answered)]),
         hedged=report.get("hedged", {}).get("asked", 0),
+        version=report.get("version", UNREPORTED_VERSION),
         problems=problems,
     )
 

@@ -6,11 +6,14 @@ A package index cannot provide it: the name `kvstore` there belongs to another p
 import csv
 import hashlib
 import io
+import re
 import zipfile
 from base64 import urlsafe_b64encode
 from importlib.metadata import distribution
 from pathlib import Path
 from typing import Final
+
+from kvstore.system import build
 
 PACKAGES: Final = ("kvstore", "chaos")
 TAG: Final = "py3-none-any"
@@ -19,9 +22,15 @@ TAG: Final = "py3-none-any"
 def write_wheel(folder: Path) -> Path:
     """Return the new file. Raises OSError."""
     installed = distribution("kvstore")
-    name = f"kvstore-{installed.version}"
+    name = f"kvstore-{build.version()}"
     files = _package_files()
-    for file in ("METADATA", "entry_points.txt", "licenses/LICENSE"):
+    files[build.STAMP_FILE] = build.stamp().encode()
+    # The metadata of an editable installation has the version at which it was installed.
+    metadata = re.sub(
+        r"(?m)^Version: .*", f"Version: {build.version()}", installed.read_text("METADATA") or "", count=1
+    )
+    files[f"{name}.dist-info/METADATA"] = metadata.encode()
+    for file in ("entry_points.txt", "licenses/LICENSE"):
         files[f"{name}.dist-info/{file}"] = (installed.read_text(file) or "").encode()
     files[f"{name}.dist-info/WHEEL"] = f"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: {TAG}\n".encode()
     record = f"{name}.dist-info/RECORD"

@@ -467,10 +467,16 @@ class ProcessCluster:
             cluster_files.save(self.folder, record)
 
         fault_store.on_process_start(self.folder, node.id)
-        command = [*node.enter, *(node.command or record.command), str(config_file(self.folder, node.id))]
+        command = [*node.enter, *_command_of(record, node), str(config_file(self.folder, node.id))]
         # not in the file, which older versions would refuse
         insecure = {} if node.client.startswith(f"{HOST}:") else {"KVSTORE_NODE_INSECURE": "true"}
         start(command, log_file(self.folder, node.id), environment() | insecure, write_down)
+
+
+def _command_of(record: ClusterRecord, node: NodeRecord) -> Sequence[str]:
+    """Return the stored command. The default one gets the present interpreter, since the stored one may be gone."""
+    stored = tuple(node.command or record.command)
+    return NODE_COMMAND if stored[1:] == NODE_COMMAND[1:] else stored
 
 
 def environment() -> dict[str, str]:

@@ -56,6 +56,7 @@ from kvstore.server.storage.write_jobs import Completion
 from kvstore.server.tls.node_tls import NodeTls
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
+from kvstore.system import build
 
 log = logging.getLogger("kvstore.server")
 
@@ -111,6 +112,7 @@ class NodeRuntime:
         self.node = Node(
             config, self.identity, engine, self.now(), Random(secrets.randbits(64)), functions, call_durations
         )
+        self.node.status.version = build.version()
         self._addresses = self.node.member_tracker.addresses
         self._address_file = AddressFile(directory.path)
         self._addresses.record = self._address_file.record

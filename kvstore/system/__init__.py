@@ -5,6 +5,7 @@
     processes.py    state and identity of processes, forks, the limit of open files
     clock.py        the monotonic clock that continues while the machine is suspended
     supervisor.py   the parent process of a user's command, which ends the command with kvstore
+    build.py        the version, from the installed package or from git
 
 Nodes need POSIX, so their code uses its calls freely. Clients and the command line also run on Windows. Two
 optimizations read /proc themselves and are off without it: readahead in the data file, and the measurement of CPU load.

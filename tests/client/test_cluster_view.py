@@ -141,3 +141,12 @@ def test_hints_of_fallback_nodes_count_too() -> None:
     kept = {"waiting": {"n3": 4}, "kept": {"n3": 2, "n2": 1}, "returned": 9, "dropped": 0, "refused": 0}
     view = combine_reports([{**leaderless("n1", hints={"n3": 4}), "hints": kept}, leaderless("n2")], healthy=False)
     assert [node.hints for node in view.nodes] == [7, 0]
+
+
+def test_different_versions_are_a_warning():
+    reports = [report(node) | {"version": "0.4.1"} for node in NODES]
+    assert combine_reports([*reports[:2], silent("n3")], healthy=False).warnings == []
+    del reports[1]["version"]
+    view = combine_reports(reports, healthy=True)
+    assert [node.version for node in view.nodes] == ["0.4.1", "0.1.0", "0.4.1"]
+    assert view.warnings == ["the nodes run different versions: 0.1.0 on n2; 0.4.1 on n1, n3"]

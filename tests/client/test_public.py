@@ -5,7 +5,6 @@ import importlib
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -49,11 +48,6 @@ def test_every_public_name_is_there() -> None:
 
 def test_the_package_is_marked_as_typed() -> None:
     assert (ROOT / "kvstore" / "py.typed").exists()
-
-
-def test_one_version() -> None:
-    pyproject: dict[str, Any] = importlib.import_module("tomllib").loads((ROOT / "pyproject.toml").read_text())
-    assert pyproject["project"]["version"] == kvstore.__version__
 
 
 @pytest.mark.parametrize(

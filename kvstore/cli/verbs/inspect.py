@@ -79,6 +79,8 @@ def _problem_lines(view: ClusterView) -> list[StyledLine]:
 def status(context: Context, parsed: Parsed) -> CliResult:
     view = view_cluster(context)
     blocks: list[StyledLine | TableResult] = [_headline(view), StyledLine(), node_table(view)]
+    if len(view.versions) == 1:
+        blocks += [StyledLine(), StyledLine(f"  version {next(iter(view.versions))}")]
     if parsed.flag("detail"):
         blocks += [StyledLine(), partition_table(view)]
     if view.offline_leaders:
@@ -164,7 +166,7 @@ def _headline(view: ClusterView) -> StyledLine:
 
 def node_table(view: ClusterView) -> TableResult:
     rows = [
-        (n.id, _state(n), n.zone, n.leads, n.replicas, n.lag, n.open, n.disk, n.files, n.hints, n.suspicion)
+        (n.id, _state(n), n.zone, n.leads, n.replicas, n.lag, n.open, n.disk, n.files, n.hints, n.suspicion, n.version)
         for n in view.nodes
     ]
     files = Column("files", Shape.SIZE, format_for_display=any(node.files for node in view.nodes))
@@ -172,7 +174,8 @@ def node_table(view: ClusterView) -> TableResult:
     suspicion = Column(
         "suspicion", Shape.NUMBER, format_for_display=any(node.suspicion >= SUSPICION_SHOWN_MIN for node in view.nodes)
     )
-    columns = (*NODE_COLUMNS, files, hints, suspicion)
+    version = Column("version", format_for_display=len(view.versions) > 1)
+    columns = (*NODE_COLUMNS, files, hints, suspicion, version)
     return TableResult(columns=columns, rows=rows, one="node", many="nodes")
 
 

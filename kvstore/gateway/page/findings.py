@@ -21,6 +21,7 @@ ADVICE: Final = {
     "clock is": ("Synchronize the clock of this machine.", ""),
     "merge function": ("Give all nodes the same merge.functions, and restart this one.", "kvstore merge list"),
     "waiting for the founding": ("Start all nodes of cluster.nodes once.", ""),
+    "different versions": ("Finish the upgrade. A fix holds only once all nodes have it.", ""),
     "of its quota": ("Delete keys, or raise the quota with kvstore keyspace alter.", ""),
     NO_ANSWER: ("The other nodes consider it up, but its report is late. Check its load.", "kvstore top"),
     " is down": ("Both nodes run. Check the network between their peer addresses.", ""),

@@ -239,3 +239,5 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """The split in progress. Only the leader of the metadata group knows its rows, and what it waits for."""
     cancelled_split: EndedSplit | None = None
     """The last split, if it was cancelled in the last hour."""
+    version: str = ""
+    """The version of kvstore that the node runs. Simulated nodes have none."""

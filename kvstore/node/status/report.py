@@ -87,6 +87,8 @@ class StatusReporter:
         self._splits = splits
         self._operations = operations
         self._call_durations = call_durations
+        self.version = ""
+        """Set by the server."""
         self.warnings: list[str] = []
         """What an operator should change, though the node is healthy. The server updates them."""
         self.backup_status: Callable[[], BackupStatus | None] | None = None
@@ -152,6 +154,7 @@ class StatusReporter:
             advice=keyspace_advice(ring, metadata.split, metadata.plan.is_balancing) if ring is not None else (),
             split=self._splits.running,
             cancelled_split=self._splits.cancelled,
+            version=self.version,
         )
 
     def _peers(self, now: Instant) -> dict[str, PeerStatus]:

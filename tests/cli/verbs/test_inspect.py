@@ -23,6 +23,8 @@ node  state  zone  leads  replicas  lag  requests   data
 n1    up     z1        1         1    0         0  4 KiB
 n2    up     z2        0         1    0         0  4 KiB
 n3    up     z3        0         1    2         0  4 KiB
+
+  version 0.1.0
 """
 
 DETAIL = """\

@@ -34,6 +34,7 @@ function nodes(overview, colours) {
     ["Hints", "number wide"],
     ["Data", "number wide"],
     ["Files", "number wide"],
+    ["Version", "wide"],
   ];
   const backlog = (value) => h("span", { class: value ? "behind" : "muted" }, number(value));
   const row = ({ view, traffic }) => [
@@ -53,6 +54,7 @@ function nodes(overview, colours) {
     backlog(view.state === "DOWN" ? null : view.hints),
     size(view.disk),
     size(view.files),
+    h("span.muted", view.version || NONE),
   ];
   return card("Nodes", "kvstore status", table("Nodes", columns, overview.cluster.nodes.map(row)));
 }
