@@ -413,7 +413,8 @@ def encode_replacing_all(contexts: Iterable[bytes], writes: Iterable[Sibling]) -
     """Encode the versions and contexts of many keys after writes that replace everything there. None of the writes
     expires.
 
-    `contexts` are the encoded contexts of the keys before; b"": the key was never written. Raises Corruption.
+    `contexts` are the encoded contexts of the keys before; b"": the key was never written. Raises Corruption, also if
+    one of them covers its write already.
 
     >>> mine = Sibling(2, 4, 0, b"mine")
     >>> encode_replacing_all([encode_context({1: 7})], [mine]) == (
@@ -426,10 +427,14 @@ def encode_replacing_all(contexts: Iterable[bytes], writes: Iterable[Sibling]) -
         for context, write in zip(contexts, writes, strict=True):
             actor, counter = write.actor, write.counter
             seen = read(context) if context else []
-            if not seen or (len(seen) == 1 and seen[0][0] == actor):
+            if not seen or (len(seen) == 1 and seen[0][0] == actor and seen[0][1] < counter):
                 seen = [(actor, counter)]  # the usual case: clients return to the same node
             else:
-                seen = sorted({**dict(seen), actor: counter}.items())
+                vector = dict(seen)
+                if vector.get(actor, 0) >= counter:
+                    raise Corruption(f"{write.dot} is used already")
+                vector[actor] = counter
+                seen = sorted(vector.items())
             row = (actor, counter, write.stamp, write.value, write.client, write.sequence)
             records.append(to_bytes((seen, (row,))))
             after.append(to_bytes(seen))

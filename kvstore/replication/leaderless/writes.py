@@ -7,20 +7,24 @@ Many puts take a fast path that works on columns, because an object and a call f
     the other replicas    They nearly always have the same record as the coordinator had: its digest is the one in
                           `Superseded`. Then merging would give the coordinator's record, which is stored as it is.
 
-In all other cases the writes are handled one by one (`LeaderlessReplica.merge`), with the same result.
+In all other cases the writes are handled one by one (`write_rules.py`, `LeaderlessReplica.merge`), with the same
+result.
 """
 
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from kvstore.core.causality import (
     EMPTY_VERSIONS,
     Context,
-    Dot,
     Sibling,
     Versions,
     after_write,
     context_for_writer,
+    covers,
     decode,
     decode_context,
     encode,
@@ -31,11 +35,12 @@ from kvstore.core.causality import (
     have_single_sibling,
     lacks_named_write,
     without_expired,
+    write_order,
 )
-from kvstore.core.commands import Command, Kind, PutBatch, StampRun, Status
+from kvstore.core.commands import Command, Kind, PutBatch, StampRun
 from kvstore.core.crdt.state import Refusal
-from kvstore.core.dropped_values import DroppedValue, Reason, dropped_by_merge, keep_newest
-from kvstore.core.errors import Corruption, InvalidRequest, KvError, QuorumNotMet
+from kvstore.core.dropped_values import DroppedValue, dropped_by_merge, keep_newest
+from kvstore.core.errors import Corruption, KvError, QuorumNotMet
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Instant, Millis
 from kvstore.placement.hashing import digests_of_change
@@ -43,15 +48,23 @@ from kvstore.replication.leaderless.configuration import copies_in_both, count_a
 from kvstore.replication.leaderless.crdt_updates import check_contexts, replacement_for
 from kvstore.replication.leaderless.effects import Effects, Refused, WriteDone, WriteRequested
 from kvstore.replication.leaderless.messages import Record, Store, Superseded
+from kvstore.replication.leaderless.settings import LeaderlessSettings
 from kvstore.replication.leaderless.write_acks import ReplicatedRecords
+from kvstore.replication.write_rules import (
+    Decision,
+    Proposal,
+    Resolution,
+    Result,
+    client_context,
+    decide_batch,
+    exceeds_limits,
+    is_backdated,
+)
 
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
-Beside = Callable[["LeaderlessReplica", bytes, bytes, Sibling], tuple[bytes, bytes, int] | None]
-"""Handles a put that has not seen the whole record. From the record and the put's context it returns the new record
-and context, encoded, and the number of siblings; None if the put is refused.
-"""
+_DELETE = int(Kind.DELETE)
 
 
 def put_all(
@@ -60,7 +73,6 @@ def put_all(
     request: WriteRequested,
     records: dict[bytes, bytes],
     replaced: Superseded,
-    beside: Beside,
 ) -> tuple[StampRun, int] | None:
     """Execute these commands if they are new puts.
 
@@ -71,7 +83,7 @@ def put_all(
     puts, table = request.commands, replica.table
     if not isinstance(puts, PutBatch) or replica.row_repair or not table.is_new(request.client, puts.first):
         return None
-    if request.has_waited or (replica.settings.lww and request.attempt.is_retry):
+    if request.has_waited or is_backdated(replica.settings, request):
         return None
     keys, most, client, sequence = puts.keys, 1, request.client, puts.first
     latest: dict[bytes, bytes] = {}
@@ -96,7 +108,7 @@ def put_all(
         for at, (key, stored, context) in enumerate(zip(keys, before, seen, strict=True)):
             record = stored if replica.settings.lww else latest.get(key, stored)
             if not has_context(record, context):
-                one = beside(replica, record, context, writes[at])
+                one = _put_beside_siblings(replica, key, record, context, writes[at])
                 if one is None:
                     return None
                 after[at], contexts[at], siblings = one
@@ -168,28 +180,6 @@ def count_siblings(replica: "LeaderlessReplica", records: list[Record]) -> None:
         siblings = len(decode(record).siblings)
         if siblings > 1:
             replica.sibling_counter.observe(key, siblings)
-
-
-if TYPE_CHECKING:
-    from kvstore.replication.leaderless.replica import LeaderlessReplica
-
-Result = tuple[int, int, int, bytes]
-
-_DELETE = int(Kind.DELETE)
-_WRITTEN = int(Status.WRITTEN)
-_TOO_MANY = int(Status.TOO_MANY_SIBLINGS)
-_NOT_EXECUTED = int(Status.NOT_EXECUTED)
-_NOTHING_SEEN = encode_context({})
-
-
-class CommandEffect(NamedTuple):
-    """The effect of one command. Without a `sibling` it writes nothing: it was refused, or is a retry."""
-
-    result: Result
-    after: Versions
-    """The versions of the key after the command."""
-    sibling: Sibling | None = None
-    lost: Sequence[DroppedValue] = ()
 
 
 class Write:
@@ -278,11 +268,7 @@ def on_writes_requested(
     waiting: list[Write] = []
     replaced, all_batched, most = Superseded([], []), True, 1
     for request in requests:
-        done = (
-            put_all(replica, now, request, records, replaced, _put_beside_siblings)
-            if not replica.settings.merges
-            else None
-        )
+        done = put_all(replica, now, request, records, replaced) if not replica.settings.merges else None
         if done is not None:
             run, siblings = done
             most = max(most, siblings)
@@ -317,15 +303,18 @@ def _execute(
     try:
         replica.check_writable(request.needed, sloppy=request.sloppy)
         request.attempt.check_not_expired(now)
-        contexts = [_context_of(replica, command) for command in commands]
         known = _known_before(replica, commands)
+        if any(_has_unused_dots(replica, versions) for versions in known):
+            replica.write_as_another()
+        contexts = [client_context(replica, command.key, command.context) for command in commands]
+        proposals = list(map(Proposal, commands, contexts, known))
         if replica.settings.merges:
             check_contexts(commands, contexts, known, (replica.actor, replica.counter))
-        elif not (replica.settings.lww or request.has_waited) and (missing := _missing(commands, contexts, known)):
+        elif not (replica.settings.lww or request.has_waited) and (missing := _missing(proposals)):
             replica.early_writes.add(replica, request, missing, out)
             return None
         _advance_clock(replica, known)
-        decisions = _decide_all(replica, now, request, contexts, known)
+        decisions = decide_batch(replica, now, request, proposals, partial(_resolve, replica.settings))
     except Corruption as error:
         for command in commands:
             replica.known_or_unknown(command.key)
@@ -340,18 +329,23 @@ def _execute(
         _apply(replica, command.key, decision, records)
         results.append(decision.result)
         siblings = max(siblings, decision.after.sibling_count)
-    if all(status != _WRITTEN for status, *_ in results):
+    if not any(decision.is_accepted for decision in decisions):
         out.replies.append((request.handle, WriteDone(results, 0, siblings)))
         return None
     return Write(request.handle, request.needed, results, siblings, request.deadline, sloppy=request.sloppy)
 
 
-def _missing(
-    commands: Sequence[Command], contexts: list[Context], known: list[Versions]
-) -> list[tuple[bytes, Context]]:
+def _has_unused_dots(replica: "LeaderlessReplica", known: Versions) -> bool:
+    """Return whether a record covers writes that this replica has yet to make, and so would count them as replaced.
+
+    A wrong context causes that: its coordinator cannot check the counters of other replicas, which may be down.
+    """
+    return known.context.get(replica.actor, 0) > replica.counter
+
+
+def _missing(proposals: list[Proposal]) -> list[tuple[bytes, Context]]:
     """Return the keys and contexts of the commands that replace a value which this replica must receive first."""
-    rows = zip(commands, contexts, known, strict=True)
-    return [(command.key, context) for command, context, versions in rows if lacks_named_write(versions, context)]
+    return [(command.key, context) for command, context, known in proposals if lacks_named_write(known, context)]
 
 
 def _known_before(replica: "LeaderlessReplica", commands: Sequence[Command]) -> list[Versions]:
@@ -377,37 +371,18 @@ def _known_before(replica: "LeaderlessReplica", commands: Sequence[Command]) -> 
 
 
 def _put_beside_siblings(
-    replica: "LeaderlessReplica", record: bytes, context: bytes, write: Sibling
+    replica: "LeaderlessReplica", key: bytes, record: bytes, context: bytes, write: Sibling
 ) -> tuple[bytes, bytes, int] | None:
-    """See `Beside`. Raise InvalidRequest or Corruption."""
+    """Handle a put that has not seen the whole record. Return the new record and context, encoded, and the number of
+    siblings; None if the put must take the slow path. Raise InvalidRequest or Corruption.
+    """
     known = without_expired(decode(record) if record else EMPTY_VERSIONS, wall_of(Stamp(write.stamp)))
-    after = after_write(known, write, _decode_client_context(replica, context))
-    if _exceeds_limits(replica, known, after):
+    if covers(known.context, write.dot):
+        return None
+    after = after_write(known, write, client_context(replica, key, context))
+    if exceeds_limits(replica.settings, known, after):
         return None
     return encode(after), encode_context(context_for_writer(after, write.dot)), after.sibling_count
-
-
-def _context_of(replica: "LeaderlessReplica", command: Command) -> Context:
-    """Return the decoded context of a command. Raise InvalidRequest if it is invalid."""
-    try:
-        return _decode_client_context(replica, command.context)
-    except InvalidRequest as error:
-        error.facts["key"] = command.key
-        raise
-
-
-def _decode_client_context(replica: "LeaderlessReplica", encoded: bytes) -> Context:
-    """Decode a client's context. Raise InvalidRequest if it contains writes that cannot exist."""
-    if not encoded:
-        return {}
-    try:
-        context = decode_context(encoded)
-    except Corruption as error:
-        raise InvalidRequest(f"{error}; read the key again") from error
-    ours = max(context.get(replica.actor, 0), context.get(-replica.actor, 0))
-    if ours > replica.counter or any(counter <= 0 for counter in context.values()):
-        raise InvalidRequest("the context contains writes that never happened; read the key again")
-    return context
 
 
 def _advance_clock(replica: "LeaderlessReplica", known: list[Versions]) -> None:
@@ -415,99 +390,45 @@ def _advance_clock(replica: "LeaderlessReplica", known: list[Versions]) -> None:
     replica.clock.observe(Stamp(max((each.stamp for versions in known for each in versions.siblings), default=0)))
 
 
-def _decide_all(
-    replica: "LeaderlessReplica", now: Instant, request: WriteRequested, contexts: list[Context], known: list[Versions]
-) -> list[CommandEffect]:
-    """Decide each command, given the result of those before it. Nothing is changed yet.
-
-    If some writes of an atomic batch are known already, another coordinator has accepted the whole batch. Then the
-    sibling and size limits do not apply to the others.
-    """
-    commands = request.commands.commands if isinstance(request.commands, PutBatch) else request.commands
-    was_taken = request.atomic and any(replica.table.outcome(request.client, each.sequence) for each in commands)
-    first, counter = replica.clock.reserve(now.wall, len(commands)), replica.counter
-    latest: dict[bytes, Versions] = {}
-    decisions: list[CommandEffect] = []
-    for stamp, (command, context, before) in enumerate(zip(commands, contexts, known, strict=True), first):
-        before = latest.get(command.key, before)
-        if replica.settings.lww:
-            stamp = request.attempt.lww_stamp(now, Stamp(stamp), before, context, (request.client, command.sequence))
-        decision = _decide(replica, request.client, command, context, before, Stamp(stamp), counter)
-        sibling = decision.sibling
-        if sibling is not None and not was_taken and _exceeds_limits(replica, before, decision.after):
-            decision = _refuse_sibling(command.key, before, sibling)
-        elif sibling is not None:
-            counter, latest[command.key] = decision.after.context[replica.actor], decision.after
-        decisions.append(decision)
-    if request.atomic and not was_taken and any(each.result[0] != _WRITTEN for each in decisions):
-        return [
-            each if each.result[0] != _WRITTEN else CommandEffect((_NOT_EXECUTED, 0, stamp, _NOTHING_SEEN), before)
-            for stamp, (each, before) in enumerate(zip(decisions, known, strict=True), first)
-        ]
-    return decisions
-
-
-def _decide(
-    replica: "LeaderlessReplica",
-    client: int,
-    command: Command,
-    context: Context,
-    known: Versions,
-    stamp: Stamp,
-    counter: int,
-) -> CommandEffect:
-    """Decide one command, without the sibling and size limits. `counter` is that of this replica's last write before
-    it.
-    """
-    key, lost = command.key, list[DroppedValue]()
-    first = replica.table.outcome(client, command.sequence)
-    if first is not None:
-        return CommandEffect(_retry_result(known, client, command.sequence, first[1]), known)
-    is_delete = command.kind == _DELETE
-    if is_delete and not command.context:
-        # delete what is there; a retry at another coordinator may delete what replaced the first attempt
-        context = known.context
-    value, expires = (None, 0) if is_delete else (command.value, expiry_of(command, stamp))
-    if replica.settings.merges:
-        dot = (replica.actor, counter + 1)
-        replacement = replacement_for(known, command, context, dot, stamp, replica.settings.value_bytes_max)
+def _resolve(settings: LeaderlessSettings, proposal: Proposal, sibling: Sibling) -> Resolution | Refusal:
+    """See `write_rules.Resolver`."""
+    command, context, known = proposal
+    wall = wall_of(Stamp(sibling.stamp))
+    lost: list[DroppedValue] = []
+    if settings.merges:
+        dot = (sibling.actor, sibling.counter)
+        replacement = replacement_for(known, command, context, dot, sibling.stamp, settings.value_bytes_max)
         if isinstance(replacement, Refusal):
-            return CommandEffect((*replacement, stamp, _NOTHING_SEEN), known)
-        value, context, expires = replacement
-    sibling = Sibling(replica.actor, counter + 1, stamp, value, client, command.sequence, expires)
-    if replica.settings.lww:
-        is_newest = all(each.stamp < stamp for each in known.siblings)  # only a retry may be older
-        after = after_write(known, sibling, known.context if is_newest else {})  # decided by the stamps alone
-        after = keep_newest(key, after, lost)
+            return replacement
+        sibling = replace(sibling, value=replacement.value, expires=replacement.expires)
+        context = replacement.context
+    if settings.lww:  # the stamps alone decide, and only a retry may be older
+        is_newest = all(write_order(each) < write_order(sibling) for each in known.siblings)
+        context = known.context if is_newest else {}
+        written = keep_newest(command.key, after_write(known, sibling, context), lost)
     else:
-        after = after_write(without_expired(known, wall_of(stamp)), sibling, context)
-    seen = context_for_writer(after, sibling.dot)
-    merger, written = replica.settings.merger, after
-    if merger is not None:
-        after = merger.merge_surplus(written, sibling.dot, wall_of(stamp))
-        lost += dropped_by_merge(key, known, written) + dropped_by_merge(key, written, after)
-    return CommandEffect((_WRITTEN, stamp, stamp, encode_context(seen)), after, sibling, lost)
+        written = after_write(without_expired(known, wall), sibling, context)
+    after = written
+    if settings.merger is not None:
+        after = settings.merger.merge_surplus(written, sibling.dot, wall)
+        lost += dropped_by_merge(command.key, known, written) + dropped_by_merge(command.key, written, after)
+    seen = context_for_writer(written, sibling.dot)
+    return Resolution(sibling, context, after, seen, after.context[sibling.actor], lost)
 
 
-def _refuse_sibling(key: bytes, known: Versions, sibling: Sibling) -> CommandEffect:
-    """Refuse a write that would exceed the sibling or size limit."""
-    lost = [DroppedValue(key, Reason.TOO_MANY_SIBLINGS, sibling)] if sibling.value is not None else []
-    return CommandEffect((_TOO_MANY, len(known.siblings), sibling.stamp, _NOTHING_SEEN), known, lost=lost)
-
-
-def _apply(replica: "LeaderlessReplica", key: bytes, decision: CommandEffect, records: dict[bytes, bytes]) -> None:
+def _apply(replica: "LeaderlessReplica", key: bytes, decision: Decision, records: dict[bytes, bytes]) -> None:
     """Apply a decision. The record of a written key, also of a retry, is added to `records`."""
     replica.step_log.lost += decision.lost
-    after, sibling = decision.after, decision.sibling
-    if sibling is None:
-        if decision.result[0] == _WRITTEN:
+    after = decision.after
+    if decision.write is None:
+        if decision.is_accepted:
             records[key] = replica.table.record(key) or encode(after)
         return
-    replica.counter = after.context[replica.actor]
+    replica.counter = decision.write.counter
     if key in records:
         _log_replaced(replica, replica.table.known(key), after)
     records[key] = record = encode(after)
-    replica.store(key, record, after, [sibling])
+    replica.store(key, record, after, [decision.write.sibling])
 
 
 def _log_replaced(replica: "LeaderlessReplica", earlier: Versions, later: Versions) -> None:
@@ -515,30 +436,3 @@ def _log_replaced(replica: "LeaderlessReplica", earlier: Versions, later: Versio
     for each in earlier.siblings:
         if each not in later.siblings:
             replica.step_log.log_operation(each)
-
-
-def expiry_of(command: Command, stamp: Stamp) -> int:
-    """Return when the value of a put with this stamp expires, in milliseconds of the wall clock; 0: never."""
-    return wall_of(stamp) + command.ttl_ms if command.ttl_ms else 0
-
-
-def _retry_result(known: Versions, client: int, sequence: int, stamp: int) -> Result:
-    """Return the result of a retry: the same dot if the write has not been replaced since."""
-    for sibling in known.siblings:
-        if (sibling.client, sibling.sequence) == (client, sequence):
-            dot = Dot(sibling.actor, sibling.counter)
-            return (_WRITTEN, stamp, stamp, encode_context(context_for_writer(known, dot)))
-    return (_WRITTEN, stamp, stamp, _NOTHING_SEEN)
-
-
-def _exceeds_limits(replica: "LeaderlessReplica", known: Versions, after: Versions) -> bool:
-    """Return whether a write exceeds the sibling or size limit. Writes that do not increase a number above the limit
-    are allowed.
-    """
-    settings = replica.settings
-    if len(after.siblings) <= 1:
-        return False
-    if len(after.siblings) > max(settings.siblings_max, len(known.siblings)):
-        return True
-    size = sum(map(len, after.values))
-    return size > max(settings.record_bytes_max, sum(map(len, known.values)))

@@ -7,7 +7,7 @@ from kvstore.core.ids import Millis
 from kvstore.core.limits import VALUE_BYTES_MAX
 from kvstore.core.merge_functions.merger import Merger
 from kvstore.placement.keyspaces import ALL_TO_ALL
-from kvstore.replication.multileader.conflict_policies import SIBLINGS, Policy
+from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, SIBLINGS, Policy
 
 FULL_SHARES = 4
 """All partitions of a keyspace together have the buffers of this many."""
@@ -54,6 +54,11 @@ class MultileaderSettings(NamedTuple):
     """Counts a page that an arriving leader has fetched, and returns when it may request the next one."""
     defer_ms: int = 0
     """How long a busy leader may keep commits from the others (`deferred_commits.py`)."""
+
+    @property
+    def lww(self) -> bool:
+        """Whether the last writer wins."""
+        return self.policy is LAST_WRITER_WINS
 
     def for_one_of(self, partitions: int, *, is_offline_leader: bool) -> "MultileaderSettings":
         """Return the settings for one partition of a keyspace. All of them catch up together after an outage, so they

@@ -3,11 +3,12 @@
 Many plain puts take a fast path, because an object and a call for each put cost more than its bytes. A put has nearly
 always seen the only value of its key: the row begins with the context of the put. Then it replaces that value, under
 both policies for plain values, and the new row has one value; this holds at the leader that accepts the put and at all
-others. In all other cases the writes are handled one by one (`conflict_policies.py`), with the same result.
+others. In all other cases the writes are handled one by one (`write_rules.py`), with the same result.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.core.causality import (
@@ -16,7 +17,6 @@ from kvstore.core.causality import (
     Dot,
     Sibling,
     Versions,
-    context_for_writer,
     covers,
     decode,
     decode_context,
@@ -27,10 +27,10 @@ from kvstore.core.causality import (
     has_context,
     includes,
 )
-from kvstore.core.commands import Command, Kind, PutBatch, StampRun, Status
+from kvstore.core.commands import Kind, PutBatch, StampRun
 from kvstore.core.crdt.state import Refusal
-from kvstore.core.dropped_values import DroppedValue, Reason, dropped_by, dropped_by_merge
-from kvstore.core.errors import Corruption, InvalidRequest, KvError, NotReady, QuorumNotMet, WrongPartition
+from kvstore.core.dropped_values import dropped_by, dropped_by_merge
+from kvstore.core.errors import Corruption, KvError, NotReady, QuorumNotMet, WrongPartition
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Instant, Millis
 from kvstore.core.merge_functions.merger import Merger
@@ -38,15 +38,22 @@ from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, SIBLINGS, ProposedWrite, encode_record
 from kvstore.replication.multileader.effects import Effects, Refused, WriteDone, WriteRequested
 from kvstore.replication.multileader.settings import MultileaderSettings
+from kvstore.replication.write_rules import (
+    Decision,
+    Proposal,
+    Resolution,
+    Result,
+    client_context,
+    decide_batch,
+    exceeds_limits,
+    is_backdated,
+)
 
 if TYPE_CHECKING:
     from kvstore.replication.multileader.replica import MultileaderReplica
 
 
-Beside = Callable[["MultileaderReplica", bytes, Change], tuple[bytes, bytes, int] | None]
-"""Handles a put that has not seen the whole row. Returns the new row, the encoded context that the client has seen
-then, and the number of siblings; None if the put must take the slow path.
-"""
+_DELETE = int(Kind.DELETE)
 
 
 def are_plain(settings: MultileaderSettings) -> bool:
@@ -54,9 +61,7 @@ def are_plain(settings: MultileaderSettings) -> bool:
     return settings.merger is None and (settings.policy is SIBLINGS or settings.policy is LAST_WRITER_WINS)
 
 
-def put_all(
-    replica: "MultileaderReplica", now: Instant, request: WriteRequested, beside: Beside
-) -> tuple[StampRun, int] | None:
+def put_all(replica: "MultileaderReplica", now: Instant, request: WriteRequested) -> tuple[StampRun, int] | None:
     """Execute these commands if they are new puts. Return the results and the largest number of siblings of one key.
 
     Return None, and change nothing, if they are not new puts or one of them must take the slow path.
@@ -65,7 +70,7 @@ def put_all(
     if not isinstance(puts, PutBatch) or not are_plain(replica.settings) or len(replica.row_repair):
         return None
     keys, client, sequence = puts.keys, request.client, puts.first
-    if not table.is_new(client, sequence) or _is_backdated(replica, request):
+    if not table.is_new(client, sequence) or is_backdated(replica.settings, request):
         return None
     try:
         replica.check_serving()
@@ -94,7 +99,7 @@ def put_all(
                 if change.key in latest:
                     changes[nth] = Change(change.key, change.sibling, decode(record).context)
             elif not has_context(record, seen[nth]):
-                result = beside(replica, record, change)
+                result = _put_beside_siblings(replica, record, change)
                 if result is None:
                     return None
                 rows[nth], client_contexts[nth], siblings = result
@@ -105,26 +110,12 @@ def put_all(
     return StampRun(first, len(keys), client_contexts), most
 
 
-def _is_backdated(replica: "MultileaderReplica", request: WriteRequested) -> bool:
-    """Return whether the writes get the time of an earlier attempt (`replication/attempts.py`)."""
-    return request.attempt.is_retry and replica.settings.policy is LAST_WRITER_WINS
-
-
 def row_after(record: bytes, change: Change) -> bytes | None:
     """Return the row after another leader's plain put if that put has seen the whole row; None if it has not."""
     sibling, seen = change.sibling, change.context
     if sibling.value is None or sibling.expires or not has_context(record, encode_context(seen) if seen else b""):
         return None
     return encode_single(sibling)
-
-
-Result = tuple[int, int, int, bytes]
-
-_DELETE = int(Kind.DELETE)
-_WRITTEN = int(Status.WRITTEN)
-_TOO_MANY = int(Status.TOO_MANY_SIBLINGS)
-_NOT_EXECUTED = int(Status.NOT_EXECUTED)
-_NOTHING_SEEN = encode_context({})
 
 
 class Write(NamedTuple):
@@ -136,16 +127,6 @@ class Write(NamedTuple):
     entry: Index
     """The entry of this leader's log that contains them."""
     extent: Context
-
-
-class CommandEffect(NamedTuple):
-    """The effect of one command. Without a `change` it writes nothing: it was refused, or is a retry."""
-
-    result: Result
-    after: Versions
-    """The versions of the key after the command."""
-    change: Change | None = None
-    lost: Sequence[DroppedValue] = ()
 
 
 class DeferredWrite(NamedTuple):
@@ -197,7 +178,7 @@ class OpenWrites:
         Everything that the client has seen must be applied here first, so that a later reader of this leader sees it,
         too.
         """
-        done = put_all(replica, now, request, _put_beside_siblings)
+        done = put_all(replica, now, request)
         if done is not None:
             extent = {replica.actor: replica.counter}
             self._unpersisted.append(Write(request, *done, replica.log_index, extent))
@@ -207,7 +188,7 @@ class OpenWrites:
             replica.check_serving()
             replica.check_reachable(request.needed)
             request.attempt.check_not_expired(now)
-            contexts = [_context_of(replica, command) for command in request.rows]
+            contexts = [client_context(replica, command.key, command.context) for command in request.rows]
             if all(includes(replica.vector, context) for context in contexts):
                 _check_rows(replica, request, contexts)
                 self._execute(replica, now, request, contexts, out)
@@ -227,20 +208,23 @@ class OpenWrites:
         contexts: list[Context],
         out: Effects,
     ) -> None:
-        results: list[Result] = []
-        siblings, counter = 0, replica.counter
-        for decision in _decide_all(replica, now, request, contexts):
-            _apply(replica, decision)
-            results.append(decision.result)
-            siblings = max(siblings, decision.after.sibling_count)
-        if all(status != _WRITTEN for status, *_ in results):
+        known = [replica.table.known(command.key) for command in request.rows]
+        proposals = list(map(Proposal, request.rows, contexts, known))
+        stamp_min = replica.tombstone_collector.stamp_min
+        decisions = decide_batch(replica, now, request, proposals, partial(_resolve, replica), stamp_min)
+        counter = replica.counter
+        for command, decision in zip(request.rows, decisions, strict=True):
+            _apply(replica, command.key, decision)
+        results = [decision.result for decision in decisions]
+        siblings = max(decision.after.sibling_count for decision in decisions)
+        if not any(decision.is_accepted for decision in decisions):
             out.replies.append((request.handle, WriteDone(results, 0, siblings)))
             return
         extent = {replica.actor: replica.counter}
         answers: list[Result] | StampRun = results
         if replica.counter - counter != len(results):  # some were written before, perhaps by another leader
             extent = {**replica.vector, **extent}
-        elif not _is_backdated(replica, request):
+        elif not request.atomic and not is_backdated(replica.settings, request):  # the stamps are consecutive
             answers = StampRun(results[0][1], len(results), [context for *_, context in results])
         if replica.settings.merger is not None:
             _merge_siblings(replica, replica.settings.merger, {command.key for command in request.rows}, now.wall)
@@ -305,20 +289,6 @@ class OpenWrites:
             out.replies.append((each.request.handle, Refused(error)))
 
 
-def _context_of(replica: "MultileaderReplica", command: Command) -> Context:
-    """Return the decoded context of a command. Raise InvalidRequest if it contains writes that cannot exist."""
-    if not command.context:
-        return {}
-    try:
-        context = decode_context(command.context)
-    except Corruption as error:
-        raise InvalidRequest(f"{error}; read the key again", key=command.key) from error
-    ours = max(context.get(replica.actor, 0), context.get(-replica.actor, 0))
-    if ours > replica.counter or any(counter <= 0 for counter in context.values()):
-        raise InvalidRequest("the context contains writes that never happened; read the key again", key=command.key)
-    return context
-
-
 def _check_waits_as_whole(replica: "MultileaderReplica", request: WriteRequested, contexts: list[Context]) -> None:
     """Raise WrongPartition if some keys need not wait, and the client can send them alone (`Write.divisible`)."""
     if request.atomic or not request.divisible:
@@ -355,68 +325,16 @@ def _check_rows(replica: "MultileaderReplica", request: WriteRequested, contexts
         repair.restore(replica, key, b"", {})
 
 
-def _decide_all(
-    replica: "MultileaderReplica", now: Instant, request: WriteRequested, contexts: list[Context]
-) -> list[CommandEffect]:
-    """Decide each command, given the result of those before it. Nothing is changed yet.
-
-    If some writes of an atomic batch are known already, another leader has accepted the whole batch. Then the sibling
-    and size limits do not apply to the others.
-    """
-    table = replica.table
-    was_taken = request.atomic and any(table.outcome(request.client, each.sequence) for each in request.rows)
-    first, counter = replica.clock.reserve(now.wall, len(request.rows)), replica.counter
-    latest: dict[bytes, Versions] = {}
-    decisions: list[CommandEffect] = []
-    for stamp, (command, context) in enumerate(zip(request.rows, contexts, strict=True), first):
-        known = latest[command.key] if command.key in latest else table.known(command.key)
-        if _is_backdated(replica, request):
-            stamp = request.attempt.lww_stamp(now, Stamp(stamp), known, context, (request.client, command.sequence))
-            stamp = max(stamp, replica.tombstone_collector.stamp_min)
-        decision = _decide(replica, request.client, command, context, known, Stamp(stamp), counter)
-        change = decision.change
-        if change is not None and not was_taken and _exceeds_limits(replica, known, decision.after):
-            decision = _refuse_sibling(known, change)
-        elif change is not None:
-            counter, latest[command.key] = change.sibling.counter, decision.after
-        decisions.append(decision)
-    if request.atomic and not was_taken and any(each.result[0] != _WRITTEN for each in decisions):
-        return [
-            each
-            if each.result[0] != _WRITTEN
-            else CommandEffect((_NOT_EXECUTED, 0, stamp, _NOTHING_SEEN), table.known(command.key))
-            for stamp, (each, command) in enumerate(zip(decisions, request.rows, strict=True), first)
-        ]
-    return decisions
-
-
-def _decide(
-    replica: "MultileaderReplica",
-    client: int,
-    command: Command,
-    context: Context,
-    known: Versions,
-    stamp: Stamp,
-    counter: int,
-) -> CommandEffect:
-    """Decide one command, without the sibling and size limits. `counter` is that of this leader's last write before
-    it.
-    """
+def _resolve(replica: "MultileaderReplica", proposal: Proposal, sibling: Sibling) -> Resolution | Refusal:
+    """See `write_rules.Resolver`."""
     settings = replica.settings
-    first = replica.table.outcome(client, command.sequence)
-    if first is not None:
-        return CommandEffect(_retry_result(known, client, command.sequence, first[1]), known)
-    is_delete = command.kind == _DELETE
-    if is_delete and not command.context:
-        context = context or known.context  # delete whatever is there
+    command, context, known = proposal
     if settings.policy is SIBLINGS and any(each.expires for each in known.siblings):
-        context = _with_expired(context, known, wall_of(stamp))
-    value, expires = (None, 0) if is_delete else (command.value, command.ttl_ms and wall_of(stamp) + command.ttl_ms)
-    sibling = Sibling(replica.actor, counter + 1, stamp, value, client, command.sequence, expires)
+        context = _with_expired(context, known, wall_of(Stamp(sibling.stamp)))
     intent = ProposedWrite(command, context, sibling, replica.vector)
     change = settings.policy.change(known, intent, settings.value_bytes_max)
     if isinstance(change, Refusal):
-        return CommandEffect((change.status, change.detail, stamp, _NOTHING_SEEN), known)
+        return change
     after = settings.policy.after(known, change)
     seen = settings.policy.seen_by_writer(after, sibling.dot)
     if not covers(seen, sibling.dot):  # nothing of the write is left, yet its client has seen it
@@ -424,7 +342,7 @@ def _decide(
     lost = dropped_by_merge(command.key, known, after) if settings.merger is not None else []
     if settings.policy is LAST_WRITER_WINS and after is known:
         lost = dropped_by(known.siblings[0], [sibling], command.key)
-    return CommandEffect((_WRITTEN, stamp, stamp, encode_context(seen)), after, change, lost)
+    return Resolution(change.sibling, change.context, after, seen, sibling.counter, lost)
 
 
 def _with_expired(context: Context, known: Versions, wall: Millis) -> Context:
@@ -443,17 +361,10 @@ def _with_expired(context: Context, known: Versions, wall: Millis) -> Context:
     return context
 
 
-def _refuse_sibling(known: Versions, change: Change) -> CommandEffect:
-    """Refuse a write that would exceed the sibling or size limit."""
-    sibling = change.sibling
-    lost = [DroppedValue(change.key, Reason.TOO_MANY_SIBLINGS, sibling)] if sibling.value is not None else []
-    return CommandEffect((_TOO_MANY, len(known.siblings), sibling.stamp, _NOTHING_SEEN), known, lost=lost)
-
-
-def _apply(replica: "MultileaderReplica", decision: CommandEffect) -> None:
+def _apply(replica: "MultileaderReplica", key: bytes, decision: Decision) -> None:
     replica.step_log.lost += decision.lost
-    if decision.change is not None:
-        replica.step_log.write(replica, decision.change, decision.after)
+    if (write := decision.write) is not None:
+        replica.step_log.write(replica, Change(key, write.sibling, write.replaces), write.after)
 
 
 def _merge_siblings(replica: "MultileaderReplica", merger: Merger, keys: Iterable[bytes], wall: Millis) -> None:
@@ -470,36 +381,17 @@ def _merge_siblings(replica: "MultileaderReplica", merger: Merger, keys: Iterabl
             replica.step_log.write(replica, change, after)
 
 
-def _retry_result(known: Versions, client: int, sequence: int, stamp: int) -> Result:
-    """Return the result of a retry: the same dot if the write has not been replaced since."""
-    for sibling in known.siblings:
-        if sibling.operation == (client, sequence):
-            dot = Dot(sibling.actor, sibling.counter)
-            return (_WRITTEN, stamp, stamp, encode_context(context_for_writer(known, dot)))
-    return (_WRITTEN, stamp, stamp, _NOTHING_SEEN)
-
-
 def _put_beside_siblings(
     replica: "MultileaderReplica", record: bytes, change: Change
 ) -> tuple[bytes, bytes, int] | None:
-    """See `Beside`."""
+    """Handle a put that has not seen the whole row. Return the new row, the encoded context that the client has seen
+    then, and the number of siblings; None if the put must take the slow path.
+    """
     policy, seen = replica.settings.policy, change.context
     if min(seen.values(), default=1) <= 0 or not includes(replica.vector, seen):
         return None
     known = decode(record) if record else EMPTY_VERSIONS
     after = policy.after(known, change)
-    if _exceeds_limits(replica, known, after) or any(each.expires for each in after.siblings):
+    if exceeds_limits(replica.settings, known, after) or any(each.expires for each in after.siblings):
         return None
     return encode_record(after), encode_context(policy.seen_by_writer(after, change.sibling.dot)), after.sibling_count
-
-
-def _exceeds_limits(replica: "MultileaderReplica", known: Versions, after: Versions) -> bool:
-    """Return whether a write exceeds the sibling or size limit. Writes that do not increase a number above the limit
-    are allowed.
-    """
-    settings = replica.settings
-    if len(after.siblings) <= 1:
-        return False
-    if len(after.siblings) > max(settings.siblings_max, len(known.siblings)):
-        return True
-    return sum(map(len, after.values)) > max(settings.record_bytes_max, sum(map(len, known.values)))

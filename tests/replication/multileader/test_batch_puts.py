@@ -64,7 +64,7 @@ def test_by_columns_and_one_by_one_have_the_same_effect(
 
 
 def test_puts_that_must_be_handled_one_by_one() -> None:
-    cluster = MultileaderCluster(1)
+    cluster = MultileaderCluster(1, siblings_max=1)
     cluster.run(1_000)
     (n1,) = cluster.names
     replica = cluster.replicas[n1]
@@ -73,7 +73,7 @@ def test_puts_that_must_be_handled_one_by_one() -> None:
     def taken(keys: list[bytes], contexts: list[bytes], sequence: int) -> tuple[StampRun, int] | None:
         batch = PutBatch(7, 0, sequence, keys, [b"v"] * len(keys), contexts)
         requested = WriteRequested(1, 7, batch, 1, Millis(0))
-        return writes.put_all(replica, now, requested, lambda *_: None)
+        return writes.put_all(replica, now, requested)
 
     first = taken([b"a", b"b"], [], 1)
     assert first is not None and (len(first[0]), first[1]) == (2, 1)

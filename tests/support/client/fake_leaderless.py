@@ -22,7 +22,7 @@ from kvstore.core.crdt.state import Refusal
 from kvstore.core.errors import WrongPartition
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.replication.leaderless.crdt_updates import replacement_for
-from kvstore.replication.leaderless.writes import expiry_of
+from kvstore.replication.write_rules import expiry_of
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 from tests.support.client.fake_cluster import Answer, FakeCluster, FakeGroup, FakeNode

@@ -1,0 +1,233 @@
+"""The rules that decide the writes of a client, in both modes without a single leader.
+
+* A context may name only writes that can exist.
+* A retry of a remembered operation writes nothing, and gets the result of the first attempt.
+* A write may not increase the number or the size of a key's siblings beyond their limits.
+* An atomic batch is written completely or not at all. Its writes have one stamp and consecutive dots, so two batches
+  have the same order (`causality.write_order`) at all their keys.
+
+The modes differ in how a write changes the versions of its key (`Resolver`). Their `writes.py` apply and replicate the
+decisions.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple, Protocol
+
+from kvstore.core.causality import Context, Sibling, Versions, context_for_writer, decode_context, encode_context
+from kvstore.core.commands import Command, Kind, Status
+from kvstore.core.crdt.state import Refusal
+from kvstore.core.dropped_values import DroppedValue, Reason
+from kvstore.core.errors import Corruption, InvalidRequest
+from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
+from kvstore.core.ids import Instant
+from kvstore.replication.attempts import Attempt
+
+Result = tuple[int, int, int, bytes]
+"""The status of a command, its detail, its stamp, and the encoded context that the client has seen afterwards."""
+
+_DELETE: Final = int(Kind.DELETE)
+_WRITTEN: Final = int(Status.WRITTEN)
+_TOO_MANY: Final = int(Status.TOO_MANY_SIBLINGS)
+_NOT_EXECUTED: Final = int(Status.NOT_EXECUTED)
+_NOTHING_SEEN: Final = encode_context({})
+
+
+class Settings(Protocol):
+    """The settings that both modes have."""
+
+    @property
+    def lww(self) -> bool: ...
+    @property
+    def siblings_max(self) -> int: ...
+    @property
+    def record_bytes_max(self) -> int: ...
+
+
+class Operations(Protocol):
+    """The operations that a replica remembers, each with its status and stamp."""
+
+    def outcome(self, client: int, sequence: int) -> Sequence[int] | None: ...
+
+
+class Writer(Protocol):
+    """The replica that accepts a write. `actor` and `counter` are the dot of its last one."""
+
+    actor: int
+    counter: int
+    clock: HybridClock
+
+    @property
+    def settings(self) -> Settings: ...
+    @property
+    def table(self) -> Operations: ...
+
+
+class Request(Protocol):
+    """The fields that the write requests of both modes have."""
+
+    @property
+    def client(self) -> int: ...
+    @property
+    def atomic(self) -> bool: ...
+    @property
+    def attempt(self) -> Attempt: ...
+
+
+class Proposal(NamedTuple):
+    """A command, the context that its client has seen, and the versions of its key before it."""
+
+    command: Command
+    context: Context
+    known: Versions
+
+
+class Resolution(NamedTuple):
+    """The effect of a write on its key, under the conflict policy of the keyspace."""
+
+    sibling: Sibling
+    replaces: Context
+    after: Versions
+    seen_by_client: Context
+    counter: int
+    """The last counter that the write uses. A merge of surplus siblings takes one beyond that of `sibling`."""
+    lost: Sequence[DroppedValue]
+
+
+Resolver = Callable[[Proposal, Sibling], Resolution | Refusal]
+"""Returns the effect of a proposal that is written as this sibling. It changes nothing, and ignores sibling limits."""
+
+
+class Decision(NamedTuple):
+    """The outcome of one command. Without a `write` it changes nothing: it was refused, or is a retry."""
+
+    result: Result
+    after: Versions
+    write: Resolution | None = None
+    lost: Sequence[DroppedValue] = ()
+
+    @property
+    def is_accepted(self) -> bool:
+        """Whether the command is written, by this attempt or an earlier one."""
+        return self.result[0] == _WRITTEN
+
+
+def client_context(writer: Writer, key: bytes, encoded: bytes) -> Context:
+    """Decode the context of a command. Raise InvalidRequest if it contains writes that cannot exist."""
+    if not encoded:
+        return {}
+    try:
+        context = decode_context(encoded)
+    except Corruption as error:
+        raise InvalidRequest(f"{error}; read the key again", key=key) from error
+    ours = max(context.get(writer.actor, 0), context.get(-writer.actor, 0))
+    if ours > writer.counter or any(counter <= 0 for counter in context.values()):
+        raise InvalidRequest("the context contains writes that never happened; read the key again", key=key)
+    return context
+
+
+def exceeds_limits(settings: Settings, known: Versions, after: Versions) -> bool:
+    """Return whether a write exceeds the sibling or size limit. A key that is above a limit may stay as large."""
+    if len(after.siblings) <= 1:
+        return False
+    if len(after.siblings) > max(settings.siblings_max, len(known.siblings)):
+        return True
+    return sum(map(len, after.values)) > max(settings.record_bytes_max, sum(map(len, known.values)))
+
+
+def is_backdated(settings: Settings, request: Request) -> bool:
+    """Return whether the writes get the time of an earlier attempt (`attempts.py`)."""
+    return request.attempt.is_retry and settings.lww
+
+
+def expiry_of(command: Command, stamp: Stamp) -> int:
+    """Return when the value of a put with this stamp expires, in milliseconds of the wall clock; 0: never."""
+    return wall_of(stamp) + command.ttl_ms if command.ttl_ms else 0
+
+
+def decide_batch(
+    writer: Writer, now: Instant, request: Request, proposals: Sequence[Proposal], resolve: Resolver, stamp_min: int = 0
+) -> list[Decision]:
+    """Decide each command, given the result of those before it. Only the clock changes. No write is backdated to
+    before `stamp_min`. Raise InvalidRequest or Corruption.
+
+    If a part of an atomic batch is remembered, another replica has accepted all of it, so the limits do not apply.
+    Where the last writer wins, that part is written again: with dots of two actors, the batch could win a tie of
+    stamps at one key and lose it at another.
+    """
+    outcomes = [writer.table.outcome(request.client, each.command.sequence) for each in proposals]
+    was_accepted = request.atomic and any(outcomes)
+    stamps = _stamps(writer, now, request, proposals, stamp_min)
+    if was_accepted and writer.settings.lww and not all(outcomes):
+        stamps = [max(stamp_min, *(outcome[1] for outcome in outcomes if outcome))] * len(proposals)
+        outcomes = [None] * len(proposals)
+    counter = writer.counter
+    latest: dict[bytes, Versions] = {}
+    decisions: list[Decision] = []
+    for (command, context, stored), outcome, stamp in zip(proposals, outcomes, stamps, strict=True):
+        known = latest.get(command.key, stored)
+        if outcome is not None:
+            decisions.append(_repeated(known, (request.client, command.sequence), outcome[1]))
+            continue
+        if command.kind == _DELETE:
+            sibling = Sibling(writer.actor, counter + 1, stamp, None, request.client, command.sequence)
+            if not command.context:  # it deletes what is there, which at a retry may be newer than the first attempt
+                context = context or known.context
+        else:
+            expires = expiry_of(command, Stamp(stamp))
+            sibling = Sibling(
+                writer.actor, counter + 1, stamp, command.value, request.client, command.sequence, expires
+            )
+        write = resolve(Proposal(command, context, known), sibling)
+        if isinstance(write, Refusal):
+            decisions.append(Decision((write.status, write.detail, stamp, _NOTHING_SEEN), known))
+        elif not was_accepted and exceeds_limits(writer.settings, known, write.after):
+            decisions.append(_too_many_siblings(command.key, known, write.sibling))
+        else:
+            counter = write.counter
+            latest[command.key] = write.after
+            result = (_WRITTEN, stamp, stamp, encode_context(write.seen_by_client))
+            decisions.append(Decision(result, write.after, write, write.lost))
+    if request.atomic and not was_accepted and not all(each.is_accepted for each in decisions):
+        return list(map(_withdrawn, decisions, proposals))
+    return decisions
+
+
+def _stamps(
+    writer: Writer, now: Instant, request: Request, proposals: Sequence[Proposal], stamp_min: int
+) -> Sequence[int]:
+    """Return the stamp of each command."""
+    first = writer.clock.reserve(now.wall, len(proposals))
+    stamps = list(range(first, first + len(proposals)))
+    if is_backdated(writer.settings, request):
+        latest: dict[bytes, int] = {}
+        for position, (command, context, known) in enumerate(proposals):
+            operation = (request.client, command.sequence)
+            stamp = request.attempt.lww_stamp(now, Stamp(stamps[position]), known, context, operation)
+            stamps[position] = latest[command.key] = max(stamp, stamp_min, latest.get(command.key, 0) + 1)
+    return _one_stamp(stamps) if request.atomic else stamps
+
+
+def _one_stamp(stamps: Sequence[int]) -> Sequence[int]:
+    """Return the stamps of an atomic batch. The largest one beats all values that any of its writes must replace."""
+    return [max(stamps)] * len(stamps)
+
+
+def _repeated(known: Versions, operation: tuple[int, int], stamp: int) -> Decision:
+    """Answer a retry, with the dot of the first attempt if that write has not been replaced since."""
+    for sibling in known.siblings:
+        if sibling.operation == operation:
+            return Decision((_WRITTEN, stamp, stamp, encode_context(context_for_writer(known, sibling.dot))), known)
+    return Decision((_WRITTEN, stamp, stamp, _NOTHING_SEEN), known)
+
+
+def _too_many_siblings(key: bytes, known: Versions, sibling: Sibling) -> Decision:
+    """Refuse a write that would exceed the sibling or size limit."""
+    lost = [DroppedValue(key, Reason.TOO_MANY_SIBLINGS, sibling)] if sibling.value is not None else []
+    return Decision((_TOO_MANY, len(known.siblings), sibling.stamp, _NOTHING_SEEN), known, lost=lost)
+
+
+def _withdrawn(decision: Decision, proposal: Proposal) -> Decision:
+    """Return the decision for a command of an atomic batch that is refused."""
+    if decision.write is None:
+        return decision
+    return Decision((_NOT_EXECUTED, 0, decision.write.sibling.stamp, _NOTHING_SEEN), proposal.known)
