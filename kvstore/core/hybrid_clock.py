@@ -34,7 +34,7 @@ def wall_of(stamp: Stamp) -> Millis:
 
 
 class HybridClock:
-    """The source of one node's stamps.
+    """A source of stamps. The Raft groups of a node share one; each leaderless or multileader replica has its own.
 
     >>> clock = HybridClock()
     >>> first = clock.reserve(Millis(5), 3)
@@ -44,11 +44,13 @@ class HybridClock:
     True
     """
 
-    __slots__ = ("_ahead_ms_max", "_latest")
+    __slots__ = ("_ahead_ms_max", "_latest", "is_wall_checked")
 
     def __init__(self, latest: Stamp = STAMP_MIN, ahead_ms_max: Millis = AHEAD_MS_MAX) -> None:
         self._latest = latest
         self._ahead_ms_max = ahead_ms_max
+        self.is_wall_checked = True
+        """False while no peer can confirm the wall clock. Values that seem to have expired must be kept then."""
 
     @property
     def latest(self) -> Stamp:
@@ -65,6 +67,18 @@ class HybridClock:
         """Advance past a stamp that is already decided (in a log entry): later stamps are larger."""
         if stamp > self._latest:
             self._latest = stamp
+
+    def expiry_time(self, wall: Millis) -> Millis:
+        """Return the time by which values expire, and from which a time to live counts, without a single leader.
+
+        Stamps that are far ahead come from a wrong clock. They order writes, but do not tell the time.
+
+        >>> clock = HybridClock(stamp_at(Millis(60_000)))
+        >>> [clock.expiry_time(Millis(wall)) for wall in (1_000, 59_000, 61_000)]
+        [1000, 60000, 61000]
+        """
+        latest = wall_of(self._latest)
+        return latest if 0 < latest - wall <= self._ahead_ms_max else wall
 
     def check(self, wall: Millis, stamp: Stamp) -> None:
         """Refuse a stamp that is too far ahead of our wall clock, unless this clock has reached its millisecond.

@@ -141,6 +141,7 @@ class CausalPartition(EventDrivenReplica):
         if self.is_sealed and isinstance(event, Received | TimePassed | RowDamaged):
             self.wake_at = None
             return  # peers repeat their messages if the seal is lifted
+        self._clock.is_wall_checked = self._liveness.clocks.is_checked
         effects = self.replica.step(out.now, event)
         self._persist(out, effects)
         if (mark := self.group_metadata.stop_mark) is not None and not self._stops.is_of_this_process(mark):
