@@ -61,7 +61,7 @@ groups:
     rules:
       - alert: KvstoreErrors
         expr: >-
-          sum(rate(kvstore_errors_total{code=~"NoLeader|QuorumUnreachable|QuorumNotMet|Overloaded|OutcomeUnknown|DeadlineExceeded|Corruption|StorageFull"}[5m]))
+          sum(rate(kvstore_errors_total{code=~"NoLeader|QuorumUnreachable|QuorumNotMet|Overloaded|OutcomeUnknown|DeadlineExceeded|Corruption|StorageFull|RequestFailed"}[5m]))
           / sum(rate(kvstore_request_seconds_count[5m])) > 0.01
         for: 5m
         labels: {severity: warning}

@@ -59,6 +59,8 @@ REMEDIES = {
     "WrongCluster": "check the addresses given with -c or KVSTORE_URL",
     "WrongTimeline": "the cluster was restored: connect again (in the shell with \\c) and read the key again",
     "OperationExpired": "read the key to see whether the write happened",
+    "OperationReused": "increase operation.sequence for each write, and keep it only for an unchanged retry",
+    "RequestFailed": "this is a fault of kvstore: report the message, with the output of kvstore version --all",
     "MalformedFrame": "client and server may have different versions: kvstore version --all",
     "CodecError": "read the key with another codec",
     "ConfigError": "kvstore local ls lists the clusters of this machine; help options explains how one is chosen",

@@ -2,6 +2,7 @@
 
 ids.py                    ids, terms, indexes and instants, each of its own type
 errors.py                 all errors, and whether the write may have happened
+request_failures.py       confines an unexpected exception to its request
 limits.py                 limits that nodes and clients share
 mode_names.py             other names of the replication modes
 hybrid_clock.py           stamps: timestamps of the hybrid logical clock

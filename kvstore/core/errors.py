@@ -28,9 +28,10 @@ status of the command line.
     │   ├── KeyTooLarge · EmptyKey · ValueTooLarge · RequestTooLarge · ConsistencyNotSupported
     │   ├── UnknownKeyspace · KeyspaceExists · WrongMode · NotYetAvailable · WrongType · UnknownMergeFunction
     │   ├── NotANumber · NumberOutOfRange                      increments of decimal text, sums of vectors
-    │   ├── WrongCluster · WrongTimeline · OperationExpired · MalformedFrame
+    │   ├── WrongCluster · WrongTimeline · OperationExpired · OperationReused · MalformedFrame
     │   ├── DivergedLeader                                     an offline leader has writes that the cluster lost
     │   └── ForgottenLeader · ClonedLeader · OutsidePrefix     offline leaders: `kvstore.open(…, join=…)`
+    ├── RequestFailed                   an unexpected exception in a node, before it changed anything
     ├── CodecError                      (also ValueError)
     ├── ConfigError                     (also ValueError)
     ├── StorageFull · Corruption · VersionSkew · ForeignData · ClockTooFarAhead
@@ -351,8 +352,16 @@ class OperationExpired(InvalidRequest, definite=False, exit_code=2):
     """The operation id is older than the outcomes that the store keeps; the first try may have happened."""
 
 
+class OperationReused(InvalidRequest, definite=True, exit_code=2):
+    """The operation id belongs to a write with other content; nothing was written. Give each write a new sequence."""
+
+
 class MalformedFrame(InvalidRequest, definite=True, exit_code=2):
     """The bytes are not a message of this protocol."""
+
+
+class RequestFailed(KvError, definite=True):
+    """The node met an unexpected error in this request; nothing was done. A retry would fail in the same way."""
 
 
 class CodecError(KvError, ValueError, definite=True):

@@ -35,6 +35,7 @@ class Feature(Enum):
     )
     BACKUPS = (2, "backups need format level 2: `kvstore cluster level` shows what it waits for")
     EXPIRY_EVENTS = (2, "expirations need format level 2: upgrade all nodes, and do not hold the level back")
+    FINGERPRINTS = (4, f"fingerprints of operations need format level 4: {_HOW_TO_RISE}")
     HASH_TAGS = (3, f"hash tags need format level 3: {_HOW_TO_RISE}")
     JOINING = (2, "a node can join from format level 2 on: `kvstore cluster level` shows what the cluster waits for")
     KEYSPACE_LIMITS = (2, "a ttl or a quota needs format level 2: `kvstore cluster level` shows what it waits for")

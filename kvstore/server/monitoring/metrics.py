@@ -270,6 +270,7 @@ SERVER_ERRORS: Final = (
     errors.DeadlineExceeded,
     errors.Corruption,
     errors.StorageFull,
+    errors.RequestFailed,
 )
 """Their series begin at 0, because `rate` does not see the first increment of a new series."""
 

@@ -20,6 +20,7 @@ GUIDES = {
     "concepts/modes.md": ["WrongMode"],
     "guides/documents.md": ["DuplicateValue"],
     "guides/edits.md": ["NotANumber", "NumberOutOfRange", "WrongType"],
+    "guides/grpc.md#what-a-client-must-do": ["OperationReused"],
     "guides/locks.md": ["LockHeld", "LockLost"],
     "guides/offline.md": ["ClonedLeader", "DivergedLeader", "ForgottenLeader", "OutsidePrefix"],
     "guides/python.md#errors-and-retries": ["DeadlineExceeded", "OperationExpired", "OutcomeUnknown"],
