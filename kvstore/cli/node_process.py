@@ -18,17 +18,17 @@ else (grpcio 1.85, 3 nodes on 2 cores).
 
 
 def run_nodes(config: "NodeConfig", count: int | None = None) -> int:
-    """Run a node, or `count` of them, and return the exit code. Raises KvError only before the start."""
+    """Run the configured nodes, or `count`, and return the exit code. Raises KvError only before the start."""
     from importlib.metadata import version
 
     if poller := GRPC_EXPERIMENTS.get(version("grpcio").rpartition(".")[0]):
         # gRPC reads the variable when it is imported, which happens below for the first time
         os.environ.setdefault("GRPC_EXPERIMENTS", poller)
-    if count is None:
+    if count is None and config.node.processes == 1:
         return run_node(config)
     from kvstore.server.process.shared_machine import configs_on_machine, run_all
 
-    return run_all(configs_on_machine(config, count), run_node)
+    return run_all(configs_on_machine(config, config.node.processes if count is None else count), run_node)
 
 
 def read_node_config(file: str | None, options: Mapping[str, Any] = {}) -> "NodeConfig":

@@ -1,10 +1,12 @@
 """Opens a node on its data directory, for a process of its own or for an embedded database."""
 
+import shutil
+from dataclasses import replace
 from pathlib import Path
 
 from kvstore.core.errors import KvError
 from kvstore.core.ids import ClusterId, Millis, NodeId
-from kvstore.node.config import NodeConfig
+from kvstore.node.config import TIB, NodeConfig
 from kvstore.server.merge_functions import admit
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.storage.data_directory import DataDirectory
@@ -16,6 +18,7 @@ def open_runtime(config: NodeConfig) -> NodeRuntime:
     directory = DataDirectory.open_or_create(
         Path(config.node.data), ClusterId(config.cluster.id), NodeId(config.node.id)
     )
+    config = _with_size_limit(config)
     storage = config.storage
     try:
         engine = directory.open_engine(
@@ -41,3 +44,12 @@ def open_runtime(config: NodeConfig) -> NodeRuntime:
         engine.close()
         directory.close()
         raise
+
+
+def _with_size_limit(config: NodeConfig) -> NodeConfig:
+    """Replace a limit of 0 by the size of the volume, within the range of the setting."""
+    if config.storage.map_bytes_max:
+        return config
+    volume_bytes = shutil.disk_usage(config.node.data).total
+    limit = min(max(volume_bytes, config.storage.map_bytes_start), 16 * TIB)
+    return replace(config, storage=replace(config.storage, map_bytes_max=limit))

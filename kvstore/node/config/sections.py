@@ -52,6 +52,8 @@ class SelfConfig(Section):
     """With `cluster.peers`: where others reach this node. It defaults to the node's entry in the list, or else to its
     name with the domain and the port of the entries.
     """
+    processes: Annotated[int, Meta(ge=1, le=MEMBERS_MAX)] = 1
+    """The number of nodes that run from this file, to use more cores. `node run --nodes` takes precedence."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -276,8 +278,11 @@ class StorageConfig(Section):
     """`[storage]`: limits of disk space, and how applied values and old versions are written and removed."""
 
     TABLE: ClassVar[str] = "storage"
-    map_bytes_max: Annotated[int, Meta(ge=MIB, le=16 * TIB)] = 64 * GIB
-    """Largest size of the data file. Beyond it writes fail with StorageFull; deletes still work."""
+    map_bytes_max: Annotated[int, Meta(ge=0, le=16 * TIB)] = 64 * GIB
+    """Largest size of the data file. Beyond it writes fail with StorageFull; deletes still work.
+
+    0: the size that the volume has when the node starts. `kvstore cluster init` sets this.
+    """
     map_bytes_start: Annotated[int, Meta(ge=MIB, le=16 * TIB)] = GIB
     """First size of the memory map (address space, not disk space). It grows by doubling."""
     journal_bytes: Annotated[int, Meta(ge=0, le=GIB)] = 16 * MIB
@@ -319,7 +324,7 @@ class StorageConfig(Section):
     """Speed of a scrub."""
 
     def check_section(self) -> None:
-        if self.map_bytes_start > self.map_bytes_max:
+        if 0 < self.map_bytes_max < self.map_bytes_start:
             raise ConfigError(
                 f"storage.map_bytes_start: expected at most map_bytes_max ({self.map_bytes_max}), "
                 f"got {self.map_bytes_start}"

@@ -2,6 +2,8 @@
 
 The answer comes from the ring and the status reports of all nodes. Another replica counts only if its node answers, has
 all its data, can write to its disk and is not far behind. The answer reserves nothing, so ask for one node at a time.
+
+The name of a machine stands for all its nodes. With `node.processes`, that is the name of the first node.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -30,17 +32,18 @@ class _Quorum(NamedTuple):
 
 
 def stop_obstacles(node: str, ring: Ring, reports: Sequence[Report], failing_disks: Collection[str]) -> tuple[str, ...]:
-    """Return why a node may not stop; nothing if it may. Raises InvalidRequest if it is no member."""
+    """Return why a node or machine may not stop; nothing if it may. Raises InvalidRequest if it is no member."""
     members = [name for name, each in ring.nodes.items() if each.is_member]
-    if node not in members:
+    stopping = {name for name in members if node in (name, ring.nodes[name].machine)}
+    if not stopping:
         raise InvalidRequest(f"{quoted(node)} is no member of the cluster; members: {format_names(members)}", node=node)
     faults = _faults(ring, reports, failing_disks)
     obstacles = []
     for quorum in _quorums(ring):
-        others = [name for name in quorum.replicas if name != node]
+        others = [name for name in quorum.replicas if name not in stopping]
         causes = [f"{name} {faults[name]}" for name in others if name in faults]
         left = len(others) - len(causes)
-        if node in quorum.replicas and left < quorum.size:
+        if len(others) < len(quorum.replicas) and left < quorum.size:
             lack = f"{quorum.owner} needs {quorum.size} of {len(quorum.replicas)} replicas, and would have {left}"
             obstacles.append(f"{lack}: {', '.join(causes)}" if causes else lack)
     return shortened_list(obstacles)

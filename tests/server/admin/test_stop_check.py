@@ -16,12 +16,13 @@ from tests.support.server.real_nodes import running_cluster
 FOLLOWER = {"node": "b", "recovering": False, "pace": "replicate", "match": 0}
 
 
-def obstacles(node="a", *, silent="", unready="", failing="", group=(), **settings):
+def obstacles(node="a", *, silent="", unready="", failing="", group=(), on_machine_d="", **settings):
     """Five nodes vote on the metadata, and a, b and c have the keyspace."""
     keyspace = Keyspace(
         id=1, settings=Settings("k", partitions=1, **settings), partitions=(Partition(1, tuple("abc")),)
     )
-    ring = Metadata(epoch=1, nodes=tuple(map(NodeInfo, "abcde")), keyspaces=KeyspaceTable([keyspace])).ring()
+    nodes = tuple(NodeInfo(name, machine="d" if name in on_machine_d else "") for name in "abcde")
+    ring = Metadata(epoch=1, nodes=nodes, keyspaces=KeyspaceTable([keyspace])).ring()
     groups = [{"commit": 0, "followers": [], **dict(group)}]
     reports = [{"node": name, "ready": name not in unready, "groups": groups} for name in "abcde" if name not in silent]
     return stop_obstacles(node, ring, reports, failing)
@@ -53,6 +54,13 @@ def test_quorums_follow_the_settings():
     assert obstacles(silent="de")[0].startswith("the metadata group needs 3 of 5")
     with pytest.raises(InvalidRequest, match="is no member"):
         obstacles("x")
+
+
+def test_a_machine_stops_with_all_its_nodes():
+    assert not obstacles("d", on_machine_d="da")
+    assert "keyspace k needs 2 of 3" in obstacles("d", on_machine_d="da", silent="b")[-1]
+    assert obstacles("d", on_machine_d="dab")
+    assert not obstacles("a", on_machine_d="dab")
 
 
 async def test_the_url_waits_for_a_node_that_returns(tmp_path):
