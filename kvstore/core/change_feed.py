@@ -8,8 +8,8 @@ from.
 
 A *position* says how far a watch has read; a request with a position returns the changes after it. It is a context, as
 in session tokens (`core.session_token`): in leader mode {0: index of a log entry, 1: number of commands of the next
-entry that were delivered, too}, in multileader mode the vector of a leader, in leaderless mode {incarnation of a
-replica: index in its log}.
+entry that were delivered, too}, in multileader mode the vector of a leader, in leaderless mode an index in the log of
+one replica (`node/feeds/leaderless_feed.py`).
 
 A *cursor* is the position of a watch in every partition of a keyspace, as one text token:
 
@@ -24,8 +24,8 @@ A *source* is a log that a watch reads. Where replicas share a log, any of them 
 partition is one source. In leaderless mode there is no shared log, and every replica is a source of its own. Each write
 reaches each replica eventually. So a source may be unreachable, or may have compacted its log past the watch's
 position, without loss: the others deliver the rest, and it begins anew. But writes that only this replica had at that
-moment arrive later, by way of the others. So it takes ten minutes until it may in turn replace one of them.
-Cursors mark such a source, and a watch that resumes from one waits the ten minutes again.
+moment arrive later, by way of the others. So it may in turn replace one of them only when the watch has read that one
+to its end, ten minutes later. Cursors mark such a source, and a watch that resumes from one waits again.
 
 When a replica moves, the feed of the new one continues that of an old one (`node/feeds/feed_copy.py`). So a leaderless
 request also has {actor: index} for the other sources of the partition that were read without a gap. A new replica that
@@ -37,7 +37,7 @@ the positions of its parent unchanged. A replica that lacks any change after suc
 """
 
 import zlib
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from math import inf
 from struct import Struct
 from struct import error as StructError
@@ -48,6 +48,7 @@ import msgspec
 from kvstore.core.causality import Context, decode_context, encode_context, includes
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, InvalidRequest, KvError, MalformedFrame, WrongTimeline
 from kvstore.core.ids import GroupId, TimelineId
+from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.session_token import LOG
 from kvstore.core.token_text import token_bytes, token_text
 
@@ -126,6 +127,14 @@ def decode_records(data: bytes) -> list[tuple[bytes, list[tuple[bytes, bytes]]]]
 def log_position(index: int, delivered: int = 0) -> Context:
     """Return the position in leader mode after this entry and `delivered` commands of the next one."""
     return {LOG: index, COMMANDS_OF_NEXT: delivered} if delivered else {LOG: index}
+
+
+def feed_gap(message: str, oldest: Context) -> FeedCompacted:
+    """Return the error for lost changes. Consumer groups continue at `oldest`, the first position after the gap."""
+    position = encode_context(oldest)
+    if len(position) > KEY_BYTES_MAX:  # a longer fact would be cut; this replica needs no vector to continue
+        position = encode_context({key: value for key, value in oldest.items() if key <= ACTOR_KEY})
+    return FeedCompacted(message, oldest=position)
 
 
 def session_position(position: bytes, mode: str) -> Context:
@@ -248,8 +257,13 @@ class Sources:
         """Since when a source has not responded."""
         self._complete_from: dict[Source, float] = {}
         """From when on a source is complete, so that it may replace others that have compacted the position;
-        infinite: not known yet.
+        infinite: not known yet. It is compared with `_read_until`, because a watch may be far behind the present.
         """
+        self._read_until: dict[GroupId, float] = {}
+        """The instant up to which all changes of a complete source were read."""
+        self._requested_at: dict[Source, float] = {}
+        self.oldest: Positions = {}
+        """Where the sources that have compacted a position can continue."""
 
     def add(self, source: Source) -> None:
         self.all.append(source)
@@ -260,6 +274,7 @@ class Sources:
         for each in (self.lost, self.departed, self._arriving):
             each.discard(source)
         self._failing.pop(source, None)
+        self.oldest.pop(source, None)
 
     def follow_replicas(self, present: Collection[Source], positioned: Collection[Source]) -> set[Source]:
         """Adopt the present replicas of all partitions. Former ones that have a position stay, as lost sources, until
@@ -295,38 +310,48 @@ class Sources:
                 self._complete_from[each] = now + PROPAGATION_S
             if each == source:
                 own = at
-            elif not self._has_begun_anew(each, now):
+            elif not self._has_begun_anew(each):
                 others[at[ACTOR_KEY]] = max(at[LOG], others.get(at[ACTOR_KEY], 0))
         if others and not own:
             self._arriving.add(source)
         return encode_context(others | own) if others or own else b""
 
-    def for_cursor(self, source: Source, position: bytes, now: float) -> bytes:
+    def for_cursor(self, source: Source, position: bytes) -> bytes:
         """Return a position that a source has sent, as a cursor must store it."""
-        if not (source[1] and self._has_begun_anew(source, now)):
+        if not (source[1] and self._has_begun_anew(source)):
             return position
         return encode_context(decode_context(position) | {BEGAN_ANEW_KEY: 1})
 
-    def _has_begun_anew(self, source: Source, now: float) -> bool:
-        return now < self._complete_from.get(source, inf) < inf
+    def _has_begun_anew(self, source: Source) -> bool:
+        return self._complete_from.get(source, inf) != inf and not self._is_complete(source)
+
+    def _is_complete(self, source: Source) -> bool:
+        return self._complete_from[source] <= self._read_until.get(source[0], -inf)
 
     def on_request(self, source: Source, position: bytes, now: float) -> bool:
         """Record a request to a source. Return whether it may be a long poll: not before the source has responded
         once.
         """
+        self._requested_at[source] = now
         if not position:
             self._complete_from[source] = now + PROPAGATION_S
         return source not in self._failing and self._complete_from[source] != inf
 
-    def on_response(self, source: Source) -> None:
-        """Record a response of a source."""
+    def on_response(self, source: Source, *, is_at_end: bool = False) -> None:
+        """Record a response of a source. `is_at_end`: the source had no further changes."""
         self._failing.pop(source, None)
         self._arriving.discard(source)
         if self._complete_from[source] == inf:
             self._complete_from[source] = -inf
+        if is_at_end and self._is_complete(source):
+            self._read_until[source[0]] = max(self._requested_at[source], self._read_until.get(source[0], -inf))
 
     def on_compacted(self, source: Source, error: FeedCompacted, now: float) -> Source | None:
         """Record that a source has compacted the position. Return a source that can begin anew, or raise the error."""
+        self._failing.pop(source, None)
+        self.oldest.pop(source, None)
+        if oldest := error.facts.pop("oldest", None):
+            self.oldest[source] = oldest
         if source in self._arriving:
             self._arriving.remove(source)
             self._complete_from[source] = now + PROPAGATION_S
@@ -336,20 +361,21 @@ class Sources:
 
     def pop_restartable(self, error: FeedCompacted, now: float) -> Source | None:
         """Return a lost source that can begin anew, because another source of its partition was read without a gap.
-        Raises the error if a lost source has no such replacement and will get none.
+        Raises the error if a lost source has no such replacement and will get none. A source that fails is awaited for
+        `outage_s`, because it keeps its log across a restart.
         """
         for source in sorted(self.lost):
             others = [each for each in self.all if each[0] == source[0] and each not in self.lost]
             if not self._arriving.isdisjoint(others) and source in self.departed:
                 continue
-            complete_from = [self._complete_from[each] for each in others if each not in self._failing]
-            if any(instant <= now for instant in complete_from):
+            if any(self._is_complete(each) and each not in self._failing for each in others):
                 self.lost.remove(source)
                 self._complete_from[source] = now + PROPAGATION_S
                 if source in self.departed:
                     self.remove(source)
                 return source
-            if inf not in complete_from:
+            awaited = [each for each in others if now - self._failing.get(each, now) <= self._outage_s]
+            if all(map(self._has_begun_anew, awaited)):
                 self.lost &= self.departed
                 error.facts["group"] = source[0]
                 raise error
@@ -401,3 +427,7 @@ class RecentWrites:
         if len(self._contexts) > _KNOWN_KEYS_MAX:
             del self._contexts[next(iter(self._contexts))]
         return is_new
+
+    def forget(self, is_affected: Callable[[bytes], bool]) -> None:
+        """Let the writes of some keys count as new again, because their events may have been discarded."""
+        self._contexts = {key: context for key, context in self._contexts.items() if not is_affected(key)}

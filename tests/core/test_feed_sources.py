@@ -32,7 +32,27 @@ def test_a_source_that_lost_its_log_restarts_if_another_one_was_followed(sources
 def test_a_restarted_source_covers_for_others_after_a_while(sources: Sources) -> None:
     sources.begin([B])
     sources.on_request(A, b"", 1.0)
-    assert sources.on_compacted(B, FeedCompacted(), 1.0 + PROPAGATION_S) == B
+    sources.on_request(B, b"position", 1.0 + PROPAGATION_S)
+    sources.on_response(B, is_at_end=True)
+    assert sources.on_compacted(B, FeedCompacted(), 2.0 + PROPAGATION_S) == B
+
+
+def test_a_restarted_source_does_not_cover_for_one_that_the_watch_lags_behind(sources):
+    sources.begin([B])
+    sources.on_request(A, b"", 1.0)
+    for source in (A, B):
+        sources.on_request(source, b"position", 2 * PROPAGATION_S)
+        sources.on_response(source, is_at_end=source == A)
+    with pytest.raises(FeedCompacted):
+        sources.on_compacted(B, FeedCompacted(), 3 * PROPAGATION_S)
+
+
+def test_a_complete_source_that_fails_is_awaited_as_long_as_an_outage(sources):
+    sources.begin([A, B])
+    sources.on_failure(B, NoLeader(), 1.0)
+    assert sources.on_compacted(A, FeedCompacted(), 2.0) is None
+    with pytest.raises(FeedCompacted):
+        sources.pop_restartable(FeedCompacted(), 2.0 + OUTAGE_S)
 
 
 def test_a_loss_is_undecided_until_the_other_sources_have_answered(sources: Sources) -> None:

@@ -1,10 +1,9 @@
 """Rules by which watches continue at new replicas (`feeds/feed_copy.py`, `node/leader/group/history_sender.py`)."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
-from math import inf
 
-from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_true, wrap_with
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_true
 from kvstore.core.change_feed import Source, Sources
 from kvstore.node.feeds.feed_copy import FeedCopies
 from kvstore.node.feeds.feed_history import FeedHistory
@@ -12,10 +11,6 @@ from kvstore.node.feeds.leaderless_feed import ReplicaFeed
 from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.leader.group.history_sender import HistorySender
 from kvstore.replication.leaderless.catch_up import CatchUp
-
-
-def _offer_all_positions(original: Callable[..., bytes]) -> Callable[..., bytes]:
-    return lambda self, source, positions, now: original(self, source, positions, inf)
 
 
 def _own_position(self: Sources, source: Source, positions: Mapping[Source, bytes], now: float) -> bytes:
@@ -62,11 +57,11 @@ RULES = (
     _rule(
         "watch-offers-no-gaps",
         "A leaderless watch does not continue from a replica that it has read with a recent gap.",
-        wrap_with(Sources, "position_for", _offer_all_positions),
+        replace_with(Sources, "_has_begun_anew", lambda self, source: False),
     ),
     _rule(
         "cursor-marks-recent-gaps",
         "A watch that resumes from a cursor does not rely on a replica that was read with a recent gap.",
-        replace_with(Sources, "for_cursor", lambda self, source, position, now: position),
+        replace_with(Sources, "for_cursor", lambda self, source, position: position),
     ),
 )

@@ -179,14 +179,19 @@ class PartitionAssignment:
             if group not in claimed and (version := self._own_version(records[group]))
         }
         claims = (claim(group, records[group]) for group in ours if group in claimed)
+        starts = map(self._write_start, sorted(group for group in free - claimed if leases[group] is None))
         try:
-            await _complete_all([*map(rewrite, kept), *map(self._write_release, self._releasing), *claims])
+            await _complete_all([*map(rewrite, kept), *map(self._write_release, self._releasing), *claims, *starts])
         finally:
             if lost := kept.keys() - self.owned:
                 leave(lost)
             if taken:  # they count as owned only together with their positions, which `release` writes
                 self.owned.update({group: renewal for group, (_, renewal) in taken.items()})
                 take({group: positions for group, (positions, _) in taken.items()})
+
+    async def _write_start(self, group: GroupId) -> None:
+        """Store where a new group begins in the partition of another consumer, which may claim it only later."""
+        await self._write(group, "", await self._start_position(group), None)
 
     async def _inherited_rows(self, groups: list[GroupId]) -> dict[GroupId, Record[bytes]]:
         """Return for each of these partitions the row of its latest ancestor that has one."""

@@ -8,7 +8,6 @@ import asyncio
 import logging
 from collections.abc import Iterable
 from functools import partial
-from secrets import token_hex
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
@@ -36,6 +35,8 @@ V = TypeVar("V")
 RENEWALS_PER_LEASE: Final = 3
 """Number of renewals per lease."""
 TIMER_S_MIN: Final = 0.001
+NOTICES: Final = (EventKind.PROGRESS, EventKind.LAGGING, EventKind.COMPACTED)
+"""The kinds of events without a key."""
 
 log = logging.getLogger("kvstore.client")
 
@@ -69,7 +70,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         """The last event about a recovery, and its partitions."""
         self._base_positions: Positions = {}
         self._since_positions: ByPartition = {}
-        self._consumer = token_hex(8)
+        self._consumer = f"{self._client ^ self._runtime.rng.getrandbits(64):016x}"
         self._assignment: PartitionAssignment | None = None
         self._renewal_task: asyncio.Task[None] | None = None
         self._renewal: asyncio.Task[None] | None = None
@@ -254,9 +255,19 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._polls.remove_partitions(groups)
         left = {source: at for source, at in self._cursor.positions.items() if source[0] not in groups}
         self._cursor = self._cursor._replace(positions=left)
-        route, prefix = self._route_found, self._prefix
-        for event in [event for event in self._events if event.key and route.group_of(prefix + event.key) in groups]:
-            self._events.remove(event)
+        group_of = self._route_found.group_of
+        kept = [
+            each for each in self._events if each.kind in NOTICES or group_of(self._prefix + each.key) not in groups
+        ]
+        self._events.clear()
+        self._events.extend(kept)
+        self._recent_writes.forget(lambda key: group_of(key) in groups)
+
+    async def _queue_changes(self, polls: LongPolls, cursor: Cursor) -> None:
+        if self._last_event is None:  # all events are handled, and the cursor may be far ahead of the last one
+            self._base_positions = cursor.positions
+            self._last_handled = None
+        await super()._queue_changes(polls, cursor)
 
     def _handled_positions(self) -> ByPartition:
         """Return the handled positions of the owned partitions."""
@@ -265,15 +276,20 @@ class AsyncGroupWatch(AsyncWatch[V]):
         if not self._events and self._last_event is None:
             handled = self._cursor.positions
         elif self._last_handled is not None and self._last_handled.place is not None:
-            handled = self._base_positions | self._last_handled.place().positions
+            return by_partition(handled) | by_partition(self._last_handled.place().positions)
         return by_partition(handled)
 
     async def _restart(self, polls: LongPolls, error: FeedCompacted) -> None:
-        """Report the lost changes of a partition with a COMPACTED event, and continue at its current position."""
+        """Report the lost changes of a partition with a COMPACTED event, and continue at its oldest kept change."""
         assert self._cursor is not None, "it has begun"
-        here = await polls.current_positions(GroupId(error.facts["group"]))
-        others = {source: at for source, at in self._cursor.positions.items() if source[0] != error.facts["group"]}
-        self._cursor = self._cursor._replace(positions=others | here)
+        group = GroupId(error.facts["group"])
+        oldest = await polls.positions_after_gap(group)
+        if all(owned != group for owned, _ in polls.sources):
+            return  # the next owner reports the gap
+        polls.remove_partitions({group})  # cancels the requests from other positions
+        polls.add_partition(group)
+        others = {source: at for source, at in self._cursor.positions.items() if source[0] != group}
+        self._cursor = self._cursor._replace(positions=others | oldest)
         cursor = self._cursor
         self._events.append(Event(EventKind.COMPACTED, place=lambda: cursor))
 

@@ -154,7 +154,11 @@ class LongPolls:
         """Return the current position of every partition, or of one. Raises an error if a partition is unavailable."""
         self._follow_replicas([each for each in self.sources if group not in (None, each[0])])
         self._epoch = None  # the cursor may have positions of other former replicas
-        sources = self.sources if group is None else self.sources_of(group)
+        found = await self._fetch_positions(self.sources if group is None else self.sources_of(group))
+        self._sources.begin(found)
+        return found
+
+    async def _fetch_positions(self, sources: list[Source]) -> dict[Source, bytes]:
         futures = {source: self._send_request(source, b"", 0) for source in sources}
         try:
             while not self._has_enough(futures):
@@ -162,9 +166,12 @@ class LongPolls:
             responses = {source: each.exception() or each.result() for source, each in futures.items() if each.done()}
         finally:
             cancel_all(futures.values())
-        found = {source: each.position for source, each in successful_responses(responses).items()}
-        self._sources.begin(found)
-        return found
+        return {source: each.position for source, each in successful_responses(responses).items()}
+
+    async def positions_after_gap(self, group: GroupId) -> dict[Source, bytes]:
+        """Return the oldest positions of a partition that has lost changes; the present one where none was named."""
+        present = await self._fetch_positions(self.sources_of(group))
+        return {source: self._sources.oldest.get(source, position) for source, position in present.items()}
 
     def _has_enough(self, futures: Mapping[Source, "asyncio.Future[FeedPage]"]) -> bool:
         """Return whether only retries are left, to leaderless replicas of partitions that have another position."""
@@ -198,7 +205,7 @@ class LongPolls:
 
     def for_cursor(self, source: Source, position: bytes) -> bytes:
         """Return a position of a response as a cursor must store it."""
-        return self._sources.for_cursor(source, position, self._runtime.clock())
+        return self._sources.for_cursor(source, position)
 
     def _on_response(self, source: Source, future: "asyncio.Future[FeedPage]") -> None:
         size = _size_of(future)
@@ -237,7 +244,7 @@ class LongPolls:
                     self._sources.on_failure(source, error, self._runtime.clock())
             else:
                 self._unread -= response.size
-                self._sources.on_response(source)
+                self._sources.on_response(source, is_at_end=not response.behind_s)
                 self._last_read = source
                 return source, response
         lost = self._sources.pop_restartable(FeedCompacted(), self._runtime.clock())
