@@ -66,8 +66,7 @@ def write_condition_of(
         if if_absent or if_version is not None:
             raise WrongMode(
                 f"keyspace {route.info.name!r} is {route.info.mode}: replicas accept writes independently, "
-                f"so {'if_absent' if if_absent else 'if_version'} is not possible; read(key), then put(key, value, "
-                "context=record): concurrent writes remain as siblings"
+                f"so {'if_absent' if if_absent else 'if_version'} is not possible; use a keyspace with a leader"
             )
         return WriteCondition(context=b"" if context is None else context_of(route, key, context), ttl_ms=ttl_ms)
     if context is not None:

@@ -112,7 +112,7 @@ class CrdtLocation(NamedTuple):
         if route.is_causal:
             raise WrongMode(
                 f"keyspace {route.info.name!r} is {route.info.mode}: replicas accept additions independently, so a "
-                "counter has no sum at the time of one, and no ttl; use `add` without one and `value`"
+                "counter has no sum at the time of one, and no ttl; use a keyspace with a leader"
             )
         writes = view._runtime.batchers.writes(route, view._options.write_mode(route.info))
         reads = view._runtime.batchers.snapshot_reads(route, 0)

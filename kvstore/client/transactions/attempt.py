@@ -202,7 +202,7 @@ class Attempt:
         if info.mode != "leader":
             raise WrongMode(
                 f"keyspace {info.name!r} is {info.mode}: its writes have no single order, which "
-                "transactions need; batch(atomic=True) writes keys of one partition there together"
+                "transactions need; use a keyspace with a leader"
             )
         if self.strategy is None:
             self.strategy = STRATEGIES[info.transactions]

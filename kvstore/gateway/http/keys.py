@@ -134,8 +134,7 @@ async def _check_mode(space: AsyncSpace[bytes], conditions: Conditions) -> None:
     if any(conditions) and (info := await space.info()).is_leaderless:
         raise WrongMode(
             f"keyspace {info.name!r} is {info.mode}: replicas accept writes independently, so "
-            f"{'If-Match' if conditions.match else 'If-None-Match'} is not possible; read the key, and write it with "
-            "?context= and the value of the header Kvstore-Context"
+            f"{'If-Match' if conditions.match else 'If-None-Match'} is not possible; use a keyspace with a leader"
         )
 
 

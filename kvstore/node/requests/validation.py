@@ -186,7 +186,7 @@ def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
         if command.condition != Condition.NONE:
             raise WrongMode(
                 f"a {settings.mode} keyspace has no conditional puts: replicas accept writes independently. "
-                "Read the key, and put with the context that the read returned"
+                "Use a keyspace with a leader"
             )
         if command.kind == Kind.PUT and types and not _is_crdt_state(command, types):
             raise WrongType(
@@ -215,7 +215,9 @@ def _is_crdt_state(command: Command, types: tuple[updates.Type, ...]) -> bool:
     value.
     """
     if command.ttl_ms:
-        raise InvalidRequest("CRDTs do not expire", key=command.key)
+        raise InvalidRequest(
+            "CRDTs do not expire here: put values with a ttl into a keyspace with a leader", key=command.key
+        )
     try:
         return all(kind in types for kind in decode(command.value).types)
     except Corruption:

@@ -26,7 +26,7 @@ def test_an_addition_returns_its_sum() -> None:
             db.counter("plain").increment()
         db.create_keyspace("carts", mode="leaderless", conflicts="crdt")
         for counter in (db.keyspace("carts").counter("hits"), db.keyspace("carts").counter("hits", ttl="1h")):
-            with pytest.raises(WrongMode, match="use `add` without one"):
+            with pytest.raises(WrongMode, match="with a leader"):
                 counter.increment()
 
 

@@ -275,7 +275,7 @@ def test_conditions_are_refused_with_an_alternative() -> None:
             lambda: db.erase("a", if_version=version),
         ]
         for request in asks:
-            with pytest.raises(WrongMode, match="context=record"):
+            with pytest.raises(WrongMode, match="with a leader"):
                 await request()
         async with db.batch() as batch:
             batch.put("b", b"1")

@@ -294,7 +294,7 @@ def test_limits_are_reported_and_enforced(monkeypatch: pytest.MonkeyPatch) -> No
 def test_other_modes_are_refused_with_an_alternative() -> None:
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         cluster.add_keyspace("carts").mode = "leaderless"
-        with pytest.raises(WrongMode, match=r"batch\(atomic=True\)"):
+        with pytest.raises(WrongMode, match="with a leader"):
             async with db.transaction() as tx:
                 await tx.keyspace("carts").put("42", b"tea")
 

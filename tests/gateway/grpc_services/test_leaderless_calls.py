@@ -111,7 +111,7 @@ async def test_conditions_of_another_mode_are_refused(kv: Any) -> None:
         (put(kv, b"42", b"x", led), errors.InvalidRequest, "a keyspace with a leader"),
         (put(kv, b"42", b"x", mine[:-1]), errors.InvalidRequest, "not a version token"),
         (kv.Put(pb.PutRequest(key=b"42", value=b"x", context=mine)), errors.WrongMode, "use if_version"),
-        (kv.Put(pb.PutRequest(keyspace="carts", key=b"42", value=b"x", if_absent=True)), errors.WrongMode, "context"),
+        (kv.Put(pb.PutRequest(keyspace="carts", key=b"42", value=b"x", if_absent=True)), errors.WrongMode, "a leader"),
         (
             kv.Put(pb.PutRequest(keyspace="carts", key=b"42", value=b"x", if_absent=True, context=mine)),
             errors.InvalidRequest,

@@ -330,7 +330,7 @@ def test_conditional_puts_and_leaders_are_refused() -> None:
     conditional = Command(1, Kind.PUT.value, b"k", b"v", Condition.ABSENT.value)
     data = encode(CommandBatch(77, 0, False, [conditional]))
     refused = carts.answer(N1, WriteRequest(carts.group(), data))
-    assert isinstance(refused, Failure) and refused.code == "WrongMode" and "context" in refused.message
+    assert isinstance(refused, Failure) and refused.code == "WrongMode" and "with a leader" in refused.message
     leader = carts.answer(N1, ReadRequest(carts.group(), [b"k"], level=ReadLevel.LEADER))
     assert isinstance(leader, Failure) and leader.code == "ConsistencyNotSupported"
     moved = carts.answer(N1, TransferRequest(carts.group()))
