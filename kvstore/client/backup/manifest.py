@@ -42,7 +42,10 @@ class PartitionCopy(msgspec.Struct, frozen=True):
     positions: dict[str, bytes]
     """Where the log ends. Leaderless: for each node that was read; otherwise one position, under ""."""
     earliest: int
-    """A stamp that is not before any write in the pages. The partition can be restored to each stamp from then on."""
+    """A stamp that is not before any write in the pages. The partition can be restored to each stamp from then on.
+
+    It is later than the instant of the backup if a wrong clock has stamped writes. It then replaces that instant.
+    """
     differences: int = 0
     """The number of backups of the kind `difference` that it needs, including this one."""
 

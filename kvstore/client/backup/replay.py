@@ -178,6 +178,7 @@ def rows_at(
     if not blocks:
         yield from ((page.rows, 1) for page in read_pages(target, layers))
         return
+    instant = max(instant, layers[0].copy.earliest)  # later only if a wrong clock has stamped the partition's writes
     replay = _REPLAYS[str(keyspace.settings["mode"])](instant, str(keyspace.settings.get("conflicts", "")))
     try:
         with closing(sqlite3.connect("", check_same_thread=False)) as database:

@@ -31,7 +31,7 @@ from kvstore.core.errors import (
     PermissionDenied,
     Unavailable,
 )
-from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, last_stamp_at, wall_of
+from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, last_stamp_at, stamp_at, wall_of
 from kvstore.core.ids import has_same_origin
 from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.core.text_format import format_names
@@ -310,13 +310,29 @@ class BackupRun:
         Return the boot numbers of the nodes that may continue the logs. Later boots may have older disks.
         """
         await self._for_all(lambda job, copier: self._mark(job, copier, 0))
-        stamps = [mark.stamp for job in self._jobs for mark in job.marks.values()]
-        stamps += [job.copier.earliest for job in self._jobs if job.copier is not None]
-        self._instant = last_stamp_at(wall_of(Stamp(max(self._instant, *stamps, 0))))
+        self._instant = last_stamp_at(wall_of(Stamp(max(self._instant, await self._latest_stamp()))))
         await self._for_all(lambda job, copier: self._mark(job, copier, self._instant))
         began = self._runtime.clock()
         await self._for_all(lambda job, copier: copier.catch_up(job.marks))
         return self._calls.boots_before(began)
+
+    async def _latest_stamp(self) -> int:
+        """Return the largest stamp of the marks and pages.
+
+        Without a single leader, a wrong clock may have left the stamps of a partition far ahead. The other partitions
+        must not follow. That one gets its stamp as `earliest`, up to which a restore applies its log.
+        """
+        has_causal = any(job.info.mode != "leader" for job in self._jobs)
+        present = await self._calls.cluster_time() if has_causal else 0
+        stamps = [present]
+        for job in self._jobs:
+            if job.copier is not None:
+                stamp = max([job.copier.earliest, *(mark.stamp for mark in job.marks.values())])
+                if job.info.mode != "leader" and stamp > present + stamp_at(AHEAD_MS_MAX):
+                    job.copier.earliest = stamp
+                else:
+                    stamps.append(stamp)
+        return max(stamps)
 
     async def _add_checkpoint(self, boots: list[int]) -> bool:
         """Record the instant if all partitions have reached it. Return whether they have."""

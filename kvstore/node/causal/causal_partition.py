@@ -8,13 +8,16 @@ messages and answers into `out`, which the node carries out after its step.
 The node calls `finish` at the end of each step, which replicates the writes that were collected. Its flush scheduler
 calls `flush_piece` to move records from memory into rows, and its scrubber reports damaged rows. The subclasses add how
 requests are served.
+
+Each replica has a hybrid clock of its own. A node that is cut off accepts writes with a clock that no peer has checked,
+so their stamps may be far ahead. They advance the stamps of their partition, but neither its time nor other partitions.
 """
 
 from typing import Any, NamedTuple
 
 from kvstore.core.errors import Corruption, KvError, NotReady, OutcomeUnknown, RequestTooLarge
-from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.hybrid_clock import HybridClock, Stamp, last_stamp_at, wall_of
+from kvstore.core.ids import GroupId, Instant, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry, Merger
 from kvstore.core.text_format import quoted
@@ -68,6 +71,8 @@ class CausalPartition(EventDrivenReplica):
         self._me = services.liveness.identity.me
         self._engine = services.engine
         self._clock = services.clock
+        self._wall = Millis(0)
+        """The time of the replica's last step."""
         self._liveness = services.liveness
         self._functions = services.functions
         self._stops = services.stops
@@ -141,8 +146,9 @@ class CausalPartition(EventDrivenReplica):
         if self.is_sealed and isinstance(event, Received | TimePassed | RowDamaged):
             self.wake_at = None
             return  # peers repeat their messages if the seal is lifted
-        self._clock.is_wall_checked = self._liveness.clocks.is_checked
-        effects = self.replica.step(out.now, event)
+        now = self._checked_time(out.now)
+        self._wall = now.wall
+        effects = self.replica.step(now, event)
         self._persist(out, effects)
         if (mark := self.group_metadata.stop_mark) is not None and not self._stops.is_of_this_process(mark):
             self._store_stop_mark(out, None)  # also gives the peers a write of this start to record
@@ -158,12 +164,25 @@ class CausalPartition(EventDrivenReplica):
             out.lost.append((self.group, lost))
         self.wake_at = effects.wake_at
 
+    def _checked_time(self, now: Instant) -> Instant:
+        """Return the time for a step of the replica, and record whether another clock confirms it."""
+        self._clock.is_wall_checked = self._liveness.clocks.is_checked
+        return now
+
+    def time_of(self, stamp: int) -> Millis:
+        """Return the time of a write: that of its stamp, or the present if the stamp is far ahead."""
+        return min(wall_of(Stamp(stamp)), self._clock.expiry_time(self._wall))
+
+    def _receipt_stamp(self) -> Stamp:
+        """Return the latest stamp, unless it is far ahead: clients begin snapshots of other keyspaces with it."""
+        return min(self._clock.latest, last_stamp_at(self._clock.expiry_time(self._wall)))
+
     def _send_replies(self, out: StepOutput, replies: list[Any]) -> None:
         """Send the replies and remove them. An error refers to the stack frames of the step, which would keep it and
         the values of its request in memory.
         """
+        now = self._clock.expiry_time(self._wall)
         for handle, answer in replies:
-            now = max(out.now.wall, wall_of(self._clock.latest))
             try:
                 out.reply(handle, self._convert_answer(out, answer, now))
             except RequestTooLarge as error:
@@ -254,7 +273,7 @@ class CausalPartition(EventDrivenReplica):
         """Return encoded versions for a change feed, as of a stamp or of the present; b"" if the key does not exist.
         The merge function is not applied.
         """
-        return self.view.unexpired(record, wall_of(Stamp(stamp or self._clock.latest))) if record else b""
+        return self.view.unexpired(record, self.time_of(stamp or self._clock.latest)) if record else b""
 
     def on_damaged_row(self, out: StepOutput, table: bytes, row: bytes, error: Corruption) -> bool:
         """Handle a damaged row found by a scrub. Return False if it cannot be repaired, as for results of

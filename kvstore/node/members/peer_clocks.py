@@ -1,4 +1,4 @@
-"""The wall clocks of the peers, which replace this node's while it is far ahead of most of them.
+"""The wall clocks of the peers, which replace this node's while it is far from most of them.
 
 `Liveness` passes on the time in each heartbeat, and the node takes the time for each step from `begin_step`.
 
@@ -6,7 +6,8 @@ Stamps never go back, and expired values never return. So not even one step may 
 checked: a peer's clock is kept as its offset from this node's monotonic clock, which stays valid when the wall clock
 jumps and while the peer is down.
 
-A clock that is behind is not replaced. It only delays expiry, and wrong peers must not move a correct clock ahead.
+Values that are written with a clock that is behind expire early on the other nodes. But a step ahead cannot be undone,
+so such a clock is replaced only by a time that a majority of the whole cluster has reached.
 """
 
 from bisect import bisect_right
@@ -15,6 +16,7 @@ from math import inf
 from typing import Final
 
 from kvstore.core.ids import Instant, Millis, NodeId
+from kvstore.replication.quorum import majority
 
 DELAY_MS_MAX: Final = 1_000
 """A heartbeat whose time is further behind than this is late, or the peer's clock was set back."""
@@ -41,6 +43,8 @@ class PeerClocks:
         self._late_since: dict[NodeId, Millis] = {}
         self._reference = inf
         """The smallest offset that most known ones do not exceed."""
+        self._majority_offset = -inf
+        """The largest offset that the clocks of a majority of the cluster reach."""
 
     @property
     def is_replaced_by_majority(self) -> bool:
@@ -70,12 +74,18 @@ class PeerClocks:
         self.is_checked = bool(recent) or not peers
         self._has_majority = 2 * bisect_right(known, reference) > len(peers) + 1
         self._reference = reference if recent or self._has_majority else inf
+        needed = majority(len(peers) + 1)
+        self._majority_offset = known[-needed] if len(known) >= needed else -inf
         self._limit_ms = self._ahead_ms_max if recent or self._was_ahead else CUT_OFF_AHEAD_MS_MAX
 
     def corrected(self, now: Instant) -> Instant:
-        """Return the time with the wall clock of the peers, if this node's is far ahead."""
-        ahead_ms = now.wall - now.monotonic - self._reference
-        return now if ahead_ms <= self._limit_ms else Instant(now.monotonic, Millis(now.wall - int(ahead_ms)))
+        """Return the time with the wall clock of the peers, if this node's is far ahead or behind."""
+        offset = now.wall - now.monotonic
+        if offset - self._reference > self._limit_ms:
+            return Instant(now.monotonic, Millis(now.monotonic + int(self._reference)))
+        if self._majority_offset - offset > self._ahead_ms_max:
+            return Instant(now.monotonic, Millis(now.monotonic + int(self._majority_offset)))
+        return now
 
     def begin_step(self, now: Instant) -> Instant:
         """Return the time for a step, and record its correction."""

@@ -76,6 +76,9 @@ class TombstoneCollector:
         """Check some more rows, and remove those that are stable."""
         if now.monotonic < self._next_at or replica.is_recovering:
             return
+        if not replica.clock.is_wall_checked:
+            self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
+            return
         self._next_at = Millis(now.monotonic + SCAN_INTERVAL_MS)
         self.tombstones.scan_some()
         if not self._waiting and not self._is_due(now):

@@ -35,11 +35,14 @@ def clocks_with(offsets, peers, up=None):
         ([HOUR_MS, 0, 0], 3, 1, HOUR_MS, False),
         ([0, 0, 0, HOUR_MS], 4, 4, 0, True),
         ([0, 0, HOUR_MS, HOUR_MS], 4, 4, HOUR_MS, False),
-        ([YEAR_MS, YEAR_MS], 2, 2, HOUR_MS, False),
+        ([YEAR_MS, 2 * YEAR_MS], 2, 2, YEAR_MS, False),
+        ([YEAR_MS], 2, 1, HOUR_MS, False),
+        ([YEAR_MS], 1, 1, HOUR_MS, False),
+        ([HOUR_MS, YEAR_MS, YEAR_MS], 3, 3, HOUR_MS, False),
         ([], 0, 0, HOUR_MS, False),
     ],
 )
-def test_a_clock_is_replaced_if_it_is_ahead_of_most_peers(offsets, peers, up, wall, by_majority):
+def test_a_clock_is_replaced_if_it_is_far_from_most_peers(offsets, peers, up, wall, by_majority):
     clocks = clocks_with(offsets, peers, up)
     assert clocks.begin_step(Instant(0, HOUR_MS)).wall == wall
     assert clocks.is_replaced_by_majority == by_majority
