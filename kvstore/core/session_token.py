@@ -23,6 +23,7 @@ import msgspec
 
 from kvstore.core.causality import Context, decode_context, includes
 from kvstore.core.errors import Corruption, InvalidRequest, WrongTimeline
+from kvstore.core.format_levels import mark
 from kvstore.core.ids import TimelineId
 from kvstore.core.token_text import token_bytes, token_text
 
@@ -32,6 +33,9 @@ TOKEN_BYTES_MAX: Final = 4 << 20
 """Largest size of an unpacked token."""
 LOG: Final = 0
 """Leader mode: the actor under which a position holds the index of a log entry."""
+BRIEF_WAIT_LEVEL: Final = 4
+BRIEF_WAIT: Final = mark(BRIEF_WAIT_LEVEL, b"")
+"""Precedes a multileader position whose client would rather try another replica than wait for this one."""
 UNKNOWN_WRITES: Final = (
     "the session has seen writes that are not here: data was lost since, or the token is of other data; begin a new "
     "session"
@@ -78,7 +82,7 @@ def combine(one: Context, other: Context) -> Context:
 def decode_position(after: bytes) -> Context:
     """Decode the position that a request demands. Raises InvalidRequest."""
     try:
-        return decode_context(after)
+        return decode_context(after.removeprefix(BRIEF_WAIT))
     except Corruption as error:
         raise InvalidRequest(f"`after` is not the position of a receipt: {error}") from None
 

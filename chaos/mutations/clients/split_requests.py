@@ -63,7 +63,7 @@ RULES = (
     Rule(
         "moved-clients-wait-for-their-writes",
         "A client that changes leaders at the fence or the switch of a split reads its last write there.",
-        replace_with(SeenPositions, "on_move", do_nothing),
+        replace_with(SeenPositions, "add_requirement", do_nothing),
         mode="multileader",
     ),
     _rule(

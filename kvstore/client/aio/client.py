@@ -169,6 +169,8 @@ class AsyncClient(AsyncSpace[bytes]):
             raise InvalidRequest(f"there is no node {node!r}; known: {format_names(zones)}")
         if zone and zone != self._target.zone and zone not in zones.values():
             raise InvalidRequest(f"there is no zone {zone!r}; known: {format_names(set(zones.values()))}")
+        if node or zone:
+            self._runtime.seen_positions.clear()
         cluster_map.only_node = node
         cluster_map.set_zone(zone or self._target.zone)
 

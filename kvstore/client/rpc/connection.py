@@ -237,10 +237,10 @@ class NodeConnection:
         batch.node = self.node
         batch.first_sent = batch.first_sent or now
         batch.last_sent = now
-        if batch.route.is_causal:
-            if batch.is_write:
-                self._time_attempt(batch, call, now)
-            self._runtime.seen_positions.add_requirement(now, call)
+        if batch.route.is_causal and batch.is_write:
+            self._time_attempt(batch, call, now)
+        if batch.route.is_multileader:
+            self._runtime.seen_positions.add_requirement(batch, call)
 
     def expect_reply(self, batch: RequestBatch) -> None:
         """Count an encoded batch as in flight."""
@@ -337,13 +337,13 @@ class NodeConnection:
 
     def on_answered(self, batch: RequestBatch, answer: pb.Reply) -> None:
         """Measure how long an answer in the last message took, on any thread."""
-        if batch.expires_at:
-            self._on_attempt_answered(batch, answer)
+        if batch.route.is_causal:
+            self._on_causal_answer(batch, answer)
         waited_s = self.last_message_at - batch.last_sent
         if waited_s < self._round_trip_s:
             self._round_trip_s = waited_s
         if waited_s > NEAR_S and _has_choice_of_replica(batch):
-            self._proximity.on_slow_answer(self.last_message_at, self.node, batch.group, answer.receipt)
+            self._proximity.on_slow_answer(self.last_message_at, self.node, batch.group)
         if not batch.call_id % _LATENCY_SAMPLE_INTERVAL and not batch.poll_s:
             self.latency.add_sample(waited_s)
 
@@ -372,15 +372,17 @@ class NodeConnection:
         late = self._hedged.pop(answer.id, None)
         if late is not None:
             self.latency.add_sample(self.last_message_at - late.as_sent.last_sent)
-            if late.as_sent.expires_at:
-                self._on_attempt_answered(late.as_sent, answer)
+            if late.as_sent.route.is_causal:
+                self._on_causal_answer(late.as_sent, answer)
             self._runtime.dispatcher.on_late_response(late.batch, late.as_sent, answer)
 
-    def _on_attempt_answered(self, batch: RequestBatch, answer: pb.Reply) -> None:
-        """Record how long a write without a single leader took."""
-        waited_s = batch.answered_after_s = self.last_message_at - batch.last_sent
-        self.slowness.on_write_answered(self.last_message_at, waited_s)
-        self._runtime.seen_positions.on_write_answered(self.last_message_at, waited_s, answer.receipt)
+    def _on_causal_answer(self, batch: RequestBatch, answer: pb.Reply) -> None:
+        """Record how long a write without a single leader took, and the position of a multileader replica."""
+        if batch.expires_at:
+            batch.answered_after_s = self.last_message_at - batch.last_sent
+            self.slowness.on_write_answered(self.last_message_at, batch.answered_after_s)
+        if batch.route.is_multileader:
+            self._runtime.seen_positions.on_answer(self.last_message_at, batch, answer)
 
     def _on_welcome(self, welcome: pb.SessionWelcome) -> None:
         self.node, self.state = welcome.node, ConnectionState.OPEN

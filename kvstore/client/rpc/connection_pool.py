@@ -61,6 +61,7 @@ class ConnectionPool:
         self._runtime = runtime
         self._cluster_map, self._clock, self._rng = runtime.cluster_map, runtime.clock, runtime.rng
         self._proximity = runtime.proximity
+        self._seen_positions = runtime.seen_positions
         self._by_address: dict[str, NodeConnection] = {}
         self._by_node: dict[str, NodeConnection] = {}
         self._former: set[str] = set()
@@ -113,8 +114,12 @@ class ConnectionPool:
             self._cluster_map.check(welcome.cluster, welcome.timeline)
         except (WrongCluster, WrongTimeline) as error:
             connection.disconnect(error)
-        else:
-            self._by_node[connection.node] = connection
+            return
+        others = {node: each for node, each in self._by_node.items() if each is not connection}
+        self._by_node = others | {connection.node: connection}  # another node may have had this address
+        if self._cluster_map.only_node not in ("", connection.node):
+            for batch in connection.pop_queued():
+                self._runtime.dispatcher.send(batch)
 
     def find(self, batch: RequestBatch) -> NodeConnection | None:
         """Return the connection for a batch, connecting if necessary; None if no node is worth an attempt now."""
@@ -124,7 +129,17 @@ class ConnectionPool:
         if batch.only_node:
             return self._find_for_one_node(batch)
         if self._cluster_map.only_node:
-            return self._first_usable([self._connection_to(self._cluster_map.only_node)])
+            return self._find_chosen(self._cluster_map.only_node)
+        best = self._find_best(batch)
+        if best is not None and self._is_lagging(best, batch):
+            return self._find_up_to_date(batch, best)
+        return best
+
+    def _find_chosen(self, node: str) -> NodeConnection | None:
+        found = self._first_usable([self._connection_to(node)])
+        return None if found is None or (found.state is OPEN and found.node != node) else found
+
+    def _find_best(self, batch: RequestBatch) -> NodeConnection | None:
         if not batch.any_replica:
             first = self._responsive(self._cluster_map.preferred_node(batch.group))
             if first is not None and first.node not in batch.avoid:
@@ -149,7 +164,7 @@ class ConnectionPool:
         if batch.any_replica:
             return self._responsive(cluster_map.nodes_to_try(batch.group, any_replica=True, avoid=(), rng=self._rng)[0])
         first = self._responsive(cluster_map.preferred_node(batch.group))
-        return None if first is None or self._is_too_slow(first, batch) else first
+        return None if first is None or self._is_too_slow(first, batch) or self._is_lagging(first, batch) else first
 
     async def _ping(self, node: str) -> float | None:
         """Ping a node, connecting if necessary. Return its shortest round trip; None if it does not answer."""
@@ -176,6 +191,21 @@ class ConnectionPool:
             [each for each in others if each and each.slowness.is_much_faster_than(slow.slowness)]
         )
         return None if found is None or found.is_silent or found.failures else found
+
+    def _is_lagging(self, connection: NodeConnection, batch: RequestBatch) -> bool:
+        return batch.route.is_multileader and self._seen_positions.is_lagging(self._clock(), batch, connection.node)
+
+    def _find_up_to_date(self, batch: RequestBatch, lagging: NodeConnection) -> NodeConnection:
+        """Return a replica that has what the client has seen, or may have it. If there is none, return `lagging`."""
+        source = self._seen_positions.source_of(batch)
+        untried = [node for node in (source, *self._cluster_map.replicas_of(batch.group)) if node not in batch.lagging]
+        found = self._first_usable([self._connection_to(node) for node in untried if node not in batch.avoid])
+        if found is not None and not found.is_silent and not found.failures:
+            return found
+        if lagging.node in batch.lagging:
+            is_connected = source in self._by_node and self._by_node[source].state is OPEN
+            self._seen_positions.on_all_lagging(self._clock(), batch, is_source_connected=is_connected)
+        return lagging
 
     def _find_for_one_node(self, batch: RequestBatch) -> NodeConnection | None:
         """Another node forwards the poll of a watch if necessary: a replica may be behind a balancer or a firewall."""
@@ -404,8 +434,6 @@ class RingUpdater:
         self.on_change()
         for route in change.dropped:
             route.invalidate()
-        if change.has_split:
-            self._runtime.seen_positions.on_move(self._clock())  # nodes open the new partitions one after another
         if self._cluster_map.epoch > epoch:
             self._runtime.dispatcher.on_new_epoch()
         self._runtime.dispatcher.on_new_leaders(change.new_leaders)

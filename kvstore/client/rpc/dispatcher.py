@@ -264,8 +264,7 @@ class RequestDispatcher:
         others = batch.avoid if isinstance(error, MergeFunctionMissing) else ()
         is_of_replica = batch.route.is_causal and isinstance(error, StorageFull | ClockTooFarAhead)
         batch.avoid = (*others, batch.node) if is_of_replica or isinstance(error, TRY_OTHER_NODE) else ()
-        if is_caused_by_split(error):
-            self._runtime.seen_positions.on_move(self._clock())
+        self._runtime.seen_positions.on_failure(batch, error)
         if isinstance(error, NotLeader):
             if error.leader:
                 self._cluster_map.set_leader(batch.group, error.leader)

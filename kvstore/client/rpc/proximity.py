@@ -14,8 +14,6 @@ from math import inf
 from typing import Final
 
 from kvstore.client.rpc.routing import ClusterMap
-from kvstore.client.rpc.seen_positions import SeenPositions
-from kvstore.v1 import kv_pb2 as pb
 
 NEAR_S: Final = 0.010
 """A node with a round trip of at most this many seconds is near, and a smaller difference does not count."""
@@ -51,9 +49,8 @@ def ranks_of(round_trips_s: Mapping[str, float]) -> dict[str, int]:
 class Proximity:
     """Connections report slow answers. The pool begins a survey with the next request, if one `is_due`."""
 
-    def __init__(self, cluster_map: ClusterMap, seen_positions: SeenPositions, clock: Callable[[], float]) -> None:
+    def __init__(self, cluster_map: ClusterMap, clock: Callable[[], float]) -> None:
         self._cluster_map = cluster_map
-        self._seen_positions = seen_positions
         self._clock = clock
         self.is_due = False
         self._next_survey_at = -inf
@@ -63,12 +60,11 @@ class Proximity:
         """The nodes that could have given the slow answers."""
         self._round_trips_s: dict[str, float] = {}
 
-    def on_slow_answer(self, now: float, node: str, group: int, receipt: pb.Receipt) -> None:
+    def on_slow_answer(self, now: float, node: str, group: int) -> None:
         """Handle an answer that any replica could have given and that took longer than `NEAR_S`, on any thread."""
         cluster_map = self._cluster_map
         if cluster_map.only_node or cluster_map.is_in_own_zone(node):
             return
-        self._seen_positions.on_slow_answer(receipt)
         self._slow_answers += 1
         self._slow_nodes.add(node)
         self._replicas.update(cluster_map.replicas_of(group))
@@ -89,7 +85,6 @@ class Proximity:
             await self._measure(sorted(self._replicas), ping)
             ranks = ranks_of(self._round_trips_s)
             if ranks != self._cluster_map.ranks:
-                self._seen_positions.on_move(self._clock())
                 self._cluster_map.set_ranks(ranks)
         self._slow_answers = 0
         self._next_survey_at = self._clock() + SURVEY_INTERVAL_S

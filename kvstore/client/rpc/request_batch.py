@@ -43,6 +43,7 @@ READ_BYTES_MAX: Final = 4 << 20
 """Limit for the expected size of a read's response, estimated from the sizes of recent values."""
 OPERATION_BYTES: Final = 64
 """Approximate overhead of an operation in bytes, besides its key and value."""
+_NO_NODES: Final[frozenset[str]] = frozenset()
 
 
 class BatchState(Enum):
@@ -77,12 +78,14 @@ class RequestBatch:
         "first_sent",
         "futures",
         "group",
+        "lagging",
         "last_error",
         "last_sent",
         "maybe_applied",
         "node",
         "open_batches",
         "removed_count",
+        "requires_position",
         "retry_timer",
         "route",
         "size",
@@ -145,6 +148,10 @@ class RequestBatch:
         """Nodes to avoid in the next attempt: the last one that could not serve it, or all that lack a merge
         function.
         """
+        self.requires_position = False
+        """Whether the present attempt requires what the client has seen of a multileader partition."""
+        self.lagging = _NO_NODES
+        """The nodes that did not serve such an attempt (`seen_positions.py`)."""
         self.failed_attempts = 0
         """Number of failed attempts."""
         self.timeouts = 0

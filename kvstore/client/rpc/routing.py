@@ -70,6 +70,7 @@ class Route:
         "groups",
         "info",
         "is_causal",
+        "is_multileader",
         "is_valid",
         "shift",
         "successor",
@@ -81,6 +82,7 @@ class Route:
 
     def __init__(self, keyspace: ring_pb2.RingKeyspace, timeline: int) -> None:
         self.info = KeyspaceInfo.of(keyspace)
+        self.is_multileader = self.info.mode == "multileader"
         self.is_causal = self.info.is_leaderless
         """Whether replies contain siblings and contexts (`core.causality`), and any replica accepts requests."""
         self.groups = _numbers_of(keyspace)
@@ -235,8 +237,6 @@ class ClusterMapChange:
     new_leaders: list[int] = field(default_factory=list)
     """Groups with a new leader, or whose leader was unknown until now."""
     dropped: list[Route] = field(default_factory=list)
-    has_split: bool = False
-    """Whether a route has got a successor."""
 
 
 class ClusterMap:
@@ -353,26 +353,25 @@ class ClusterMap:
                 route.actor_names = self._actor_names
         mirrors_ring = self.restriction is None and (self._mirrors_ring or not ring.base_epoch)
         for keyspace in ring.keyspaces:
-            if keyspace.ancestors and self._follow_split(keyspace):
-                change.has_split = True
+            if keyspace.ancestors:
+                self._follow_split(keyspace)
         dropped = ring.dropped if ring.base_epoch else self._names.keys() - {each.id for each in ring.keyspaces}
         gone = [self.remove_keyspace(self._names[each]) for each in dropped if each in self._names]
         gone += map(self._put_keyspace, ring.keyspaces)
         change.dropped += filter(None, gone)
         self._mirrors_ring = mirrors_ring
 
-    def _follow_split(self, keyspace: ring_pb2.RingKeyspace) -> bool:
-        """Replace the route of one of the keyspace's ancestors. Return whether there was one."""
+    def _follow_split(self, keyspace: ring_pb2.RingKeyspace) -> None:
+        """Replace the route of one of the keyspace's ancestors, if there is one."""
         former = self.used_routes.get(keyspace.name)
         if former is None or all(each.id != former.info.id for each in keyspace.ancestors):
-            return False
+            return
         self._ids[keyspace.name] = keyspace.id
         self._names[keyspace.id] = self._names.pop(former.info.id)
         self.used_routes[keyspace.name] = Route(keyspace, self.timeline)
         self._use(keyspace).succeed(former)
         for number in former.groups:
             del self._groups[number]
-        return True
 
     def _put_keyspace(self, keyspace: ring_pb2.RingKeyspace) -> Route | None:
         """Add a keyspace, or a new version of one. Return the route of another one that had its name."""

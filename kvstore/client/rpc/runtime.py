@@ -135,7 +135,7 @@ class ClientRuntime:
         self.final_errors: tuple[type[Exception], ...] = ()
         """Errors that are not retried although they may pass."""
         self.closed = False
-        self.seen_positions = SeenPositions()
+        self.seen_positions = SeenPositions(self.cluster_map)
         self.dispatched_stamp = 0
         """The largest stamp in the receipts that the dispatcher has received."""
         self.scan_bytes = 0
@@ -166,6 +166,7 @@ class ClientRuntime:
         before, self.cluster_map = self.cluster_map, ClusterMap(self.operation_ids.client)
         self.cluster_map.zone, self.cluster_map.local = before.zone, before.local
         self.cluster_map.only_node = before.only_node
+        self.seen_positions.on_fork(self.cluster_map)
         members = [node.client_address for node in before.nodes.values() if node.is_member and node.client_address]
         self._endpoints = tuple(dict.fromkeys([*self._endpoints, *members]))  # the nodes of the URL may have left
         self.in_flight_limit.clear()
@@ -183,7 +184,7 @@ class ClientRuntime:
 
     def _start(self) -> None:
         self.loop: AbstractEventLoop = get_running_loop()
-        self.proximity = Proximity(self.cluster_map, self.seen_positions, self.clock)
+        self.proximity = Proximity(self.cluster_map, self.clock)
         self.pool = ConnectionPool(self, self._endpoints)
         self.rings = RingUpdater(self)
         self.dispatcher = RequestDispatcher(self)

@@ -1,65 +1,121 @@
-"""Keeps a client without a session from overtaking its own writes when it changes multileader replicas."""
+"""Keeps a client without a session from going back in time when it changes multileader replicas.
+
+The client stores the latest position that it has seen of each partition, and its *source*, the replica that reported
+it. Every request requires that position. A replica that lacks it waits for the writes that are on their way, and then
+refuses. The pool sends the request to the source or a third replica instead, and so the next ones for a while.
+
+Unlike a session, the client gives a position up when no replica that has it can serve the request.
+"""
 
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
+from kvstore.client.rpc.request_batch import RequestBatch
+from kvstore.client.rpc.retry_policy import is_caused_by_split
+from kvstore.client.rpc.routing import ClusterMap
+from kvstore.core.causality import decode_context, descends, encode_context, joined
+from kvstore.core.errors import KvError, NotConnected, NotReady
+from kvstore.core.session_token import BRIEF_WAIT, BRIEF_WAIT_LEVEL
 from kvstore.v1 import kv_pb2 as pb
 
-SLOW_WRITE_S: Final = 0.1
-"""After a write that takes longer, the client may leave its leader (`write_attempts.py`)."""
-WAITING_CALL_MS_MIN: Final = 2_000
-"""A call with less time does not wait for earlier writes: a leader that never gets them holds it for a second."""
-MOVE_S: Final = 2.0
-"""Seconds after a move to other leaders in which requests wait for what the client has seen."""
+LAGGING_S: Final = 2.0
+"""Seconds for which a replica that has refused a position gets only the partitions whose source it is."""
+SOURCE_WAIT_S: Final = 1.0
+"""Seconds for which a request is retried while the source is connected, but silent or failing."""
+LONG_WAIT_CALL_MS_MIN: Final = 2_000
+"""Below `BRIEF_WAIT_LEVEL` a replica waits for a second, so a call with less time than this requires nothing."""
+
+
+class _Seen(NamedTuple):
+    position: bytes
+    source: str
+    """Empty if the position combines the answers of several replicas."""
+
+
+_NOTHING: Final = _Seen(b"", "")
 
 
 class SeenPositions:
-    """What the client has last seen of each multileader partition.
+    """What the client has seen of each multileader partition. Calling threads use it, too (`direct_calls.py`)."""
 
-    A client that moves to another leader may arrive there before its own last writes. A delete would then find nothing,
-    and the value would appear later. So for a short time its requests wait for that position, as those of a session do:
-    reads after a slow write, and all requests when it has found nearer nodes, or leaders refuse it during a split.
-    """
+    __slots__ = ("_cluster_map", "_lagging_until", "_seen")
 
-    __slots__ = ("_moves_until", "_positions", "_slow_writes")
+    def __init__(self, cluster_map: ClusterMap) -> None:
+        self._cluster_map = cluster_map
+        self._seen: dict[int, _Seen] = {}
+        self._lagging_until: dict[str, float] = {}
 
-    def __init__(self) -> None:
-        self._positions: dict[int, bytes] = {}
-        """By partition: the leader's vector after the last write or slow read."""
-        self._slow_writes: dict[int, tuple[bytes, float]] = {}
-        """By partition: the vector after a slow write, and until when reads wait for it."""
-        self._moves_until = -inf
+    def on_fork(self, cluster_map: ClusterMap) -> None:
+        """Continue with the map of a forked child, which reads what its parent has written."""
+        self._cluster_map = cluster_map
 
-    def on_slow_answer(self, receipt: pb.Receipt) -> None:
-        if receipt.mode == "multileader" and receipt.position:
-            self._positions[receipt.group] = receipt.position
+    def clear(self) -> None:
+        """Drop all positions, because the program has chosen other replicas."""
+        self._seen.clear()
 
-    def on_write_answered(self, now: float, waited_s: float, receipt: pb.Receipt) -> None:
-        if position := receipt.position:
-            self._positions[receipt.group] = position
-            if waited_s > SLOW_WRITE_S:
-                self._slow_writes[receipt.group] = position, now + 2 * waited_s
+    def source_of(self, batch: RequestBatch) -> str:
+        return self._seen_by(batch).source
 
-    def on_move(self, now: float) -> None:
-        """Handle that the next requests may go to other leaders than the last ones."""
-        self._moves_until = now + MOVE_S
+    def _seen_by(self, batch: RequestBatch) -> _Seen:
+        """After a split, a new partition has the position of its parent until it has answered itself."""
+        if seen := self._seen.get(batch.group):
+            return seen
+        newest_first = reversed(batch.route.former_groups(batch.group))
+        return next(filter(None, map(self._seen.get, newest_first)), _NOTHING)
 
-    def add_requirement(self, now: float, call: pb.Call) -> None:
-        """Let a call wait for what the client has seen, if that is due, unless it has a session or too little time."""
-        position = b""
-        if self._slow_writes and call.HasField("read"):
-            position = self._position_of_slow_write(now, call.group)
-        if not position and now < self._moves_until:
-            position = self._positions.get(call.group, b"")
-        if position and call.deadline_ms > WAITING_CALL_MS_MIN:
-            kind = call.WhichOneof("body")
-            if kind in ("read", "write", "page"):
-                body = getattr(call, kind)
-                body.after = body.after or position
+    def add_requirement(self, batch: RequestBatch, call: pb.Call) -> None:
+        """Let a call require the position of its partition, unless it has that of a session."""
+        kind = call.WhichOneof("body")
+        seen = self._seen_by(batch)
+        if not seen.position or kind not in ("read", "write", "page") or self._cluster_map.only_node:
+            return
+        body = getattr(call, kind)
+        if body.after:
+            return
+        if self._cluster_map.level >= BRIEF_WAIT_LEVEL:
+            body.after = BRIEF_WAIT + seen.position
+        elif batch.node != seen.source and call.deadline_ms > LONG_WAIT_CALL_MS_MIN:
+            body.after = seen.position
+        batch.requires_position = True
 
-    def _position_of_slow_write(self, now: float, group: int) -> bytes:
-        position, until = self._slow_writes.get(group, (b"", -inf))
-        if now < until:
-            return position
-        self._slow_writes.pop(group, None)
-        return b""
+    def on_answer(self, now: float, batch: RequestBatch, answer: pb.Reply) -> None:
+        """Handle the answer to an attempt, also a late one."""
+        receipt = answer.receipt
+        position = receipt.position
+        if not position and batch.requires_position and answer.failure.code == NotReady.code:
+            self._lagging_until[batch.node] = now + LAGGING_S
+        if not position or batch.only_node or batch.poll_s:
+            return
+        seen = self._seen_by(batch)
+        latest = _Seen(position, receipt.node)
+        self._seen[batch.group] = latest if latest.source == seen.source or not seen.position else _merge(seen, latest)
+
+    def on_failure(self, batch: RequestBatch, error: KvError) -> None:
+        """Handle a failed attempt. A read that waits at a distant replica times out before it is refused."""
+        if batch.requires_position and isinstance(error, NotReady | NotConnected) and not is_caused_by_split(error):
+            batch.lagging |= {batch.node}
+        batch.requires_position = False
+
+    def is_lagging(self, now: float, batch: RequestBatch, node: str) -> bool:
+        """Return whether a node probably lacks the position that a batch requires."""
+        if node in batch.lagging:
+            return True
+        return now < self._lagging_until.get(node, -inf) and self.source_of(batch) not in ("", node)
+
+    def on_all_lagging(self, now: float, batch: RequestBatch, *, is_source_connected: bool) -> None:
+        """Handle that no usable replica is left: give the position up, or try all again if the source may recover."""
+        wait_s = min(SOURCE_WAIT_S, (batch.deadline - batch.first_sent) / 2)
+        if not is_source_connected or now >= batch.first_sent + wait_s:
+            self._seen[batch.group] = _NOTHING
+        batch.lagging = frozenset()
+
+
+def _merge(seen: _Seen, latest: _Seen) -> _Seen:
+    """Combine the positions of two replicas."""
+    before = decode_context(seen.position)
+    after = decode_context(latest.position)
+    if descends(after, before):
+        return latest
+    if descends(before, after):
+        return seen
+    return _Seen(encode_context(joined(before, after)), "")

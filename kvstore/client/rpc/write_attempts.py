@@ -8,12 +8,11 @@ from math import inf
 from typing import Final
 
 from kvstore.client.rpc.request_batch import RequestBatch
-from kvstore.client.rpc.seen_positions import SLOW_WRITE_S
 
 ATTEMPT_S_MIN: Final = 0.1
 ATTEMPT_S_MAX: Final = 5.0
 """Shortest and longest life of a first attempt in seconds. The longest doubles with each attempt that times out."""
-SLOW_S_MIN: Final = SLOW_WRITE_S
+SLOW_S_MIN: Final = 0.1
 SLOW_FACTOR: Final = 4
 """A write is slow if it takes this many seconds, and this many times as long as usual at its node."""
 SLOW_RUN_S: Final = 0.5

@@ -223,6 +223,8 @@ class Feeds:
             watched = self._watched[feed_id] = self._watched.pop(feed_id)  # moves it to the end of the line
             if partition_of(feed_id.partition) is not watched.feed.partition:
                 self._fail(out, watched, NotReady("the partition is not on this node any more"))
+            if isinstance(watched.feed, VectorFeed) and self._liveness.substitutes_in_stall(watched.replicas):
+                self._answer_all(out, watched, self._empty_answer(watched))  # the next polls are forwarded
             self._notify_if_cut_off(out, watched)
             if now - watched.requested_at > DECODED_KEPT_MS:
                 watched.feed.decoded.clear()

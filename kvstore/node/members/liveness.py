@@ -9,6 +9,7 @@ heartbeat has the *position* of its sender's disk, which counts its writes, and 
 that the sender knows. A node ignores a peer whose disk is behind the last known position (`storage/rollback.py`).
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
@@ -281,6 +282,18 @@ class Liveness:
         """Return how likely a peer has failed if that is enough to prefer others, else 0."""
         level = self.suspicion(peer, now)
         return level if level >= SLOW_PHI else 0.0
+
+    def longest_round_trip_ms(self, nodes: Iterable[NodeId]) -> int:
+        return max((self.peers[node].round_trip.ms for node in nodes if self.is_up(node)), default=0)
+
+    def has_stalled(self, peer: NodeId) -> bool:
+        return self.peers[peer].disk_condition is DiskCondition.STALLED
+
+    def substitutes_in_stall(self, replicas: Iterable[NodeId]) -> tuple[NodeId, ...]:
+        """Return the replicas that should serve instead of this node: none, unless its disk has stalled."""
+        if self.disk_condition is not DiskCondition.STALLED:
+            return ()
+        return tuple(node for node in replicas if self.is_up(node) and not self.has_stalled(node))
 
     def peers_with_other_leader_zone(self) -> list[NodeId]:
         return [name for name in self._peers_up() if self.peers[name].leader_zone not in (None, self.leader_zone)]

@@ -36,7 +36,7 @@ from kvstore.core.errors import Corruption, KvError
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
-from kvstore.core.session_token import decode_position
+from kvstore.core.session_token import BRIEF_WAIT, decode_position
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.causal.causal_partition import CausalPartition, PartitionServices
 from kvstore.node.causal.reader_view import page_limits
@@ -45,7 +45,7 @@ from kvstore.node.multileader import late_joiners, offline_leaders
 from kvstore.node.multileader.consistency import check_read_level, required_disks
 from kvstore.node.multileader.kept_log import KeptLogReader
 from kvstore.node.multileader.replica_change import observe_clocks, progress_of
-from kvstore.node.multileader.session_waits import SessionWaits, decode_seen
+from kvstore.node.multileader.session_waits import SessionWaits, brief_wait_ms, decode_seen
 from kvstore.node.multileader.state import MultileaderState, open_log
 from kvstore.node.multileader.why_not_gc import explain_tombstone
 from kvstore.node.requests.messages import Answer as NodeAnswer
@@ -386,7 +386,10 @@ class MultileaderPartition(CausalPartition):
         after = decode_seen(request.after, self.replica.actor, self.replica.counter)
         if descends(self.replica.vector, after):
             return False
-        times_out_at = Millis(out.now.monotonic + self.replica.settings.context_timeout_ms)
+        wait_ms: int = self.replica.settings.context_timeout_ms
+        if request.after.startswith(BRIEF_WAIT):
+            wait_ms = brief_wait_ms(self._liveness.longest_round_trip_ms(self.voters), deadline - out.now.monotonic)
+        times_out_at = Millis(out.now.monotonic + wait_ms)
         self.session_waits.add(handle, after, min(deadline, times_out_at), serve)
         self.step_replica(out, CommitsAwaited())
         return True

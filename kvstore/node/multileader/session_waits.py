@@ -6,14 +6,17 @@ does not include that one, the partition adds the request here, and calls `on_ap
 """
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvstore.core.causality import Context, descends
 from kvstore.core.errors import InvalidRequest, KvError, NotReady
 from kvstore.core.ids import Millis
-from kvstore.core.session_token import UNKNOWN_WRITES, decode_position
+from kvstore.core.session_token import BRIEF_WAIT, UNKNOWN_WRITES, decode_position
 from kvstore.node.requests.messages import Failure
 from kvstore.node.step_output import StepOutput
+
+BRIEF_WAIT_MS: Final = 50
+"""How long a request without a session waits, besides the round trip to the farthest leader."""
 
 
 class DeferredRequest(NamedTuple):
@@ -59,7 +62,7 @@ class SessionWaits:
         late = [each for each in self._requests if each.until <= now]
         self._requests = [each for each in self._requests if each.until > now]
         for each in late:
-            out.reply(each.handle, Failure.of(NotReady(why)))
+            out.reply(each.handle, Failure.of(NotReady(why, lagging=True)))
 
     def pop_handles(self) -> list[int]:
         """Remove all requests. Return their handles."""
@@ -68,12 +71,17 @@ class SessionWaits:
         return handles
 
 
+def brief_wait_ms(round_trip_ms: int, left_ms: int) -> int:
+    """Return how long a request without a session waits. Its client must have time left to try the other leaders."""
+    return min(BRIEF_WAIT_MS + round_trip_ms, left_ms // 4)
+
+
 def decode_seen(after: bytes, actor: int, counter: int) -> Context:
-    """Return what the client has seen. Raises InvalidRequest if that is more of `actor` than its `counter`.
+    """Return what the client has seen. Raises InvalidRequest if a session has more of `actor` than its `counter`.
 
     Whether other actors have written that much is unknown here: if not, the request times out.
     """
     seen = decode_position(after)
-    if seen.get(actor, 0) > counter:
+    if seen.get(actor, 0) > counter and not after.startswith(BRIEF_WAIT):
         raise InvalidRequest(UNKNOWN_WRITES)
     return seen

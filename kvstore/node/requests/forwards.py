@@ -18,6 +18,7 @@ from kvstore.core.errors import (
     Corruption,
     MergeFunctionMissing,
     NoLeader,
+    NotReady,
     OutcomeUnknown,
     QuorumNotMet,
     QuorumUnreachable,
@@ -151,7 +152,7 @@ class Forwards:
 
     def on_failure(self, now: Millis, peer: NodeId, failure: Failure) -> None:
         """Handle that a peer has answered with an error. The retry of a client then reaches another replica."""
-        if failure.code in REPLICA_ERRORS:
+        if failure.code in REPLICA_ERRORS or (failure.code == NotReady.code and "lagging" in failure.error().facts):
             self._avoided_until[peer] = Millis(now + AVOID_MS)
 
     def avoided_ms(self, peer: NodeId, now: Millis) -> int:

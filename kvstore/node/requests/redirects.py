@@ -65,35 +65,44 @@ class Redirects:
         return None
 
     def preferred_replica(self, out: StepOutput, replicas: tuple[NodeId, ...]) -> NodeId | None:
-        """Return a replica that is up, preferably one without recent errors, then a fast one, then a near one.
-
-        It leads, or knows the leader.
+        """Return a replica that is up, preferably one whose disk works, then one without recent errors, then a fast
+        one, then a near one. It leads, or knows the leader.
         """
         nodes = self._replicas.ring.nodes if self._replicas.ring is not None else {}
         zone = self._config.node.zone
 
-        def distance(peer: NodeId) -> tuple[int, float, int, bool]:
+        def distance(peer: NodeId) -> tuple[bool, int, float, int, bool]:
             now = out.now.monotonic
             is_far = peer not in nodes or nodes[peer].zone != zone
             round_trip_ms = self._liveness.peers[peer].round_trip.ms
-            return self._forwards.avoided_ms(peer, now), self._liveness.slowness(peer, now), round_trip_ms, is_far
+            avoided_ms = self._forwards.avoided_ms(peer, now)
+            return (
+                self._liveness.has_stalled(peer),
+                avoided_ms,
+                self._liveness.slowness(peer, now),
+                round_trip_ms,
+                is_far,
+            )
 
         return min((peer for peer in replicas if self._liveness.is_up(peer)), key=distance, default=None)
 
     def forward_if_recovering(self, out: StepOutput, handle: int, request: Request, partition: CausalReplica) -> bool:
-        """Forward a request if this node's multileader replica recovers, arrives or leaves, and another leader is up.
-
-        The same holds for a leaderless replica that coordinates no requests.
-        """
-        if isinstance(partition, LeaderlessPartition):
-            if partition.replica.is_coordinator or isinstance(request, OutcomeRequest):
-                return False
-        elif partition.replica.is_serving and not partition.replica.is_recovering:
-            return False
-        other = self.preferred_replica(out, tuple(partition.replica.up))
+        """Forward a request if this node's replica should not serve it, and another one is up."""
+        substitutes = self._substitutes(request, partition)
+        other = self.preferred_replica(out, substitutes) if substitutes else None
         if other is not None:
             self._forwards.forward(out, handle, request, other)
         return other is not None
+
+    def _substitutes(self, request: Request, partition: CausalReplica) -> tuple[NodeId, ...]:
+        """Return the replicas that serve a request while this one recovers, arrives, leaves or has a stalled disk."""
+        if isinstance(partition, LeaderlessPartition):
+            is_serving = partition.replica.is_coordinator or isinstance(request, OutcomeRequest)
+        else:
+            is_serving = partition.replica.is_serving and not partition.replica.is_recovering
+        if not is_serving:
+            return tuple(partition.replica.up)
+        return () if isinstance(request, OutcomeRequest) else self._liveness.substitutes_in_stall(partition.voters)
 
     def forward_feed(self, out: StepOutput, handle: int, request: FeedRequest, partition: CausalReplica) -> bool:
         """Forward a poll that this node's multileader replica cannot serve, or whose cursor is older than its log."""

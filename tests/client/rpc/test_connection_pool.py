@@ -1,5 +1,7 @@
 """Calls about the cluster find a node that can answer them."""
 
+import asyncio
+
 import pytest
 
 from kvstore.core.errors import KvError, NotConnected, NotReady, NotYetAvailable, Overloaded
@@ -64,4 +66,25 @@ def test_a_call_that_ends_before_any_welcome_names_the_dialled_addresses(monkeyp
             await db.get("key", timeout=0.5)
 
     monkeypatch.setattr(FakeTransport, "open", lambda *_: None)
+    play(scenario)
+
+
+@pytest.mark.parametrize("reconnects_first", [False, True])
+def test_the_chosen_node_is_found_after_the_nodes_have_exchanged_their_addresses(reconnects_first):
+    async def scenario(cluster, db):
+        async def read_at(name):
+            await db.route_to(node=name)
+            return (await db.read("key", consistency="follower")).receipt.node
+
+        await db.put("key", b"value")
+        assert [await read_at(name) for name in cluster.nodes] == list(cluster.nodes)
+        first, *others = cluster.addresses
+        for node, address in zip(cluster.nodes.values(), [*others, first], strict=True):
+            node.address = address
+            for link in list(node.links):
+                link.disconnect_abruptly(NotConnected("connection reset"))
+        cluster.epoch += 1
+        await asyncio.sleep(5 if reconnects_first else 0)
+        assert [await read_at(name) for name in cluster.nodes] == list(cluster.nodes)
+
     play(scenario)

@@ -57,7 +57,7 @@ def test_a_client_reads_its_writes_while_it_moves_to_a_leader_that_lags():
     with SimCluster(mode="multileader") as cluster:
         cluster.set_distance(round_trip_ms=60)
         cluster.inject(Weather(NetworkFaults(delay_us_min=200_000, delay_us_max=200_000), (("n2", "n1"), ("n3", "n1"))))
-        cluster.sleep(2)  # until all leaders of the new keyspace serve
+        cluster.sleep(6)  # until the leaders serve, and have measured their new round trips
         moves = 0
         for client in range(6):
             db = cluster.client(near=1, zone=None)

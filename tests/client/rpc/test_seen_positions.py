@@ -1,0 +1,91 @@
+"""A multileader client without a session stays with the replicas that have what it has seen."""
+
+import pytest
+
+from kvstore.sim.faults import NetworkFaults, Weather
+from kvstore.testing import SimCluster
+
+
+def client_of(cluster, node, **options):
+    """Return a client that prefers a node, and reaches all of them during a network partition."""
+    return cluster.client(zone=cluster.zone_of(node), **options)
+
+
+def count(cluster, db, times):
+    for _ in range(times):
+        db.put("total", b"%d" % (int(db.get("total") or 0) + 1))
+        cluster.sleep(0.1)
+
+
+@pytest.fixture
+def cluster():
+    with SimCluster(mode="multileader", conflicts="lww", partitions=1) as cluster:
+        cluster.sleep(1)
+        yield cluster
+
+
+@pytest.mark.parametrize("timeout", [0.5, 5])
+@pytest.mark.detects("reads-wait-for-slow-writes")
+def test_a_client_returns_to_a_restarted_leader_when_that_has_caught_up(cluster, timeout):
+    db = client_of(cluster, 1, timeout=timeout)
+    cluster.inject(Weather(NetworkFaults(delay_us_min=20_000, delay_us_max=20_000, bytes_per_s=2_000_000)))
+    cluster.stop(1)
+    for number in range(60):
+        db.put(f"photo:{number}", bytes(50_000))
+    count(cluster, db, 30)
+    cluster.start(1, wait=False)
+    count(cluster, db, 100)
+    last = db.read("total")
+    assert (last.value, last.receipt.node) == (b"130", "n1")
+
+
+@pytest.mark.detects("reads-wait-for-slow-writes")
+def test_reads_follow_the_writes_that_a_cut_off_leader_refuses(cluster):
+    db = client_of(cluster, 1, write=2)
+    db.put_many({f"key:{number}": b"v" for number in range(20)})
+    cluster.partition([1], [2, 3])
+    cluster.sleep(3)
+    began = cluster.now
+    for number in range(20):
+        db.delete(f"key:{number}")
+        assert db.get(f"key:{number}") is None
+    assert cluster.now - began < 0.5
+    assert not list(db.scan())
+    count(cluster, db, 30)
+    assert db.get("total") == b"30"
+
+
+@pytest.mark.parametrize("stale", ["n2", "n3"])
+def test_after_a_crash_a_client_finds_the_leader_that_has_its_write(cluster, stale):
+    db = client_of(cluster, 1)
+    cluster.partition([stale], {*cluster.nodes} - {stale})
+    db.put("key", b"new", write=2)
+    cluster.kill(1)
+    assert db.get("key") == b"new"
+
+
+@pytest.mark.parametrize(("fault", "seconds_max"), [("kill", 0.3), ("pause", 2.5)])
+def test_a_client_continues_without_a_write_that_no_reachable_leader_has(cluster, fault, seconds_max):
+    db = client_of(cluster, 1)
+    cluster.partition([1], [2, 3])
+    db.put("key", b"only at n1")
+    getattr(cluster, fault)(1)
+    began = cluster.now
+    assert [db.get("key") for _ in range(10)] == [None] * 10
+    assert cluster.now - began < seconds_max
+
+
+def test_a_short_silence_does_not_move_a_client_to_a_leader_without_its_write(cluster):
+    db = client_of(cluster, 1)
+    cluster.partition([1], [2, 3])
+    db.put("key", b"only at n1")
+    cluster.slow(1, 300)
+    assert db.get("key") == b"only at n1"
+
+
+def test_a_program_can_choose_a_leader_without_its_write(cluster):
+    db = client_of(cluster, 1)
+    cluster.partition([1], [2, 3])
+    db.put("key", b"only at n1")
+    db.route_to(zone=cluster.zone_of(2))
+    assert db.get("key") is None
