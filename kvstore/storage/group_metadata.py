@@ -1,7 +1,7 @@
 """Metadata of a group on this node: the data id of its state, the start of its log, and a snapshot being received.
 
     row g(group) := record(msgpack [data_id, [term, index], voter_status, staging, [term, index], cursor, disk, joined,
-                                    configuration, missing_keys, collected_stamp, stop_mark])
+                                    configuration, missing_keys, collected_stamp, stop_mark, retained_log])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
 at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete snapshot
@@ -145,6 +145,14 @@ class StopMark(NamedTuple):
     """The nodes that confirm the next start, with their incarnations."""
 
 
+class LogSegment(NamedTuple):
+    """Consecutive log entries from one start of a leaderless replica (`node/leaderless/retained_log.py`)."""
+
+    log_id: int
+    last: int
+    size_bytes: int
+
+
 class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     """The metadata that a node needs before it reads a group's log: the state `data` contains the entries up to
     `log_start`.
@@ -171,6 +179,8 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     collected_stamp: int = 0
     """Multileader mode: the largest stamp of a collected tombstone (`replication/multileader/kept_log.py`)."""
     stop_mark: StopMark | None = None
+    retained_log: tuple[LogSegment, ...] = ()
+    """Leaderless mode: the entries that are kept for watches. They may begin before `log_start`."""
 
     @property
     def is_recovering(self) -> bool:
@@ -197,6 +207,9 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
 
     def with_stop_mark(self, mark: StopMark | None) -> "GroupMetadata":
         return msgspec.structs.replace(self, stop_mark=mark)
+
+    def with_retained_log(self, segments: tuple[LogSegment, ...]) -> "GroupMetadata":
+        return msgspec.structs.replace(self, retained_log=segments)
 
     def with_log_start(self, log_start: LogPosition) -> "GroupMetadata":
         return msgspec.structs.replace(self, log_start=log_start)

@@ -388,6 +388,11 @@ class LeaderlessConfig(Section):
     """Keys that a node lists or repairs per second."""
     exchange_bytes_per_s: Annotated[int, Meta(ge=KIB, le=16 * GIB)] = 8 * MIB
     """Bytes that a node lists or repairs per second."""
+    log_bytes_max: Annotated[int, Meta(ge=KIB, le=16 * GIB)] = 16 * MIB
+    """Log that each partition keeps for cursors, from its first watch on.
+
+    Writes of the last minute, and those that running watches and backups still read, are kept up to eight times this.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
