@@ -21,6 +21,7 @@ vectors.py                vectors of floats, and their sums
 format_levels.py          which rows and log entries a cluster may write
 log_entries.py            Raft's persistent records: entries, their payload, hard state
 change_feed.py            changes for watches, cursors, and the replicas that a watch reads from
+nesting.py                decodes logged batches whose surplus fields are nested deeply
 checksummed.py            the envelope of everything that is written to disk
 ranges.py                 key ranges
 page_merger.py            merges the pages of partitions for a scan

@@ -1,7 +1,7 @@
 """Commands that clients send to a partition's log, and their encoding.
 
-A client encodes a batch once; the same bytes are sent to the leader, appended to its log, sent to the followers and
-appended to theirs. The encoding is MessagePack, each struct an array of its fields in order (`msgspec`, `array_like`).
+The leader checks a client's batch and encodes it anew, without unknown fields. These bytes are appended to the logs of
+all replicas. The encoding is MessagePack, each struct an array of its fields in order (`msgspec`, `array_like`).
 New fields are added at the end and have defaults, so that older bytes still decode.
 
     WriteBatch   := CommandBatch | PutBatch                       the first element of the array is the tag
@@ -38,6 +38,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.limits import KEY_BYTES_MAX, TTL_MS_MAX
+from kvstore.core.nesting import decode_at_any_depth
 
 SEQUENCE_MAX: Final = (1 << 64) - 1
 EDITS_LEVEL: Final = 2
@@ -227,7 +228,7 @@ WriteBatch = CommandBatch | PutBatch
 
 
 class EntryPayload(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The content of one log entry of a partition: the first stamp, and the batches as the clients encoded them."""
+    """The content of one log entry of a partition: the first stamp, and the encoded batches."""
 
     first_stamp: int
     batches: list[bytes]
@@ -354,7 +355,7 @@ def edits_unavailable(mode: str = "leader") -> InvalidRequest:
 def decode_batch(data: bytes) -> WriteBatch:
     """Decode a batch of writes. Raises MalformedFrame."""
     try:
-        return _BATCHES.decode(data)
+        return decode_at_any_depth(_BATCHES, data)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise MalformedFrame(f"not a command batch: {error}") from error
 
@@ -404,7 +405,7 @@ def check_command(command: Command, value_bytes_max: int) -> None:
     if not 0 <= command.kind <= _PUT_UNTIL or command.condition not in ((0,) if command.kind == _EDIT else (0, 1, 2)):
         raise InvalidRequest(f"command kind {command.kind} with condition {command.condition} does not exist")
     if command.kind == _UPDATE:
-        updates.decode(command.value)
+        updates.check_encoded(command.value)
     is_too_long = command.ttl_ms > TTL_MS_MAX and command.kind != _PUT_UNTIL
     if command.ttl_ms < 0 or is_too_long or (command.ttl_ms and command.kind in (_DELETE, _UPDATE)):
         raise InvalidRequest(

@@ -44,6 +44,7 @@ from kvstore.core.errors import InvalidRequest, KeyTooLarge, MalformedFrame, Ver
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.core.nesting import decode_at_any_depth
 from kvstore.core.ranges import KeyRange
 
 T = TypeVar("T")
@@ -290,14 +291,14 @@ def decode_any(data: bytes) -> AnyBatch:
     """Decode a batch of any kind. Raises MalformedFrame."""
     try:
         return _BATCHES.decode(data)
-    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise MalformedFrame(f"not a command batch: {error}") from error
 
 
 def _decode(decoder: "msgspec.msgpack.Decoder[T]", data: bytes, what: str) -> T:
     try:
         return decoder.decode(data)
-    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise MalformedFrame(f"not {what}: {error}") from error
 
 
@@ -348,7 +349,7 @@ def check_operation(client: int, sequence: int) -> None:
 def decode_logged(data: bytes) -> LogBatch:
     """Decode a batch of a log entry whose checksum was verified. Raises VersionSkew."""
     try:
-        return _LOGGED.decode(data)
+        return decode_at_any_depth(_LOGGED, data)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise VersionSkew.of_entry(error) from error
 

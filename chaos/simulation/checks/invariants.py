@@ -34,7 +34,7 @@ from chaos.simulation.checks.spanning import by_partition, by_transaction
 from chaos.simulation.checks.split_invariants import check_sealed_copies
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
 from kvstore.core.commands import Status, decode_results
-from kvstore.core.errors import Corruption
+from kvstore.core.errors import Corruption, RequestFailed
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import (
@@ -57,6 +57,7 @@ from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.requests.messages import (
     Acks,
     Answer,
+    Failure,
     FeedFound,
     FeedRequest,
     Found,
@@ -165,6 +166,9 @@ class Invariants:
         self.losses.observe(machine)
         if machine.node.damage and not machine.flipped_rows:
             raise Violation("no damage on an intact disk", f"{machine.name}: {machine.node.damage[0]}")
+        for _, answer in effects.replies:
+            if isinstance(answer, Failure) and answer.code == RequestFailed.code:
+                raise Violation("no request meets an unexpected exception", f"{machine.name}: {answer.message}")
         if effects.set_aside:
             raise Violation("no committed write is lost", f"{machine.name} sets {effects.set_aside[0].path} aside")
         if stepped := machine.node.replicas.stepped:

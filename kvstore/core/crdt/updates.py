@@ -13,6 +13,7 @@ import msgspec
 
 from kvstore.core.errors import InvalidRequest, ValueTooLarge
 from kvstore.core.limits import ELEMENT_BYTES_MAX, KEY_BYTES_MAX
+from kvstore.core.nesting import decode_at_any_depth
 
 DEPTH_MAX: Final = 16
 """Largest depth of nested maps."""
@@ -99,8 +100,13 @@ class Update(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return self.type != Type.COUNTER
 
 
+class _ClientUpdate(Update, frozen=True, forbid_unknown_fields=True):
+    """Its bytes enter a log as they are, so they may have nothing that was not checked."""
+
+
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(Update)
+_CLIENT_DECODER = msgspec.msgpack.Decoder(_ClientUpdate)
 
 encode: Final = _ENCODER.encode
 
@@ -108,11 +114,19 @@ encode: Final = _ENCODER.encode
 def decode(data: bytes) -> Update:
     """Decode and check an update. Raises InvalidRequest or ValueTooLarge."""
     try:
-        update = _DECODER.decode(data)
+        update = decode_at_any_depth(_DECODER, data)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise InvalidRequest(f"not a CRDT update: {error}") from error
     check(update)
     return update
+
+
+def check_encoded(data: bytes) -> None:
+    """Check an update that a client has sent. Raises InvalidRequest or ValueTooLarge."""
+    try:
+        check(_CLIENT_DECODER.decode(data))
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise InvalidRequest(f"not a CRDT update: {error}") from error
 
 
 def check(update: Update) -> None:

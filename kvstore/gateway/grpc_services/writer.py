@@ -16,8 +16,10 @@ from kvstore.core.ids import ClientId, OperationId
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.retry import WriteAttempts, retry
 from kvstore.node.requests.messages import Answer, Failure, WriteRequest, Written
+from kvstore.server.access.audit import client_address
 from kvstore.server.grpc_api.admission import current_call
 from kvstore.server.grpc_api.errors import remaining_ms, write_error
+from kvstore.server.monitoring.failed_requests import log_failure
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import encode_receipt
@@ -60,6 +62,7 @@ class Writer:
         runtime.metrics.request_seconds.labels("write").observe(time.perf_counter() - arrived)
         if isinstance(answer, Failure):
             runtime.metrics.errors.labels("write", answer.code).inc()
+            log_failure("write", answer, client_address.get())
             raise write_error(answer, repeatable=repeatable and not once)
         assert isinstance(answer, Written), f"{answer} is no answer to a write"
         return decode_results(answer.results)[0], encode_receipt(answer.receipt)

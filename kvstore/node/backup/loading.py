@@ -20,6 +20,7 @@ from kvstore.core.crdt.state import merge_states
 from kvstore.core.crdt.updates import INTEGER_MAX, Type
 from kvstore.core.errors import WrongMode
 from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.request_failures import before_any_change
 from kvstore.node.causal.client_records import ROWS, decode_rows
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -37,7 +38,8 @@ def load(out: StepOutput, partition: AnyPartition, place: Place, rows: bytes) ->
         raise WrongMode(f"{place.keyspace.name} is in leader mode, where puts restore the rows")
     partition.check_not_fenced()
     merges = place.keyspace.settings.merges
-    decoded = decode_rows(rows, merges=merges)
+    with before_any_change:
+        decoded = decode_rows(rows, merges=merges)
     check_partition(list(decoded), place)
     if isinstance(partition, MultileaderPartition):
         _write_anew(out, partition, decoded, merges=merges)

@@ -16,7 +16,7 @@ from kvstore.core import causality
 from kvstore.core.causality import Sibling, Versions
 from kvstore.core.commands import check_key
 from kvstore.core.crdt import deltas
-from kvstore.core.crdt.state import merge_states
+from kvstore.core.crdt.validation import checked_state
 from kvstore.core.errors import Corruption, InvalidRequest
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.ids import CLIENT_ID_MAX
@@ -42,8 +42,8 @@ def checked_record(key: bytes, record: bytes, *, merges: bool) -> Versions:
     versions = causality.decode(record)
     for sibling in versions.siblings:
         _check_sibling(sibling)
-    if merges:
-        merge_states(versions)
+        if merges and sibling.value is not None:
+            checked_state(sibling.value)
     return versions
 
 

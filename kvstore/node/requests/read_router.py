@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.request_failures import before_any_change
 from kvstore.node.feeds.first_readers import FirstReaders, lacks_retention
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
@@ -64,7 +65,8 @@ class ReadRouter:
 
     def read(self, out: StepOutput, handle: int, request: AnyRead, forwarded: bool) -> None:
         place = self._replicas.place_of(request.group)
-        check_read(request, place)
+        with before_any_change:
+            check_read(request, place)
         partition = self._replicas.partition(request.group)
         if partition is None:
             self._redirects.to_leader(out, handle, request, self._redirects.find_replica(out, place), forwarded)

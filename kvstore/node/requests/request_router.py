@@ -9,6 +9,7 @@ from collections.abc import Iterable
 
 from kvstore.core.errors import KvError
 from kvstore.core.ids import Millis, NodeId
+from kvstore.core.request_failures import request_error
 from kvstore.node.effects import ClientRequest, Forward, ForwardReply, PeerMessage
 from kvstore.node.requests.admin_router import AdminRouter
 from kvstore.node.requests.answers import Answers
@@ -33,7 +34,7 @@ from kvstore.node.step_output import StepOutput
 
 
 class RequestRouter:
-    """Turns every KvError on the way into the answer to its request."""
+    """Answers a request with any KvError on its way. Other exceptions end the node (`core/request_failures.py`)."""
 
     def __init__(
         self,
@@ -59,8 +60,8 @@ class RequestRouter:
             self._open_requests.admit(
                 event.handle, event.request, event.deadline, out.now.monotonic, forwarded=forwarded
             )
-        except KvError as error:
-            self._answers.refuse(out, event.handle, Failure.of(error))
+        except Exception as error:  # nothing has changed yet
+            self._answers.refuse(out, event.handle, Failure.of(request_error(error)))
         else:
             self._route(out, event.handle, event.request, forwarded)
 

@@ -13,7 +13,8 @@ from collections.abc import Callable
 
 from kvstore.core.commands import Command, Condition, Kind, WriteBatch, check_client, check_key, edits_unavailable
 from kvstore.core.crdt import updates
-from kvstore.core.crdt.state import decode
+from kvstore.core.crdt.state import MAGIC
+from kvstore.core.crdt.validation import checked_state
 from kvstore.core.errors import Corruption, InvalidRequest, KeyTooLarge, WrongMode, WrongPartition, WrongType
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.text_format import quoted
@@ -218,10 +219,14 @@ def _is_crdt_state(command: Command, types: tuple[updates.Type, ...]) -> bool:
         raise InvalidRequest(
             "CRDTs do not expire here: put values with a ttl into a keyspace with a leader", key=command.key
         )
-    try:
-        return all(kind in types for kind in decode(command.value).types)
-    except Corruption:
+    if not command.value.startswith(MAGIC):
         return False
+    try:
+        return all(kind in types for kind in checked_state(command.value).types)
+    except Corruption as error:
+        raise WrongType(
+            f"the value of {quoted(command.key)} is {error}; nothing was written: export it again", key=command.key
+        ) from error
 
 
 def _is_snapshot_page_on_follower(request: ReadRequest | PageRequest) -> bool:

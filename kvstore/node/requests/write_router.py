@@ -13,9 +13,10 @@ from itertools import chain
 
 import msgspec
 
-from kvstore.core.commands import PutBatch
+from kvstore.core.commands import PutBatch, encode
 from kvstore.core.errors import ClockTooFarAhead, TransactionConflict
 from kvstore.core.ids import GroupId, Index, KeyspaceId
+from kvstore.core.request_failures import before_any_change
 from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, Release
 from kvstore.node.causal.clock_refusals import ClockRefusals
 from kvstore.node.leader.group.shared_group import SharedGroup
@@ -78,11 +79,12 @@ class WriteRouter:
                 out, handle, request, leader or self._redirects.find_replica(out, place), forwarded
             )
             return
-        if place.keyspace.settings.ttl_ms:
-            request = with_default_ttl(request, place.keyspace.settings.ttl_ms)
-        batch = check_write(request, place, self._write_admission.check_write)
-        if type(batch) is not PutBatch:
-            check_edits(batch, self._replicas.metadata.level)
+        with before_any_change:
+            if place.keyspace.settings.ttl_ms:
+                request = with_default_ttl(request, place.keyspace.settings.ttl_ms)
+            batch = check_write(request, place, self._write_admission.check_write)
+            if type(batch) is not PutBatch:
+                check_edits(batch, self._replicas.metadata.level)
         if isinstance(batch, CommitBatch):
             assert isinstance(partition, LeaderPartition), "`check_write` refuses transactions in this mode"
             self._commit_all(out, handle, request, partition, batch)
@@ -134,7 +136,7 @@ class WriteRouter:
             return
         partition.release(out, TransactionId(batch.client, batch.sequence))
         self._replicas.touch_partition(partition.group)
-        out.reply(handle, Written(msgspec.msgpack.encode([]), partition.receipt()))
+        out.reply(handle, Written(encode([]), partition.receipt()))
 
     def _commit_together(self, out: StepOutput, handle: int, partition: LeaderPartition, commit: CommitRequest) -> bool:
         """Let one log entry decide a transaction, if the group of its first partition carries all others, too.
@@ -151,11 +153,12 @@ class WriteRouter:
         if any(each.waits_for_all_replicas for each in partitions.values()):
             return False  # the coordinator waits for each log
         self._clock_guard.check()
-        shares = {GroupId(number): share for number, share in Coordinator.of(partition.group, commit).shares.items()}
-        for number, share in shares.items():
-            place = self._replicas.place_of(number)
-            check_transaction(share, place, len(msgspec.msgpack.encode(share)), self._write_admission.check_write)
-            shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)
+        with before_any_change:
+            shares = {GroupId(number): each for number, each in Coordinator.of(partition.group, commit).shares.items()}
+            for number, share in shares.items():
+                place = self._replicas.place_of(number)
+                check_transaction(share, place, len(encode(share)), self._write_admission.check_write)
+                shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)
         try:
             group.joints.add(JointCommit.of_one(out, handle, shares, partitions))
         except TransactionConflict:

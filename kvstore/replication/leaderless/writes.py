@@ -43,6 +43,7 @@ from kvstore.core.dropped_values import DroppedValue, dropped_by_merge, keep_new
 from kvstore.core.errors import Corruption, KvError, QuorumNotMet
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Instant, Millis
+from kvstore.core.request_failures import before_any_change
 from kvstore.placement.hashing import digests_of_change
 from kvstore.replication.leaderless.configuration import copies_in_both, count_among, second_quorum
 from kvstore.replication.leaderless.crdt_updates import check_contexts, replacement_for
@@ -314,7 +315,8 @@ def _execute(
             replica.early_writes.add(replica, request, missing, out)
             return None
         _advance_clock(replica, known)
-        decisions = decide_batch(replica, now, request, proposals, partial(_resolve, replica.settings))
+        with before_any_change:
+            decisions = decide_batch(replica, now, request, proposals, partial(_resolve, replica.settings))
     except Corruption as error:
         for command in commands:
             replica.known_or_unknown(command.key)

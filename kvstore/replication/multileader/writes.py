@@ -34,6 +34,7 @@ from kvstore.core.errors import Corruption, KvError, NotReady, QuorumNotMet, Wro
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Instant, Millis
 from kvstore.core.merge_functions.merger import Merger
+from kvstore.core.request_failures import before_any_change
 from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, SIBLINGS, ProposedWrite, encode_record
 from kvstore.replication.multileader.effects import Effects, Refused, WriteDone, WriteRequested
@@ -211,7 +212,8 @@ class OpenWrites:
         known = [replica.table.known(command.key) for command in request.rows]
         proposals = list(map(Proposal, request.rows, contexts, known))
         stamp_min = replica.tombstone_collector.stamp_min
-        decisions = decide_batch(replica, now, request, proposals, partial(_resolve, replica), stamp_min)
+        with before_any_change:
+            decisions = decide_batch(replica, now, request, proposals, partial(_resolve, replica), stamp_min)
         counter = replica.counter
         for command, decision in zip(request.rows, decisions, strict=True):
             _apply(replica, command.key, decision)

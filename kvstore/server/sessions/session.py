@@ -29,6 +29,7 @@ from kvstore.core.errors import (
     WrongCluster,
     WrongTimeline,
 )
+from kvstore.core.request_failures import request_error
 from kvstore.core.rights import NO_RIGHTS
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import RequestsAbandoned
@@ -39,6 +40,7 @@ from kvstore.server.access.audit import client_address
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
 from kvstore.server.access.views import restrict_ring, visible_keyspaces
+from kvstore.server.monitoring.failed_requests import log_failure
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_failure, put_reply, reply_size
 from kvstore.wire.rings import RingFeed
@@ -209,8 +211,8 @@ class ServerSession:
                 handle = guard.submit(self._caller, decoded, deadline_ms - int((now - arrived) * 1000), reply)
                 if type(decoded) is ReadRequest and decoded.lock:
                     self._lock_requests[call.id] = handle
-            except KvError as error:
-                reply(Failure.of(error))
+            except Exception as error:  # the node has not received the call
+                reply(Failure.of(request_error(error)))
                 self._runtime.submit()  # replies leave after a step
 
     def _on_turn(self) -> None:
@@ -289,6 +291,7 @@ class ServerSession:
             )
         if isinstance(answer, Failure) and kind != PING:
             runtime.metrics.errors.labels(kind, answer.code).inc()
+            log_failure(kind, answer, self._address)
         latency = self._latencies.get(kind)
         if latency is not None:
             latency.observe(perf_counter() - arrived)

@@ -115,7 +115,7 @@ class LeaderPartition(LeaderPartitionReads):
 
         Raises ClockTooFarAhead, OperationExpired, TransactionConflict or WrongPartition.
         """
-        data = request.commands
+        data = encode(batch)  # the bytes of the client may have further fields, which were not checked
         acks = request.acks or self._default_acks
         if request.spans:  # its result is known only when it is applied
             assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses others"

@@ -29,6 +29,7 @@ from kvstore.core.errors import Corruption, InvalidRequest, KvError, NoLeader, N
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.ranges import KeySet
+from kvstore.core.request_failures import before_any_change
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import LockRequest, decode_lock_request
 from kvstore.node.leader.serving.admission import Admission
@@ -402,7 +403,9 @@ class LeaderPartitionReads:
         try:
             if not self._has_applied(request):  # the leader is confirmed, so no replica has more
                 raise InvalidRequest(UNKNOWN_WRITES)
-            if (answer := build_answer(out, state, request, receipt, wall)) is None:
+            with before_any_change:
+                answer = build_answer(out, state, request, receipt, wall)
+            if answer is None:
                 self._block_read(handle, request)
             else:
                 out.reply(handle, answer)

@@ -38,6 +38,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis
+from kvstore.core.request_failures import before_any_change
 from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionForgotten, DecisionQuery
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
@@ -122,7 +123,8 @@ class TransactionCoordinators:
         self, out: StepOutput, handle: int, anchor: LeaderPartition, commit: CommitRequest, deadline: Millis, acks: int
     ) -> None:
         """Run a transaction, and answer when it is decided. Raises MalformedFrame, InvalidRequest or OutcomeUnknown."""
-        coordinator = Coordinator.of(anchor.group, commit)
+        with before_any_change:
+            coordinator = Coordinator.of(anchor.group, commit)
         known = self._running.get(coordinator.id)
         if known is not None and known.coordinator.is_resumed and (acks == Acks.ALL or anchor.waits_for_all_replicas):
             raise OutcomeUnknown("the transaction is committed, but not known to be on all replicas")

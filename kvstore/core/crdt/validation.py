@@ -1,0 +1,46 @@
+"""Checks a whole CRDT that a client brings, as in an import: it must be a state that updates can produce.
+
+`state.decode` checks only the form, because it runs for every stored value. Merges rely on more.
+"""
+
+from math import isfinite
+from typing import Final
+
+from kvstore.core.causality import Context
+from kvstore.core.crdt.data_types import Leaf
+from kvstore.core.crdt.maps import Fields
+from kvstore.core.crdt.state import State, decode
+from kvstore.core.crdt.updates import Type
+from kvstore.core.errors import Corruption
+
+ACTOR_MAX: Final = 1 << 63
+"""A context has some actors as negative numbers."""
+
+
+def checked_state(data: bytes) -> State:
+    """Decode and check a state. Raises Corruption."""
+    state = decode(data)
+    if not all(0 < actor <= ACTOR_MAX for actor in state.seen):
+        raise Corruption("a damaged CRDT: the number of a writer is out of range")
+    _check_fields(state.fields, state.seen)
+    return state
+
+
+def _check_fields(fields: Fields, seen: Context) -> None:
+    for kind, store in fields.items():
+        if kind == Type.MAP:
+            for below in store.values():
+                if not below:
+                    raise Corruption("a damaged CRDT: a field of a map has no value")
+                _check_fields(below, seen)
+        else:
+            for leaf in store.values() if kind == Type.SET else [store]:
+                _check_leaf(leaf, seen)
+
+
+def _check_leaf(leaf: Leaf, seen: Context) -> None:
+    for (actor, counter), payload in leaf.items():
+        if not 0 < counter <= seen[actor]:
+            raise Corruption("a damaged CRDT: its context does not cover one of its updates")
+        if isinstance(payload, float) and not isfinite(payload):
+            raise Corruption("a damaged CRDT: a maximum or minimum is no finite number")
