@@ -1,4 +1,8 @@
-"""Range reads: merges pages of keys from R replicas. Also rebuilds a lost disk page by page from the other replicas."""
+"""Range reads: merges pages of keys from R replicas. Also rebuilds a lost disk page by page from the other replicas.
+
+As with reads by key (`reads.py`), a page of several replicas is returned only when R replicas have its records on disk.
+So no later read of a majority is older than a scan of a majority.
+"""
 
 from collections import deque
 from typing import TYPE_CHECKING, Final
@@ -6,8 +10,10 @@ from typing import TYPE_CHECKING, Final
 from kvstore.core.causality import decode, encode, merged, newest_only
 from kvstore.core.errors import Corruption, KvError, QuorumNotMet
 from kvstore.core.ids import Instant, Millis, NodeId
+from kvstore.replication.leaderless.configuration import count_among, second_quorum
 from kvstore.replication.leaderless.effects import Effects, PageDone, PageRequested, Refused
 from kvstore.replication.leaderless.messages import FetchPage, PageFetched, Record
+from kvstore.replication.leaderless.write_acks import ReplicatedRecords
 from kvstore.replication.quorum import majority
 
 if TYPE_CHECKING:
@@ -56,6 +62,49 @@ class PageRead:
         return FetchPage(number, request.start, request.end, request.limit, request.bytes_max)
 
 
+class PageRepair:
+    """A merged page that waits until enough replicas have stored it (see `write_acks.Waiter`)."""
+
+    is_write = False
+
+    def __init__(self, request: PageRequested, answer: PageDone, holders: set[NodeId], second_quorum: int) -> None:
+        """`holders` are the other replicas that had the whole page already."""
+        self.request = request
+        self._answer = answer
+        self._holders = holders
+        self._second_quorum = second_quorum
+
+    def handles(self) -> list[int]:
+        return [self.request.handle]
+
+    def on_progress(
+        self, replica: "LeaderlessReplica", now: Instant, replicated: ReplicatedRecords, out: Effects
+    ) -> bool:
+        """Answer the client if possible. Return whether the request has ended."""
+        handle = self.request.handle
+        if replica.pages.repairs.get(handle) is not self:
+            return True
+        if self.is_stored_on(replica, replicated.stored):
+            out.replies.append((handle, self._answer))
+        elif not self.is_stored_on(replica, replicated.stored | replicated.unacknowledged):
+            names = sorted(self._holders | replicated.stored)
+            error = QuorumNotMet(needed=self._answer.answered, got=len(names), replicas=" ".join(names))
+            out.replies.append((handle, Refused(error)))
+        elif now.monotonic < self.request.deadline:
+            return False
+        del replica.pages.repairs[handle]
+        return True
+
+    def is_stored_on(self, replica: "LeaderlessReplica", stored: set[NodeId]) -> bool:
+        """Return whether the page may be returned if these replicas have acknowledged it."""
+        holders = self._holders | stored
+        return (
+            replica.me in stored
+            and count_among(holders, replica.replicas) >= self._answer.answered
+            and count_among(holders, replica.second_set) >= self._second_quorum
+        )
+
+
 class Pages:
     """All page requests of clients that one coordinator has in progress."""
 
@@ -64,20 +113,24 @@ class Pages:
         self._queued: deque[PageRequested] = deque()
         """They wait for room in the window."""
         self._window = 1
+        self.repairs: dict[int, PageRepair] = {}
+        """By handle."""
 
     def __len__(self) -> int:
-        return len(self._open) + len(self._queued)
+        return len(self._open) + len(self._queued) + len(self.repairs)
 
     def handles(self) -> list[int]:
         """Return the handles of the requests that clients wait for."""
         return [request.handle for request in self._requests()]
 
     def _requests(self) -> list[PageRequested]:
-        return [*(page.request for page in self._open.values()), *self._queued]
+        repaired = (repair.request for repair in self.repairs.values())
+        return [*repaired, *(page.request for page in self._open.values()), *self._queued]
 
     def take_requests(self) -> list[PageRequested]:
         """End all requests without an answer, and return them."""
         requests, self._open, self._queued = self._requests(), {}, deque()
+        self.repairs = {}
         return requests
 
     def on_page_requested(
@@ -116,7 +169,7 @@ class Pages:
         number = replica.next_number()
         self._open[number] = page
         self._send_requests(replica, now, number, page, out)
-        self._finish_if_complete(replica, number, page, out)
+        self._finish_if_complete(replica, now, number, page, out)
 
     def _send_requests(
         self, replica: "LeaderlessReplica", now: Instant, number: int, page: PageRead, out: Effects
@@ -146,7 +199,7 @@ class Pages:
             page.responses[peer] = reply
             size = len(reply.records) + sum([len(record) for _, record in reply.records]) // RECORD_BYTES
             self._window = min(self._window + 1, OPEN_PAGES_MAX, 1 + WINDOW_RECORDS // (1 + size))
-            self._finish_if_complete(replica, reply.id, page, out)
+            self._finish_if_complete(replica, now, reply.id, page, out)
             self._begin_queued(replica, now, out)
 
     def _repeat_if_lost(self, peer: NodeId, probe: int, out: Effects) -> None:
@@ -156,7 +209,9 @@ class Pages:
                 if peer not in page.responses:
                     out.send.append((peer, page.fetch(number)))
 
-    def _finish_if_complete(self, replica: "LeaderlessReplica", number: int, page: PageRead, out: Effects) -> None:
+    def _finish_if_complete(
+        self, replica: "LeaderlessReplica", now: Instant, number: int, page: PageRead, out: Effects
+    ) -> None:
         request = page.request
         answered = page.counts_self + len(page.responses)
         if answered < page.needed:
@@ -167,10 +222,41 @@ class Pages:
             if page.counts_self:
                 parts.append(replica.table.page(request.start, request.end, request.limit, request.bytes_max))
             records, upto = merged_pages(parts, lww=replica.settings.lww)
+            answer = PageDone(records, upto, answered)
+            stores_twice = bool(replica.second_set) and (request.needed != 1 or not replica.peers)
+            if page.needed == 1 and not stores_twice:
+                out.replies.append((request.handle, answer))
+            else:
+                self._repair(replica, now, page, answer, _differing_keys(records, parts), out)
         except Corruption as error:
             out.replies.append((request.handle, Refused(error)))
-            return
-        out.replies.append((request.handle, PageDone(records, upto, answered)))
+
+    def _repair(
+        self,
+        replica: "LeaderlessReplica",
+        now: Instant,
+        page: PageRead,
+        answer: PageDone,
+        keys: set[bytes],
+        out: Effects,
+    ) -> None:
+        """Merge the records of these keys, at which the pages differ. Answer when they are stored. Raise Corruption."""
+        second = second_quorum(replica.configuration, page.request.needed) if answer.records else 0
+        if second:  # the second set may lack any record
+            keys = {key for key, _ in answer.records}
+        repaired: dict[bytes, bytes] = {}
+        holders = set(page.responses)
+        if keys:
+            for reply in page.responses.values():
+                replica.merge([row for row in reply.records if row[0] in keys])
+            repaired = {key: replica.table.record(key) for key in sorted(keys)}
+            holders = {peer for peer in holders if repaired.items() <= set(page.responses[peer].records)}
+            answer = answer._replace(records=[(key, repaired.get(key, record)) for key, record in answer.records])
+        repair = self.repairs[page.request.handle] = PageRepair(page.request, answer, holders, second)
+        targets: tuple[NodeId, ...] = ()
+        if not repair.is_stored_on(replica, {replica.me}):
+            targets = tuple(peer for peer in replica.written_peers if peer not in holders | replica.down)
+        replica.write_replicator.begin(replica, now, list(repaired.items()), targets, repair, out)
 
     def drop_responses(self) -> None:
         """Drop the responses so far; see `QuorumReads.drop_responses`. `tick` repeats the requests."""
@@ -192,6 +278,11 @@ class Pages:
                 page.repeats += 1
                 self._send_requests(replica, now, number, page, out)
         self._begin_queued(replica, now, out)
+
+
+def _differing_keys(records: list[Record], parts: list[tuple[list[Record], bytes]]) -> set[bytes]:
+    """Return the keys of the merged records that one of the pages lacks."""
+    return {key for rows, _ in parts if rows != records for key, _ in set(records).difference(rows)}
 
 
 def merged_pages(parts: list[tuple[list[Record], bytes]], *, lww: bool) -> tuple[list[Record], bytes]:
