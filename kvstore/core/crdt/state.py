@@ -10,7 +10,9 @@ All replication modes call `apply_and_encode` to update a stored value.
 """
 
 from base64 import b64encode
+from bisect import bisect_right
 from collections.abc import Iterable
+from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -130,10 +132,14 @@ _DECODER = msgspec.msgpack.Decoder(tuple[list[tuple[int, int]], msgspec.Raw])
 
 
 LARGE_BYTES: Final = 4 << 10
-RECENT_BYTES_MAX: Final = 1 << 20
-"""A state takes some thirty times as much memory as its bytes."""
+RECENT_BYTES_MAX: Final = 2 << 20
+"""Bytes of all recent values together. A state takes up to thirty times as much memory as its bytes."""
+RECENT_VALUES_MAX: Final = 64
+"""They are searched one by one."""
 _recent: tuple[tuple[bytes, State], ...] = ()
-"""The last two large values that were encoded: the next update of a value begins with what the last one has made."""
+"""The large values that were encoded last: the next update of a value begins with what the last one has made. Threads
+share it, so it is replaced and never changed.
+"""
 
 
 def encode(state: State) -> bytes:
@@ -143,7 +149,9 @@ def encode(state: State) -> bytes:
     actor_indexes = {actor: index for index, (actor, _) in enumerate(seen)}
     data = MAGIC + _ENCODER.encode((seen, pack_fields(state.fields, actor_indexes)))
     if LARGE_BYTES <= len(data) <= RECENT_BYTES_MAX:
-        _recent = ((data, state), *(each for each in _recent if each[0] != data))[:2]
+        values = [(data, state), *(each for each in _recent if each[0] != data)]
+        totals = list(accumulate(len(encoded) for encoded, _ in values))
+        _recent = tuple(values[: min(RECENT_VALUES_MAX, bisect_right(totals, RECENT_BYTES_MAX))])
     return data
 
 

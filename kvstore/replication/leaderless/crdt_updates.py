@@ -13,6 +13,7 @@ from typing import NamedTuple
 from kvstore.core.causality import Context, Versions, descends, joined
 from kvstore.core.commands import Command, Kind
 from kvstore.core.crdt.data_types import Dot
+from kvstore.core.crdt.imports import imported_with_history
 from kvstore.core.crdt.state import (
     EMPTY_EXPIRES,
     Refusal,
@@ -21,8 +22,8 @@ from kvstore.core.crdt.state import (
     decode,
     emptied,
     encode,
+    encode_within_limit,
     merge_states,
-    merged,
 )
 from kvstore.core.errors import InvalidRequest, NotReady
 
@@ -62,7 +63,7 @@ def replacement_for(
     """Return the value after an update, after a delete of what `context` covers, or with a whole value merged in.
 
     A delete leaves a value as well, which is empty except for the context. Otherwise a concurrent update by a
-    coordinator that had not received the delete would restore everything. Raise Corruption.
+    coordinator that had not received the delete would restore everything. Raise InvalidRequest or Corruption.
     """
     state = merge_states(known)
     context = {actor: counter for actor, counter in context.items() if actor > 0}  # the vector part of a dotted context
@@ -71,14 +72,15 @@ def replacement_for(
     if command.kind == _DELETE:
         remaining = emptied(state, dot, seen)
         return ReplacementValue(encode(remaining), everything, EMPTY_EXPIRES if remaining.is_empty else 0)
-    if command.kind == _PUT:
-        both = merged(state, decode(command.value))
-        both = State(joined(both.seen, {dot[0]: dot[1]}), both.fields)
-        return ReplacementValue(encode(both), joined(everything, both.seen), EMPTY_EXPIRES if both.is_empty else 0)
     bytes_before = max(map(len, known.values), default=0)
-    result = apply_and_encode(
-        state, command.value, dot, stamp, bytes_before=bytes_before, bytes_max=bytes_max, seen=seen
-    )
+    if command.kind == _PUT:
+        both = imported_with_history(command.key, state, command.value)
+        everything = joined(everything, both.seen)
+        result = encode_within_limit(State(joined(both.seen, {dot[0]: dot[1]}), both.fields), bytes_before, bytes_max)
+    else:
+        result = apply_and_encode(
+            state, command.value, dot, stamp, bytes_before=bytes_before, bytes_max=bytes_max, seen=seen
+        )
     if isinstance(result, Refusal):
         return result
     return ReplacementValue(result.data, everything, EMPTY_EXPIRES if result.is_empty else 0)

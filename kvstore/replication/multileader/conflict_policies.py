@@ -31,7 +31,6 @@ from kvstore.core.causality import (
     Versions,
     context_for_writer,
     covers,
-    descends,
     encode,
     fully_expired_at,
     joined,
@@ -44,18 +43,16 @@ from kvstore.core.crdt.deltas import (
     changed,
     covering_after,
     covering_context,
-    with_single_dot,
     without,
 )
 from kvstore.core.crdt.deltas import decode as decode_delta
 from kvstore.core.crdt.deltas import encode as encode_delta
-from kvstore.core.crdt.maps import Fields, fields_value, merged_fields
+from kvstore.core.crdt.imports import imported_under_dot
+from kvstore.core.crdt.maps import Fields, merged_fields
 from kvstore.core.crdt.state import EMPTY_STATE, Refusal, State, apply_update, encode_within_limit
 from kvstore.core.crdt.state import decode as decode_state
 from kvstore.core.crdt.state import encode as encode_state
 from kvstore.core.dropped_values import DroppedValue, dropped_by
-from kvstore.core.errors import InvalidRequest
-from kvstore.core.text_format import quoted
 from kvstore.replication.multileader.change_sets import Change
 
 _DELETE: Final = int(Kind.DELETE)
@@ -180,7 +177,7 @@ class MergePolicy:
             after = merged_fields(before, EMPTY_CONTEXT, {}, intent.seen)
         elif command.kind == _PUT:  # an exported value
             applied = {**intent.applied, one.actor: one.counter - 1}
-            after = _with_exported(command.key, before, decode_state(command.value).fields, applied, dot)
+            after = imported_under_dot(command.key, State(applied, before), decode_state(command.value).fields, dot)
         else:
             seen = intent.seen if command.context else known.context
             state = apply_update(State(known.context, before), command.value, dot, one.stamp, seen)
@@ -267,23 +264,6 @@ def applied_part(policy: Policy, versions: Versions, applied: Context) -> Versio
         return build_versions([each for each in versions.siblings if covers(applied, each.dot)])
     fields = _state_in(versions).fields
     return build_crdt_versions(without(fields, merged_fields(fields, EMPTY_CONTEXT, {}, applied)))
-
-
-def _with_exported(key: bytes, before: Fields, exported: Fields, applied: Context, dot: tuple[int, int]) -> Fields:
-    """Merge an exported value with the present one. If there is none, the exported value is written as new.
-
-    What was exported from this partition is still present, or was replaced or removed since. A value from elsewhere is
-    refused unless it is equal: its dots cannot be kept, so a repeated import would add it again.
-    """
-    if not before:
-        return with_single_dot(exported, dot)
-    if descends(applied, covering_context(exported)) or fields_value(exported) == fields_value(before):
-        return before
-    raise InvalidRequest(
-        f"{quoted(key)} has another value, and a multileader keyspace cannot merge it with one that was exported "
-        "elsewhere; nothing was written. Delete the key first, or import into another keyspace",
-        key=key,
-    )
 
 
 def _state_in(known: Versions) -> State:
