@@ -152,14 +152,19 @@ class AsyncBatch(KeyspaceView[V]):
         route = await self._route(deadline)
         way = self._options.write_mode(route.info)
         seen = await self._read_before_deletes(route, deadline) if route.is_causal else {}
+        # Where the last writer wins, the delete of an absent key must still beat the put of a concurrent batch.
+        sends_all = self._atomic and route.info.conflicts == "lww"
+        absent: list[Key] = []
         items, writes, every = [], [], list(self._buffered.values())
         async for some in in_slices(self._runtime, every, deadline):
             for item in some:
                 check_size(route, item.write.key, item.write.value)
                 known = seen.get(item.write.key)
                 if known is not None and known.is_deleted:
-                    self.versions[item.original_key] = None
-                    continue
+                    absent.append(item.original_key)
+                    if not sends_all:
+                        self.versions[item.original_key] = None
+                        continue
                 if item.context is not None and is_newer_than(route, item.context):
                     await self._fetch_latest_ring(deadline)
                 write = item.write
@@ -176,6 +181,7 @@ class AsyncBatch(KeyspaceView[V]):
         if writes:
             ended = await Bulk(self._runtime, route, deadline).write(WriteColumns.of(writes), way, atomic=self._atomic)
             self._store_outcomes(items, ended)
+            self.versions.update(dict.fromkeys(absent))
 
     async def _read_before_deletes(self, route: Route, deadline: float) -> dict[bytes, Versions]:
         """Read the keys that are deleted unconditionally, to get the contexts for these deletes."""
