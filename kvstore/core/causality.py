@@ -25,7 +25,8 @@ replaced before the other arrives: `replication/leaderless/record_store.py`.) A 
 tombstone).
 
 A value may have an expiry time. From that instant on readers see a tombstone. The state of the replicas does not change
-at expiry, so that they agree whatever their clocks show.
+at expiry, so that they agree whatever their clocks show. Later, a replica may store that tombstone
+(`replication/expired_values.py`). It has the dot of the value, and replaces it in a merge.
 """
 
 from collections import deque
@@ -247,21 +248,24 @@ def merged(one: Versions, other: Versions) -> Versions:
         only = one.siblings[0]
         if other.context.get(only.actor, 0) < only.counter:
             return one  # the usual case: a write that replaced everything
-    stay = [sibling for sibling in one.siblings if _survives(sibling, other)]
+    stay = [left for sibling in one.siblings if (left := _survivor(sibling, other)) is not None]
     come = [sibling for sibling in other.siblings if seen.get(sibling.actor, 0) < sibling.counter]
     if descends(seen, other.context):
-        if len(stay) == len(one.siblings):
+        if tuple(stay) == one.siblings:
             return one
         return Versions(one.context, tuple(stay))
     return Versions(joined(one.context, other.context), _sorted_by_dot(stay + come))
 
 
-def _survives(sibling: Sibling, other: Versions) -> bool:
-    """Return whether the sibling survives a merge with `other`: it was not replaced there."""
+def _survivor(sibling: Sibling, other: Versions) -> Sibling | None:
+    """Return what a merge with `other` leaves of a sibling; None if it was replaced there."""
     actor, counter = sibling.actor, sibling.counter
     if other.context.get(actor, 0) < counter:
-        return True
-    return any(each.counter == counter and each.actor == actor for each in other.siblings)
+        return sibling
+    for each in other.siblings:
+        if each.counter == counter and each.actor == actor:
+            return each if each.value is None and each.expires else sibling
+    return None
 
 
 def _sorted_by_dot(siblings: list[Sibling]) -> tuple[Sibling, ...]:

@@ -56,6 +56,11 @@ class HybridClock:
     def latest(self) -> Stamp:
         return self._latest
 
+    @property
+    def ahead_ms_max(self) -> Millis:
+        """How far a wall clock may be ahead of the others before it counts as wrong."""
+        return self._ahead_ms_max
+
     def reserve(self, wall: Millis, count: int) -> Stamp:
         """Reserve `count` consecutive new stamps and return the first."""
         assert count > 0, "the count must be at least 1"

@@ -16,10 +16,11 @@ from typing import Final, NamedTuple, Protocol
 from kvstore.core.causality import Context, Sibling, Versions, context_for_writer, decode_context, encode_context
 from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.crdt.state import Refusal
+from kvstore.core.crdt.updates import INTEGER_MAX
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.errors import Corruption, InvalidRequest
 from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
-from kvstore.core.ids import Instant
+from kvstore.core.ids import Instant, Millis
 from kvstore.replication.attempts import Attempt
 
 Result = tuple[int, int, int, bytes]
@@ -93,8 +94,10 @@ class Resolution(NamedTuple):
     lost: Sequence[DroppedValue]
 
 
-Resolver = Callable[[Proposal, Sibling], Resolution | Refusal]
-"""Returns the effect of a proposal that is written as this sibling. It changes nothing, and ignores sibling limits."""
+Resolver = Callable[[Proposal, Sibling, Millis], Resolution | Refusal]
+"""Returns the effect of a proposal that is written as this sibling at this time. It changes nothing, and ignores the
+limits of siblings.
+"""
 
 
 class Decision(NamedTuple):
@@ -120,7 +123,7 @@ def client_context(writer: Writer, key: bytes, encoded: bytes) -> Context:
     except Corruption as error:
         raise InvalidRequest(f"{error}; read the key again", key=key) from error
     ours = max(context.get(writer.actor, 0), context.get(-writer.actor, 0))
-    if ours > writer.counter or any(counter <= 0 for counter in context.values()):
+    if ours > writer.counter or not all(0 < counter <= INTEGER_MAX for counter in context.values()):
         raise InvalidRequest("the context contains writes that never happened; read the key again", key=key)
     return context
 
@@ -139,9 +142,9 @@ def is_backdated(settings: Settings, request: Request) -> bool:
     return request.attempt.is_retry and settings.lww
 
 
-def expiry_of(command: Command, stamp: Stamp) -> int:
-    """Return when the value of a put with this stamp expires, in milliseconds of the wall clock; 0: never."""
-    return wall_of(stamp) + command.ttl_ms if command.ttl_ms else 0
+def expiry_of(command: Command, wall: Millis) -> int:
+    """Return when the value of a put at this time expires; 0: never."""
+    return wall + command.ttl_ms if command.ttl_ms else 0
 
 
 def decide_batch(
@@ -160,6 +163,7 @@ def decide_batch(
     if was_accepted and writer.settings.lww and not all(outcomes):
         stamps = [max(stamp_min, *(outcome[1] for outcome in outcomes if outcome))] * len(proposals)
         outcomes = [None] * len(proposals)
+    wall = writer.clock.expiry_time(now.wall)
     counter = writer.counter
     latest: dict[bytes, Versions] = {}
     decisions: list[Decision] = []
@@ -173,11 +177,11 @@ def decide_batch(
             if not command.context:  # it deletes what is there, which at a retry may be newer than the first attempt
                 context = context or known.context
         else:
-            expires = expiry_of(command, Stamp(stamp))
+            expires = expiry_of(command, min(wall, wall_of(Stamp(stamp))))  # the stamp of a retry may be earlier
             sibling = Sibling(
                 writer.actor, counter + 1, stamp, command.value, request.client, command.sequence, expires
             )
-        write = resolve(Proposal(command, context, known), sibling)
+        write = resolve(Proposal(command, context, known), sibling, wall)
         if isinstance(write, Refusal):
             decisions.append(Decision((write.status, write.detail, stamp, _NOTHING_SEEN), known))
         elif not was_accepted and exceeds_limits(writer.settings, known, write.after):

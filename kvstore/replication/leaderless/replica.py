@@ -12,6 +12,7 @@ from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.vector_clocks import draw_node_actor
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
+from kvstore.replication.expired_values import ExpiredValues
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.responder import RowRepair
 from kvstore.replication.leaderless.catch_up import CatchUp
@@ -133,6 +134,7 @@ class LeaderlessReplica:
         self.step_log, self.row_repair, self.sibling_counter = StepLog(), RowRepair(), SiblingCounter()
         self.gc_epochs = GcEpochs(*table.gc_rounds, needs_floor=self.is_recovering)
         self.tombstone_collector = TombstoneCollector(self)
+        self._expired_values = ExpiredValues(table, clock, settings.collect_after_ms)
         plan_recovery(self, None)
 
     def set_configuration(self, configuration: Configuration, fallback_nodes: tuple[NodeId, ...]) -> None:
@@ -363,8 +365,15 @@ class LeaderlessReplica:
         if self.rebuild is not None:
             self.rebuild.tick(self, now, out)
         self.tombstone_collector.tick(self, now, out)
+        self._reduce_expired_values(now)
         if self.anti_entropy is not None and self.senders:
             self.anti_entropy.tick(self, now, out)
+
+    def _reduce_expired_values(self, now: Instant) -> None:
+        for key, versions in self._expired_values.pop_reduced(now):
+            record = encode(versions)
+            self.table.put(key, record)
+            self.step_log.log([(key, record)])
 
     def _set_alarm(self, now: Instant) -> None:
         """Set the next wake-up: every `retry_ms` while any work is open."""
@@ -389,6 +398,12 @@ class LeaderlessReplica:
         collect_at = self.tombstone_collector.wake_at(self, now)
         if collect_at is not None and (self.wake_at is None or collect_at < self.wake_at):
             self.wake_at = collect_at
+        # An empty CRDT counts as expired, but its value is needed. A split needs replicas that are equal.
+        is_blocked = bool(self.down) and not self.settings.merges and not self.is_splitting
+        self._expired_values.follow(now, is_blocked=is_blocked)
+        reduce_at = self._expired_values.wake_at(now)
+        if reduce_at is not None and (self.wake_at is None or reduce_at < self.wake_at):
+            self.wake_at = reduce_at
 
     # ── messages from other replicas ──────────────────────────────────────────────────────────────────────────────────
 
@@ -522,6 +537,7 @@ class LeaderlessReplica:
         self.table.put(key, record)
         if self.tombstone_collector.tombstones is not None:
             self.tombstone_collector.tombstones.record(key, versions)
+        self._expired_values.record(key, versions)
         if len(versions.siblings) > 1:
             self.sibling_counter.observe(key, len(versions.siblings))
         for sibling in new_writes:

@@ -193,7 +193,7 @@ class RowRepair:
         if record:
             versions = decode(record)
             observe_writes(replica, versions.siblings)
-            replica.tombstone_collector.tombstones.record(key, versions)
+            replica.tombstone_collector.record(key, versions)
         self._keys[key] = vector
         self.missing_keys.add(key)
         del self._required_vectors[key], self._attempts[key]

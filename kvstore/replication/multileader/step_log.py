@@ -109,7 +109,7 @@ class StepLog:
         replica.table.put(key, encode_record(versions))
         self._keys.append(key)
         if versions.siblings and (versions.siblings[-1].value is None or versions.siblings[-1].expires):
-            replica.tombstone_collector.tombstones.record(key, versions)
+            replica.tombstone_collector.record(key, versions)
 
     # ── records ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -133,7 +133,7 @@ class StepLog:
         if both != known:
             self.replace(replica, key, encode_record(both))
             if both.siblings:
-                replica.tombstone_collector.tombstones.record(key, both)
+                replica.tombstone_collector.record(key, both)
 
     def delay_reads(self, key: bytes) -> None:
         """Let reads of a key wait until this step is on disk, as if the step had changed it."""

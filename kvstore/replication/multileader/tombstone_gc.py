@@ -6,7 +6,8 @@ it, and this leader has applied everything that they had applied by then, no suc
 is removed (causal stability: Baquero, Almeida and Shoker 2014). Each leader decides this on its own; in the end none
 has the row. While a leader is away for long, the tombstones of that time are kept, and `why-not-gc` names it.
 
-Expired values are removed in the same way. With siblings or CRDTs, deletes leave nothing to collect.
+Expired values are removed in the same way, and become tombstones if that takes long (`expired_values.py`). With
+siblings or CRDTs, deletes leave nothing to collect.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -15,6 +16,7 @@ from kvstore.core.causality import Context, Versions, covers, descends, joined
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, stamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
+from kvstore.replication.expired_values import ExpiredValues
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.table_scans import SCAN_INTERVAL_MS, TOMBSTONES_MAX, Tombstones
@@ -33,6 +35,7 @@ class TombstoneCollector:
 
     def __init__(self, replica: "MultileaderReplica") -> None:
         self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms, _first_expiry)
+        self._expired_values = ExpiredValues(replica.table, replica.clock, replica.settings.collect_after_ms)
         self._unreported_stamp: int = replica.clock.latest
         """A bound for tombstones that `collected_stamp` misses: those of repaired rows, and of earlier releases."""
         self._waiting: list[bytes] = []
@@ -57,8 +60,20 @@ class TombstoneCollector:
         """Record that the rows lack a tombstone or an expired value with this stamp."""
         self.collected_stamp = max(self.collected_stamp, stamp)
 
+    def record(self, key: bytes, versions: Versions) -> None:
+        """Record the present versions of a key."""
+        self.tombstones.record(key, versions)
+        self._expired_values.record(key, versions)
+
     def wake_at(self, now: Instant) -> Millis | None:
         """Return when to call `tick`."""
+        collect_at = self._collect_at(now)
+        reduce_at = self._expired_values.wake_at(now)
+        if collect_at is None or reduce_at is None:
+            return reduce_at if collect_at is None else collect_at
+        return min(collect_at, reduce_at)
+
+    def _collect_at(self, now: Instant) -> Millis | None:
         if self.tombstones.is_scanning:
             return max(self._next_at, now.monotonic)
         if self._is_due(now):
@@ -73,9 +88,16 @@ class TombstoneCollector:
         return due is not None and due <= now.wall and len(self._waiting) < TOMBSTONES_MAX
 
     def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
-        """Check some more rows, and remove those that are stable."""
-        if now.monotonic < self._next_at or replica.is_recovering:
+        """Check some more rows. Remove those that are stable, and the expired values of the others."""
+        if replica.is_recovering:
             return
+        if now.monotonic >= self._next_at:
+            self._collect_some(replica, now, out)
+        self._expired_values.follow(now, is_blocked=bool(self._waiting))
+        for key, versions in self._expired_values.pop_reduced(now):
+            replica.step_log.replace(replica, key, encode_record(versions))
+
+    def _collect_some(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         if not replica.clock.is_wall_checked:
             self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
             return

@@ -20,7 +20,7 @@ from kvstore.core.commands import Command, Kind, Result, Status, decode_batch
 from kvstore.core.commands import encode as encode_results
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.errors import WrongPartition
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.replication.leaderless.crdt_updates import replacement_for
 from kvstore.replication.write_rules import expiry_of
 from kvstore.v1 import kv_pb2 as pb
@@ -62,7 +62,10 @@ class LeaderlessGroup(FakeGroup):
             return Result(Status.TOO_MANY_SIBLINGS, len(known.siblings))
         self.counters[actor] = counter = self.counters.get(actor, 0) + 1
         self.stamp += 1
-        value, expires = None if command.kind == Kind.DELETE else command.value, expiry_of(command, Stamp(self.stamp))
+        value, expires = (
+            None if command.kind == Kind.DELETE else command.value,
+            expiry_of(command, wall_of(Stamp(self.stamp))),
+        )
         if conflicts.startswith("crdt"):
             made = replacement_for(known, command, context, (actor, counter), self.stamp, 1 << 20)
             if isinstance(made, Refusal):

@@ -1,0 +1,73 @@
+"""Frees the space of expired values while their records cannot be removed, in both modes without a single leader.
+
+A record is removed only with the agreement of all members (`tombstone_gc.py`). While one of them is away, each replica
+replaces expired values by tombstones with the same dot and stamp. That is what readers see in any case, and such a
+tombstone beats the same older writes as its value.
+
+Other replicas adopt these tombstones (`causality.merged`), so a wrong clock must not create any. The clock must have
+been compared with those of the peers, and the value must have expired longer ago than a checked clock can be ahead.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from kvstore.core.causality import Versions
+from kvstore.core.hybrid_clock import HybridClock
+from kvstore.core.ids import Instant, Millis
+from kvstore.replication.table_scans import SCAN_INTERVAL_MS, ScannedTable, Tombstones
+
+OUTAGE_MS_MIN: Final = 10_000
+"""A shorter outage, such as a restart, is not worth a scan of all records."""
+KEYS_PER_TICK: Final = 200
+
+
+class ExpiredValues:
+    """The expired values of one replica. Outside an outage it keeps nothing and does no work."""
+
+    def __init__(self, table: ScannedTable, clock: HybridClock, after_ms: Millis) -> None:
+        """`after_ms` is the age at which records are usually removed."""
+        self._table = table
+        self._clock = clock
+        self._after_ms = after_ms
+        self._expiring: Tombstones | None = None
+        self._next_at = Millis(0)
+
+    def follow(self, now: Instant, *, is_blocked: bool) -> None:
+        """Begin or end the work. `is_blocked`: the removal of records waits for another member."""
+        if not is_blocked or not self._clock.is_wall_checked:
+            self._expiring = None
+        elif self._expiring is None:
+            self._expiring = Tombstones(self._table, self._after_ms, self._due_at)
+            self._next_at = Millis(now.monotonic + max(OUTAGE_MS_MIN, self._after_ms))
+
+    def record(self, key: bytes, versions: Versions) -> None:
+        """Record the present versions of a key."""
+        if self._expiring is not None:
+            self._expiring.record(key, versions)
+
+    def wake_at(self, now: Instant) -> Millis | None:
+        """Return when to call `pop_reduced`."""
+        if self._expiring is None:
+            return None
+        due = now.wall if self._expiring.is_scanning else self._expiring.next_at
+        return None if due is None else max(self._next_at, Millis(now.monotonic + max(0, due - now.wall)))
+
+    def pop_reduced(self, now: Instant) -> Iterator[tuple[bytes, Versions]]:
+        """Yield some keys, with tombstones in place of their expired values. The caller stores these versions."""
+        if self._expiring is None or now.monotonic < self._next_at or not self._clock.is_wall_checked:
+            return
+        self._next_at = Millis(now.monotonic + SCAN_INTERVAL_MS)
+        self._expiring.scan_some()
+        certain = now.wall - self._clock.ahead_ms_max
+        for key in self._expiring.pop_due(now.wall, KEYS_PER_TICK):
+            known = self._table.known(key)
+            siblings = (replace(each, value=None) if 0 < each.expires <= certain else each for each in known.siblings)
+            reduced = Versions(known.context, tuple(siblings))
+            self._expiring.record(key, reduced)  # another sibling may expire later
+            yield key, reduced
+
+    def _due_at(self, versions: Versions) -> Millis | None:
+        expiries = [each.expires for each in versions.siblings if each.expires and each.value is not None]
+        return Millis(min(expiries) + self._clock.ahead_ms_max) if expiries else None
