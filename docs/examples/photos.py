@@ -12,7 +12,7 @@ from random import Random
 import msgspec
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
-FIRST_ACCOUNT = "ckaestne"
+FIRST_ACCOUNT = "marigold"
 MANUFACTURERS = ("Canon", "Fujifilm", "Google", "Nikon", "Samsung", "Sony")
 TAGS = ("cat", "dog", "beach", "food", "tree", "car", "mountain", "bicycle", "bridge", "snow", "concert", "boat")
 PHOTOS_PER_USER = 20
@@ -79,7 +79,7 @@ class DataSet:
         random = Random(number)
         user, camera = popular(random, self.user_count), popular(random, CAMERAS)
         uploaded = START + timedelta(seconds=number)
-        return Photo(number, user, camera, f"/st/{number}.jpg", uploaded, random.randrange(200_000, 9_000_000))
+        return Photo(number, user, camera, f"/im/{number}.jpg", uploaded, random.randrange(200_000, 9_000_000))
 
     def photos(self) -> Iterator[Photo]:
         return map(self.photo, range(self.photo_count))
@@ -96,6 +96,6 @@ class DataSet:
         random = Random(f"log {number}")
         time = f"{START + timedelta(minutes=number):%d/%b/%Y:%H:%M:%S +0000}"
         return "".join(
-            f'10.0.0.{line % 250} - - [{time}] "GET /st/{popular(random, self.photo_count)}.jpg HTTP/1.1" 200 4096\n'
+            f'10.0.0.{line % 250} - - [{time}] "GET /im/{popular(random, self.photo_count)}.jpg HTTP/1.1" 200 4096\n'
             for line in range(LOG_BLOCK_LINES)
         )

@@ -20,7 +20,7 @@ def test_the_log_is_repeatable_and_has_popular_paths():
     block = DATA.log_block(3)
     assert block == photos.DataSet(500).log_block(3) != DATA.log_block(4)
     paths = Counter(line.split()[6] for line in block.splitlines())
-    assert paths.total() == photos.LOG_BLOCK_LINES and paths.most_common(1)[0][0] == "/st/0.jpg"
+    assert paths.total() == photos.LOG_BLOCK_LINES and paths.most_common(1)[0][0] == "/im/0.jpg"
 
 
 @pytest.mark.parametrize("script", sorted(FOLDER.glob("*.py")), ids=lambda path: path.name)
