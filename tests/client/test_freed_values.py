@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-from contextlib import suppress
 
 import pytest
 
@@ -15,13 +14,13 @@ from tests.support.garbage import instances_of, no_values_in_cycles
 
 
 async def fail_batch(db):
-    with suppress(PreconditionFailed):
+    with pytest.raises(PreconditionFailed):
         async with db.batch() as batch:
             batch.put("k", bytes(200_000), if_absent=True)
 
 
 async def fail_transaction(db):
-    with suppress(TransactionExpired):
+    with pytest.raises(TransactionExpired):
         async with db.transaction(timeout=1) as transaction:
             await transaction.put("k", bytes(200_000))
             await asyncio.sleep(2)
@@ -40,7 +39,7 @@ def test_a_failed_call_frees_its_values(fail):
 
 def test_a_failed_commit_frees_its_values():
     async def commit(db):
-        with suppress(KvError):
+        with pytest.raises(KvError):
             async with db.transaction(strategy="optimistic", timeout=1) as transaction:
                 await transaction.put("a", bytes(600_000))
                 await transaction.put("b", b"")
@@ -57,7 +56,7 @@ def test_a_failed_commit_frees_its_values():
 
 def test_a_denied_put_frees_its_value(monkeypatch):
     async def put(db):
-        with suppress(PermissionDenied):
+        with pytest.raises(PermissionDenied):
             await db.keyspace("hidden").put("k", bytes(1 << 20))
 
     monkeypatch.setattr(ClusterMap, "denial", lambda self, name: PermissionDenied(name))

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from kvstore.core.errors import ConfigError
 from kvstore.node.config import parse_config
 from kvstore.server.storage import verify
 from kvstore.server.storage.verify import VerifyReport
@@ -98,9 +97,7 @@ def test_verify(kvstore: CommandLine, tmp_path: Path, monkeypatch: pytest.Monkey
     )
 
 
-def test_verify_of_something_else(kvstore: CommandLine, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    def refuse(folder: str) -> None:
-        raise ConfigError(f"{folder} is no data directory")
-
-    monkeypatch.setattr(verify, "verify_directory", refuse)
-    assert kvstore("node", "verify", str(tmp_path)).code == 2
+def test_verify_of_something_else(kvstore: CommandLine, tmp_path: Path) -> None:
+    run = kvstore("node", "verify", str(tmp_path))
+    assert "is not a data directory" in run.err
+    assert run.code == 2

@@ -1,6 +1,6 @@
 """A failed call of a synchronous client frees its value without a garbage collection."""
 
-from contextlib import suppress
+import pytest
 
 import kvstore
 from kvstore.core.errors import ValueTooLarge
@@ -10,5 +10,5 @@ from tests.support.garbage import no_values_in_cycles
 def test_a_failed_call_frees_its_value(tmp_path):
     with kvstore.open(tmp_path / "data") as db, no_values_in_cycles():
         for _ in range(3):
-            with suppress(ValueTooLarge):
+            with pytest.raises(ValueTooLarge):
                 db.put("k", bytes(2 << 20), if_absent=True)

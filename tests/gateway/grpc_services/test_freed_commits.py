@@ -1,11 +1,11 @@
 """The results of commits, which a node keeps for repeated calls, do not keep their values."""
 
 import gc
-from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 
 import grpc
+import pytest
 
 from kvstore.v1 import coordination_pb2 as pb
 from kvstore.v1 import coordination_pb2_grpc, kv_pb2
@@ -18,9 +18,8 @@ async def test_the_result_of_a_failed_commit_has_no_frames(tmp_path: Path) -> No
         name = (await stub.Begin(pb.BeginRequest(strategy="optimistic"))).transaction
         await stub.Get(pb.TransactionGetRequest(transaction=name, key=b"k"))
         await cluster.kv().Put(kv_pb2.PutRequest(key=b"k"))
-        with suppress(grpc.aio.AioRpcError):
+        with pytest.raises(grpc.aio.AioRpcError):
             await stub.Commit(pb.CommitRequest(transaction=name, puts=[kv_pb2.TransactPut(key=b"k", value=b"v")]))
-            raise AssertionError("it has a conflict")
         name = (await stub.Begin(pb.BeginRequest())).transaction  # a client keeps its last write until the next one
         await stub.Commit(pb.CommitRequest(transaction=name, puts=[kv_pb2.TransactPut(key=b"other")]))
         gc.collect()

@@ -1,6 +1,6 @@
 """A refused write frees its value without a garbage collection."""
 
-from contextlib import suppress
+import pytest
 
 from kvstore.core.errors import QuorumUnreachable
 from kvstore.testing import SimCluster
@@ -14,5 +14,5 @@ def test_a_coordinator_without_a_quorum_frees_the_value():
         cluster.kill("n2")
         cluster.kill("n3")
         cluster.sleep(10)
-        with no_values_in_cycles(), suppress(QuorumUnreachable):
+        with no_values_in_cycles(), pytest.raises(QuorumUnreachable):
             db.put("k", VALUE, timeout=1)

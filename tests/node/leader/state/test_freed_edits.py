@@ -1,6 +1,6 @@
 """A refused edit frees the value that it has read without a garbage collection."""
 
-from contextlib import suppress
+import pytest
 
 from kvstore.core.errors import NotANumber
 from kvstore.testing import SimCluster
@@ -14,5 +14,5 @@ def test_replicas_free_the_value_of_a_refused_edit():
         cluster.sleep(10)  # until it is flushed
         with no_values_in_cycles():
             for _ in range(3):
-                with suppress(NotANumber):
+                with pytest.raises(NotANumber):
                     db.increment("k")
