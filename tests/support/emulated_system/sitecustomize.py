@@ -126,7 +126,7 @@ def emulate_macos():
 
 def emulate_windows():
     remove(ONLY_POSIX)
-    sys.modules.update(dict.fromkeys(["fcntl", "termios", "resource", "uvloop"]))
+    sys.modules.update(dict.fromkeys(["fcntl", "termios", "resource", "uvloop", "lmdb", "lupa", "hiredis", "aiohttp"]))
     hide("/proc/", "/sys/", "/dev/shm/", "/dev/fd/")
 
 
