@@ -2,6 +2,7 @@
 
 import io
 import os
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -89,5 +90,5 @@ def test_a_copy_that_cannot_be_written_does_not_end_the_shell(kvstore: CommandLi
 
 
 def test_streams_that_were_closed_before_the_start() -> None:
-    command = f"exec {sys.executable} -m kvstore version <&- >&- 2>&-"
+    command = f"exec {shlex.quote(sys.executable)} -m kvstore version <&- >&- 2>&-"
     assert subprocess.run(["sh", "-c", command], check=False).returncode == 0

@@ -5,14 +5,14 @@ Here only clients have values without a dot, so they are kept beside the version
 """
 
 import json
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 
 from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, after_write, descends, merged, newest_only
+from tests.support.outside_data import OUTSIDE_DATA
 
-VECTORS = Path(__file__).parents[3] / "shared" / "data" / "causality" / "dvvset_vectors.json"
+VECTORS = OUTSIDE_DATA / "causality" / "dvvset_vectors.json"
 PRESENT = VECTORS.exists()
 CASES: list[dict[str, Any]] = json.loads(VECTORS.read_text()) if PRESENT else []
 CHECKS = {"join", "clock", "less", "equal_history", "sync_commutes", "size", "ids", "values_sorted"}
@@ -118,7 +118,7 @@ def holds(check: str, expected: dict[str, Any], clocks: dict[str, Clock]) -> boo
     return Clock(newest_only(clock.versions), []).as_vector() == wanted
 
 
-@pytest.mark.skipif(not PRESENT, reason="the shared test vectors are not beside this checkout")
+@pytest.mark.skipif(not PRESENT, reason="needs KVSTORE_TEST_DATA")
 def test_the_vectors_are_there_and_all_their_checks_are_known() -> None:
     assert CASES
     assert {next(iter(expected)) for case in CASES for expected in case["expect"]} <= CHECKS

@@ -8,8 +8,9 @@ import pytest
 
 import kvstore
 from kvstore.client.sync.client import Client
+from tests.support.outside_data import OUTSIDE_DATA
 
-DATA = Path(__file__).parents[3] / "shared" / "data" / "anna_cli"
+DATA = OUTSIDE_DATA / "anna_cli"
 
 
 def answers(db: Client, command: str) -> Iterator[str]:
@@ -38,7 +39,7 @@ def in_order(line: str) -> str:
     return f"{{ {' '.join(sorted(line.strip('{ }').split()))} }}" if line.startswith("{ ") else line
 
 
-@pytest.mark.skipif(not DATA.exists(), reason="the shared transcript is not beside this checkout")
+@pytest.mark.skipif(not DATA.exists(), reason="needs KVSTORE_TEST_DATA")
 def test_the_transcript(tmp_path: Path) -> None:
     assert "in order" in json.loads((DATA / "verdicts.json").read_text())["input"]["expected"]
     expected = [line for line in (DATA / "expected").read_text().splitlines() if " : " not in line]

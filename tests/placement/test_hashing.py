@@ -1,7 +1,6 @@
 """Keys hash as in the published test vectors, and partitions are the top bits."""
 
 import json
-from pathlib import Path
 
 import mmh3
 import pytest
@@ -22,8 +21,9 @@ from kvstore.placement.hashing import (
     placement_hash,
     record_digest,
 )
+from tests.support.outside_data import OUTSIDE_DATA
 
-VECTORS = Path(__file__).parents[3] / "shared" / "data" / "hashing" / "murmur3_x64_128.json"
+VECTORS = OUTSIDE_DATA / "hashing" / "murmur3_x64_128.json"
 SMHASHER = VECTORS.with_name("smhasher_verification.json")
 POWERS = st.sampled_from([1 << n for n in range(13)])
 
@@ -41,7 +41,7 @@ def test_known_keys(key: bytes, expected: int) -> None:
     assert key_hash(key) == expected
 
 
-@pytest.mark.skipif(not VECTORS.exists(), reason="the shared test vectors are not beside this checkout")
+@pytest.mark.skipif(not VECTORS.exists(), reason="needs KVSTORE_TEST_DATA")
 def test_published_vectors() -> None:
     vectors = json.loads(VECTORS.read_text(encoding="utf-8"))
     assert sum(vector["seed"] == 0 for vector in vectors) >= 3
@@ -52,7 +52,7 @@ def test_published_vectors() -> None:
             assert key_hash(data) == first
 
 
-@pytest.mark.skipif(not SMHASHER.exists(), reason="the shared test vectors are not beside this checkout")
+@pytest.mark.skipif(not SMHASHER.exists(), reason="needs KVSTORE_TEST_DATA")
 def test_the_library_is_the_reference_function() -> None:
     """SMHasher's check: keys 0, 0 1, 0 1 2 … under seeds 256, 255 …, and the hash of all these hashes."""
     hashes = b"".join(mmh3.hash_bytes(bytes(range(i)), 256 - i) for i in range(256))

@@ -2,7 +2,6 @@
 
 import json
 from itertools import product
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,15 +9,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.replication.quorum import EVERYTHING, VoteResult, majority, reached_by_majority, verdict
+from tests.support.outside_data import OUTSIDE_DATA
 
-VECTORS = Path(__file__).parents[3] / "shared" / "data" / "etcd_raft" / "quorum_vectors.json"
+VECTORS = OUTSIDE_DATA / "etcd_raft" / "quorum_vectors.json"
 VERDICTS = {"VoteWon": VoteResult.WON, "VoteLost": VoteResult.LOST, "VotePending": VoteResult.PENDING}
 
 
 def vectors(kind: str) -> list[dict[str, Any]]:
     """Those of one majority; joint configurations are not implemented."""
     if not VECTORS.exists():
-        pytest.skip("etcd's quorum vectors are not beside this checkout")
+        pytest.skip("needs KVSTORE_TEST_DATA")
     found = [v for v in json.loads(VECTORS.read_text()) if v["kind"] == kind and v["joint_voters"] is None]
     assert found, "the file has other contents than expected"
     return found

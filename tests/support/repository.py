@@ -16,6 +16,9 @@ def is_skipped(path: Path) -> bool:
 def files(root: Path) -> Iterator[Path]:
     """Yield every text file of a checkout, relative to it. Does not use git, because an unpacked archive has none."""
     for folder, below, names in os.walk(root):
+        if "pyvenv.cfg" in names:  # a virtual environment, such as the README's kv/
+            below.clear()
+            continue
         below[:] = sorted(b for b in below if b not in GENERATED_FOLDERS and (b == ".ci" or not b.startswith(".")))
         for name in sorted(names):
             path = (Path(folder) / name).relative_to(root)

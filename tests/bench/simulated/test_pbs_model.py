@@ -2,7 +2,6 @@
 
 import json
 from functools import cache
-from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -24,11 +23,12 @@ from bench.simulated.pbs_model import (
     of_ours,
     of_paper,
 )
+from tests.support.outside_data import OUTSIDE_DATA
 
 pytestmark = pytest.mark.heavy
 
-SHARED = Path(__file__).parents[4] / "shared" / "data" / "pbs"
-needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="the shared figures are not beside this checkout")
+SHARED = OUTSIDE_DATA / "pbs"
+needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="needs KVSTORE_TEST_DATA")
 TRIALS, SEED = 150_000, 2
 """With fewer trials the largest thousandth is not within 3 %."""
 

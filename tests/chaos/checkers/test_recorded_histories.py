@@ -14,21 +14,21 @@ from chaos.models.multi_register import MultiRegisterModel
 from chaos.models.mutex import MutexModel
 from chaos.models.register import RegisterModel
 from chaos.readers import ParsedHistory, read_history
+from tests.support.outside_data import OUTSIDE_DATA
 
-DATA = Path(__file__).parents[4] / "shared" / "data"
 SETS = ("porcupine", "knossos")
 
 
 def cases() -> list[Any]:
     found: list[Any] = []
     for name in SETS:
-        verdicts = DATA / name / "verdicts.json"
+        verdicts = OUTSIDE_DATA / name / "verdicts.json"
         if not verdicts.exists():
             skip = pytest.mark.skip(reason=f"{verdicts} is not on this machine")
             found.append(pytest.param(Path(name), {}, marks=skip, id=name))
             continue
         for file, verdict in json.loads(verdicts.read_text()).items():
-            found.append(pytest.param(DATA / name / file, verdict, id=f"{name}/{file}"))
+            found.append(pytest.param(OUTSIDE_DATA / name / file, verdict, id=f"{name}/{file}"))
     return found
 
 
@@ -60,7 +60,7 @@ def test_verdict(file: Path, verdict: dict[str, Any]) -> None:
 )
 def test_the_blamed_operation_is_the_one_the_source_blames(file: str, event: int) -> None:
     """Asserted by knossos' wgl_test.clj as an index of the history; our times count events from 1."""
-    path = DATA / "knossos" / "cas-register" / file
+    path = OUTSIDE_DATA / "knossos" / "cas-register" / file
     if not path.exists():
         pytest.skip(f"{path} is not on this machine")
     reading = read_history(path.read_text())

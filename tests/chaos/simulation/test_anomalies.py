@@ -1,7 +1,6 @@
 """Isolation scenarios under faults: a level prevents the anomalies that it forbids, and shows the others."""
 
 import re
-from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -10,8 +9,9 @@ from chaos.__main__ import main
 from chaos.models.scenarios import AnomalyCondition, Scenario, ScenarioStep
 from chaos.simulation.anomalies import run_scenarios
 from chaos.simulation.determinism_guard import forbid_nondeterminism
+from tests.support.outside_data import OUTSIDE_DATA
 
-FILE = Path(__file__).parents[4] / "shared" / "data" / "isolation_scenarios.json"
+FILE = OUTSIDE_DATA / "isolation_scenarios.json"
 
 ON_CALL = Scenario(
     id="on call",

@@ -8,8 +8,9 @@ import pytest
 import kvstore
 from tests.support.cli.fake_client import CommandLine, CommandRun
 from tests.support.cli.real_client import command_line_on
+from tests.support.outside_data import OUTSIDE_DATA
 
-FAULTY = Path(__file__).parents[4] / "shared" / "faults" / "files"
+FAULTY = OUTSIDE_DATA.parent / "faults" / "files"
 HEADER_NOTE = "there is no header with key and value, so the first row was taken as data"
 
 
@@ -34,7 +35,7 @@ def found(db: kvstore.Client, keyspace: str = "default") -> dict[str, str]:
     return {key.decode(): value.decode() for key, value in db.keyspace(keyspace).scan()}
 
 
-@pytest.mark.skipif(not FAULTY.exists(), reason="the folder shared/faults is not beside this checkout")
+@pytest.mark.skipif(not FAULTY.exists(), reason="needs KVSTORE_TEST_DATA")
 @pytest.mark.parametrize(
     ("name", "expected", "code", "message"),
     [

@@ -4,15 +4,15 @@ A step is [operation, name of the result, name of what it starts from, actor, el
 """
 
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from kvstore.core.crdt.state import EMPTY_STATE, State, applied, merged, value_of
 from kvstore.core.crdt.updates import Type, Update, Verb
+from tests.support.outside_data import OUTSIDE_DATA
 
-SCENARIOS = Path(__file__).parents[4] / "shared" / "data" / "causality" / "orswot_scenarios.json"
+SCENARIOS = OUTSIDE_DATA / "causality" / "orswot_scenarios.json"
 PRESENT = SCENARIOS.exists()
 CASES: list[dict[str, Any]] = json.loads(SCENARIOS.read_text()) if PRESENT else []
 
@@ -44,7 +44,7 @@ def updated(state: State, verb: Verb, actor: str, element: str, held: State | No
     return applied(state, Update(Type.SET, verb, (element,)), dot, 0, held.seen if held is not None else None)
 
 
-@pytest.mark.skipif(not PRESENT, reason="the shared scenarios are not beside this checkout")
+@pytest.mark.skipif(not PRESENT, reason="needs KVSTORE_TEST_DATA")
 def test_the_scenarios_are_there() -> None:
     assert CASES
 

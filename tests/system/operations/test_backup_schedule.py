@@ -4,7 +4,7 @@ import psutil
 import pytest
 
 import kvstore
-from chaos.mixed_versions.revisions import checkout, node_command
+from chaos.mixed_versions.revisions import node_command
 from kvstore.client.backup.catalog import Catalog
 from kvstore.client.backup.targets import open_target
 from kvstore.local import cluster_files
@@ -13,6 +13,7 @@ from kvstore.local.topology import Topology
 from kvstore.system.processes import facts_of
 from kvstore.tls.certificate_folder import make_certificates
 from tests.support.client.schedules import TIMEOUT_S, eventually
+from tests.support.releases import released_tree
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
@@ -37,7 +38,7 @@ def restart_with_tls(cluster, folder):
 def test_another_node_completes_the_backup_of_a_killed_one(tmp_path):
     target = tmp_path / "backups"
     with (
-        checkout(RELEASED) as tree,
+        released_tree(RELEASED) as tree,
         ProcessCluster.create(Topology.plain(3), command=node_command(tree)) as cluster,
         kvstore.Client(restart_with_tls(cluster, tmp_path), timeout=TIMEOUT_S) as db,
     ):

@@ -12,7 +12,7 @@ from itertools import count
 import pytest
 
 import kvstore
-from chaos.mixed_versions.revisions import checkout, node_command
+from chaos.mixed_versions.revisions import node_command
 from kvstore.core.errors import TlsError, Unauthenticated
 from kvstore.local import cluster_files
 from kvstore.local.cluster import NODE_COMMAND, ProcessCluster, environment
@@ -20,6 +20,7 @@ from kvstore.local.process import status_of
 from kvstore.local.topology import Topology
 from kvstore.server.storage.data_directory import PROTECTED_FILE
 from kvstore.tls.certificate_folder import make_certificates
+from tests.support.releases import released_tree
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
@@ -92,7 +93,10 @@ def test_a_released_cluster_is_locked_node_by_node_under_writes(tmp_path):
         files = f'ca = "{ca}"\ncert = "{tmp_path}/node-{node}.pem"\nkey = "{tmp_path}/node-{node}.key"'
         return f"{text}\n[tls]\n{files}\ntransitional = true\n"
 
-    with checkout(RELEASED) as tree, ProcessCluster.create(Topology.plain(3), command=node_command(tree)) as cluster:
+    with (
+        released_tree(RELEASED) as tree,
+        ProcessCluster.create(Topology.plain(3), command=node_command(tree)) as cluster,
+    ):
         plain = cluster.url
         anonymous = f"kvs{plain[2:]}/?ca={ca}"
         root = f"{anonymous}&cert={tmp_path}/client-root.pem&key={tmp_path}/client-root.key"

@@ -6,7 +6,6 @@ the checker has to see it.
 
 import json
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,9 +15,9 @@ from chaos.checkers.isolation.levels import LEVELS
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.models.scenarios import Number, Scenario, load
+from tests.support.outside_data import OUTSIDE_DATA
 
-DATA = Path(__file__).parents[5] / "shared" / "data"
-FILE, MATRIX = DATA / "isolation_scenarios.json", DATA / "hermitage_matrix.json"
+FILE, MATRIX = OUTSIDE_DATA / "isolation_scenarios.json", OUTSIDE_DATA / "hermitage_matrix.json"
 SCENARIOS = {scenario.id: scenario for scenario in load(FILE)} if FILE.exists() else {}
 NOT_IN_KEYS = ("scan", "add_matching", "delete_matching", "delete")
 """What our histories of registers do not hold: predicates, and absence after a value."""

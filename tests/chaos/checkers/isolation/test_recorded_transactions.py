@@ -13,8 +13,8 @@ from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.readers import ParsedHistory, read_history
 from chaos.readers.sessions import read_cobra, read_dbcop
+from tests.support.outside_data import OUTSIDE_DATA
 
-DATA = Path(__file__).parents[5] / "shared" / "data"
 OUTCOMES = {"ok": Outcome.OK, "fail": Outcome.FAILED, "info": Outcome.UNKNOWN}
 CYCLES = {"G0": "G0", "G1c": "G1", "G-single": "G2", "G-nonadjacent": "G2", "G2-item": "G2", "lost-update": "G2"}
 
@@ -26,7 +26,7 @@ NOT_ASKED = {
 
 
 def loaded(file: str) -> Any:
-    path = DATA / file
+    path = OUTSIDE_DATA / file
     return json.loads(path.read_text()) if path.exists() else []
 
 
@@ -95,7 +95,7 @@ def test_elle(judge: Callable[..., IsolationVerdict], case: Any, asked: Any) -> 
     ),
 )
 def test_elle_files(file: str, level: str, valid: bool) -> None:
-    path = DATA / "elle" / "files" / file
+    path = OUTSIDE_DATA / "elle" / "files" / file
     if not path.exists():
         pytest.skip(f"{path} is not on this machine")
     assert (check_lists(read_history(path.read_text()).operations, LEVELS[level]).answer is Answer.VALID) is valid
@@ -141,7 +141,7 @@ def database_histories() -> list[Any]:
             for level, valid in verdict["expected"].items():
                 if level in SESSION_LEVELS:
                     asked = level if name == "cobra" else SESSION_LEVELS[level]
-                    found.append(pytest.param(DATA / name / file, asked, valid, id=f"{name}/{file}/{level}"))
+                    found.append(pytest.param(OUTSIDE_DATA / name / file, asked, valid, id=f"{name}/{file}/{level}"))
     return skipped_without(found, "polysi and cobra")
 
 
