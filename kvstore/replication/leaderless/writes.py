@@ -41,7 +41,7 @@ from kvstore.core.commands import Command, Kind, PutBatch, StampRun
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.dropped_values import DroppedValue, dropped_by_merge, keep_newest
 from kvstore.core.errors import Corruption, KvError, QuorumNotMet
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import Instant, Millis
 from kvstore.core.request_failures import before_any_change
 from kvstore.placement.hashing import digests_of_change
@@ -109,7 +109,7 @@ def put_all(
         for at, (key, stored, context) in enumerate(zip(keys, before, seen, strict=True)):
             record = stored if replica.settings.lww else latest.get(key, stored)
             if not has_context(record, context):
-                one = _put_beside_siblings(replica, key, record, context, writes[at])
+                one = _put_beside_siblings(replica, now, key, record, context, writes[at])
                 if one is None:
                     return None
                 after[at], contexts[at], siblings = one
@@ -373,12 +373,12 @@ def _known_before(replica: "LeaderlessReplica", commands: Sequence[Command]) -> 
 
 
 def _put_beside_siblings(
-    replica: "LeaderlessReplica", key: bytes, record: bytes, context: bytes, write: Sibling
+    replica: "LeaderlessReplica", now: Instant, key: bytes, record: bytes, context: bytes, write: Sibling
 ) -> tuple[bytes, bytes, int] | None:
     """Handle a put that has not seen the whole record. Return the new record and context, encoded, and the number of
     siblings; None if the put must take the slow path. Raise InvalidRequest or Corruption.
     """
-    known = without_expired(decode(record) if record else EMPTY_VERSIONS, wall_of(Stamp(write.stamp)))
+    known = without_expired(decode(record) if record else EMPTY_VERSIONS, replica.clock.expiry_time(now.wall))
     if covers(known.context, write.dot):
         return None
     after = after_write(known, write, client_context(replica, key, context))
@@ -392,10 +392,9 @@ def _advance_clock(replica: "LeaderlessReplica", known: list[Versions]) -> None:
     replica.clock.observe(Stamp(max((each.stamp for versions in known for each in versions.siblings), default=0)))
 
 
-def _resolve(settings: LeaderlessSettings, proposal: Proposal, sibling: Sibling) -> Resolution | Refusal:
+def _resolve(settings: LeaderlessSettings, proposal: Proposal, sibling: Sibling, wall: Millis) -> Resolution | Refusal:
     """See `write_rules.Resolver`."""
     command, context, known = proposal
-    wall = wall_of(Stamp(sibling.stamp))
     lost: list[DroppedValue] = []
     if settings.merges:
         dot = (sibling.actor, sibling.counter)

@@ -31,7 +31,6 @@ from kvstore.core.commands import Kind, PutBatch, StampRun
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.dropped_values import dropped_by, dropped_by_merge
 from kvstore.core.errors import Corruption, KvError, NotReady, QuorumNotMet, WrongPartition
-from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Instant, Millis
 from kvstore.core.merge_functions.merger import Merger
 from kvstore.core.request_failures import before_any_change
@@ -327,12 +326,12 @@ def _check_rows(replica: "MultileaderReplica", request: WriteRequested, contexts
         repair.restore(replica, key, b"", {})
 
 
-def _resolve(replica: "MultileaderReplica", proposal: Proposal, sibling: Sibling) -> Resolution | Refusal:
+def _resolve(replica: "MultileaderReplica", proposal: Proposal, sibling: Sibling, wall: Millis) -> Resolution | Refusal:
     """See `write_rules.Resolver`."""
     settings = replica.settings
     command, context, known = proposal
     if settings.policy is SIBLINGS and any(each.expires for each in known.siblings):
-        context = _with_expired(context, known, wall_of(Stamp(sibling.stamp)))
+        context = _with_expired(context, known, wall)
     intent = ProposedWrite(command, context, sibling, replica.vector)
     change = settings.policy.change(known, intent, settings.value_bytes_max)
     if isinstance(change, Refusal):
