@@ -20,7 +20,7 @@ log does not reach back that far, it reads the pages again and stores the rows t
     copiers.py    one partition, in each mode    replay.py     applies logs to pages
     calls.py      retries, and the throttle      catalog.py    finds, lists and verifies backups
     manifest.py   the content of a backup        pages.py      pages and their differences
-    blocks.py     data files                     targets.py    folders and fsspec URLs
+    blocks.py     data files                     targets.py    folders; `url_targets.py` has URLs
     results.py    what the methods return        loaders.py    writes one partition, in each mode
     access.py     users, roles and tokens        batches.py    one call for many partitions
     prune.py      removes old backups            retention.py  decides which ones

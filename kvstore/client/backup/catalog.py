@@ -113,14 +113,21 @@ class Catalog:
         raise BackupError(f"the backups that {self.target.describe(manifest.name)} needs lack one of its keyspaces")
 
     def describe(self, name: str) -> BackupInfo:
-        """Return what the manifest says of a backup. Does not raise."""
+        """Return what the manifest says of a backup. Raises BackupError only for an outage."""
         try:
             manifest = self.find(name)
         except BackupError as error:
-            return BackupInfo(name, "damaged", problems=(str(error),))
+            return BackupInfo(name, "damaged", problems=(_as_damage(error),))
         if manifest is None:
             return BackupInfo(name, "incomplete", problems=(f"{self.target.describe(name)} has no {FILE_NAME}",))
         return info_of(manifest)
+
+
+def _as_damage(error: BackupError) -> str:
+    """Return the problem of a file. Raise the error if it is an outage, which says nothing about the file."""
+    if error.facts.get("is_outage"):
+        raise error
+    return str(error)
 
 
 def info_of(manifest: Manifest) -> BackupInfo:
@@ -141,7 +148,7 @@ def info_of(manifest: Manifest) -> BackupInfo:
 def list_backups(target: Location) -> list[BackupInfo]:
     """Return the backups in a folder or at a URL, oldest first. Only their manifests are read.
 
-    Raises BackupError if the target cannot be listed.
+    Raises BackupError if the target cannot be read.
     """
     catalog = Catalog(open_target(target))
     return _with_missing_parents(catalog, {name: catalog.describe(name) for name in catalog.names})
@@ -150,7 +157,8 @@ def list_backups(target: Location) -> list[BackupInfo]:
 def verify_backups(target: Location, backup: str = "", *, progress: ProgressCallback | None = None) -> list[BackupInfo]:
     """Read and check all files of the backups in a target, or of one backup and those that it needs.
 
-    Return them oldest first; those that cannot be restored have `problems`. Raises BackupError if there is none.
+    Return them oldest first; those that cannot be restored have `problems`. Raises BackupError if there is none,
+    or if the target cannot be read.
     """
     catalog = Catalog(open_target(target))
     catalog.check_not_empty()
@@ -173,7 +181,7 @@ def verify_backups(target: Location, backup: str = "", *, progress: ProgressCall
 
 
 def check_files(target: Target, manifest: Manifest) -> Iterator[tuple[int, str]]:
-    """Yield the size of each data file, and its first problem; "" if it has none."""
+    """Yield the size of each data file, and its first problem; "" if it has none. Raises BackupError."""
     blocks: list[list[Block]] = [[] for _ in manifest.files]
     for keyspace in manifest.keyspaces:
         for block in (block for copy in keyspace.partitions for block in copy.pages + copy.log):
@@ -184,7 +192,7 @@ def check_files(target: Target, manifest: Manifest) -> Iterator[tuple[int, str]]
             for block in sorted(blocks[file]):
                 read_block(target, manifest, block)
         except BackupError as error:
-            yield size, str(error)
+            yield size, _as_damage(error)
         else:
             yield size, ""
 

@@ -7,33 +7,34 @@ missing.
 import os
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from kvstore.client.backup.results import Location
 from kvstore.core.errors import BackupError, InvalidRequest, MissingFile
 from kvstore.system.files import fsync, fsync_folder
 
+T = TypeVar("T")
+
+PARTIAL_SUFFIX: Final = ".part"
+"""Of a file that is being written."""
 _SECRETS: Final = re.compile(r"(?<=://)(?:[^/:]*:[^?]*@|[^/]*@)|\?.*")
 """The user and the password of a URL, and its query. A password may contain slashes."""
+_AZURE_CONTAINER: Final = re.compile(r"^(?:abfss?|az)://[a-z0-9-]+@")
+"""It stands where other URLs have a user."""
 
 
 class Target(ABC):
     """Files by their paths relative to the target."""
 
     def __init__(self, location: str) -> None:
-        self._secrets: list[str] = _SECRETS.findall(location) if "://" in location else []
-        self._location = self._without_secrets(location).rstrip("/")
+        self._location = location
+        self._shown = without_secrets(location, location).rstrip("/")
 
     def __str__(self) -> str:
-        return self._location
-
-    def _without_secrets(self, text: str) -> str:
-        for secret in self._secrets:
-            text = text.replace(secret, "")
-        return text
+        return self._shown
 
     def describe(self, path: str) -> str:
         """Return the name of a file for messages."""
@@ -42,45 +43,43 @@ class Target(ABC):
     def names(self, folder: str = "") -> list[str]:
         """Return the names directly in the target or in one of its folders, sorted; none if it does not exist."""
         try:
-            with self._translating(folder, "listed"):
-                return sorted(self._names(folder))
+            return sorted(self._call(folder, "listed", lambda: self._names(folder)))
         except MissingFile:
             return []
 
     def read(self, path: str, start: int = 0, size: int | None = None) -> bytes:
         """Return a part of a file, or all of it. The result is shorter if the file ends before."""
-        with self._translating(path, "read"):
-            return self._read(path, start, size)
+        return self._call(path, "read", lambda: self._read(path, start, size))
 
     def size(self, path: str) -> int:
-        with self._translating(path, "read"):
-            return self._size(path)
+        return self._call(path, "read", lambda: self._size(path))
 
     def write(self, path: str, data: bytes) -> None:
         """Write a file durably. It is never visible in part."""
-        with self._translating(path, "written"):
-            self._write(path, data)
+        self._call(path, "written", lambda: self._write(path, data))
 
     def remove(self, path: str) -> None:
         """Remove a file durably, if it exists."""
-        with suppress(MissingFile), self._translating(path, "removed"):
-            self._remove(path)
+        with suppress(MissingFile):
+            self._call(path, "removed", lambda: self._remove(path))
 
     def remove_empty_folder(self, path: str) -> None:
         """Does not raise: most object stores have no folders."""
-        with suppress(BackupError), self._translating(path, "removed"):
+        with suppress(BackupError):
             if not self.names(path):
-                self._remove_folder(path)
+                self._call(path, "removed", lambda: self._remove_folder(path))
 
-    @contextmanager
-    def _translating(self, path: str, action: str) -> Iterator[None]:
+    def _execute(self, operation: Callable[[], T]) -> T:
+        return operation()
+
+    def _call(self, path: str, action: str, operation: Callable[[], T]) -> T:
         try:
-            yield
+            return self._execute(operation)
         except Exception as error:  # the storage clients behind fsspec have no common base class
             if isinstance(error, FileNotFoundError) and action != "written":
                 raise MissingFile(f"{self.describe(path)} is missing") from error
             cause = getattr(error, "strerror", None) or f"{type(error).__name__}: {error}"
-            message = f"{self.describe(path)} cannot be {action}: {self._without_secrets(cause)}"
+            message = f"{self.describe(path)} cannot be {action}: {without_secrets(cause, self._location)}"
             raise BackupError(message, is_outage=True) from error
 
     @abstractmethod
@@ -133,7 +132,7 @@ class FolderTarget(Target):
 
     def _write(self, path: str, data: bytes) -> None:
         final = self._root / path
-        partial = final.with_name(f"{final.name}.part")
+        partial = final.with_name(final.name + PARTIAL_SUFFIX)
         created = [folder for folder in final.parents if not folder.exists()]
         self._root.mkdir(parents=True, exist_ok=True)
         final.parent.mkdir(mode=0o700, exist_ok=True)
@@ -150,59 +149,22 @@ class FolderTarget(Target):
             fsync_folder(folder)
 
 
-class FsspecTarget(Target):
-    """A URL. Object stores show an object only when it is complete; elsewhere the checksums detect a partial file."""
-
-    def __init__(self, location: str) -> None:
-        super().__init__(location)
-        try:
-            import fsspec
-        except ImportError:
-            raise InvalidRequest(
-                f"{self} is a URL, which needs the package fsspec: pip install fsspec, and for S3 also s3fs"
-            ) from None
-        try:
-            found = fsspec.url_to_fs(location)
-        except (ImportError, ValueError, OSError) as error:
-            message = f"{self} cannot be opened: {self._without_secrets(str(error))}"
-            raise InvalidRequest(message, is_outage=isinstance(error, OSError)) from error
-        self._files: Any = found[0]
-        self._root: str = found[1].rstrip("/")
-
-    def _names(self, folder: str) -> list[str]:
-        self._files.invalidate_cache()
-        paths = self._files.ls(f"{self._root}/{folder}" if folder else self._root, detail=False)
-        return [each.rstrip("/").rpartition("/")[2] for each in paths]
-
-    def _remove(self, path: str) -> None:
-        self._files.rm_file(f"{self._root}/{path}")
-
-    def _remove_folder(self, path: str) -> None:
-        try:
-            self._files.rmdir(f"{self._root}/{path}")
-        except OSError:  # an S3 server with real folders, such as SeaweedFS, shows them as objects with a final slash
-            self._files.rm_file(f"{self._root}/{path}/")
-
-    def _read(self, path: str, start: int, size: int | None) -> bytes:
-        end = None if size is None else start + size
-        return bytes(self._files.cat_file(f"{self._root}/{path}", start=start or None, end=end))
-
-    def _size(self, path: str) -> int:
-        return int(self._files.size(f"{self._root}/{path}"))
-
-    def _write(self, path: str, data: bytes) -> None:
-        final = f"{self._root}/{path}"
-        try:
-            self._files.pipe_file(final, data)
-        except FileNotFoundError:
-            if not self._files.exists(final[: final.index("/", 1)]):
-                raise  # `makedirs` would create a bucket
-            self._files.makedirs(final.rpartition("/")[0], exist_ok=True)
-            self._files.pipe_file(final, data)
+def _secrets_of(location: str) -> list[str]:
+    return _SECRETS.findall(_AZURE_CONTAINER.sub("://", location)) if "://" in location else []
 
 
 def has_secrets(location: str) -> bool:
-    return "://" in location and _SECRETS.search(location) is not None
+    """
+    >>> has_secrets("sftp://ada@host/kv"), has_secrets("abfs://backups@shop.dfs.core.windows.net/kv")
+    (True, False)
+    """
+    return bool(_secrets_of(location))
+
+
+def without_secrets(text: str, location: str) -> str:
+    for secret in _secrets_of(location):
+        text = text.replace(secret, "")
+    return text
 
 
 def text_of(location: Location) -> str:
@@ -214,7 +176,11 @@ def text_of(location: Location) -> str:
 
 
 def open_target(location: Location) -> Target:
-    """Raises InvalidRequest."""
+    """Raises InvalidRequest or BackupError."""
     text = text_of(location)
     folder = text.removeprefix("file://")
-    return FsspecTarget(text) if "://" in folder else FolderTarget(folder)
+    if "://" not in folder:
+        return FolderTarget(folder)
+    from kvstore.client.backup.url_targets import open_url
+
+    return open_url(text)
