@@ -12,6 +12,8 @@ from typing import Final
 
 import msgspec
 
+SWITCHES_MAX: Final = 100
+"""The keyspaces that a restore switches in one step. All must be prepared before the first mark of a drop expires."""
 BATCH_REQUESTS_MAX: Final = 256
 """Requests in one call of `BackupMarks` or `BackupLogs`."""
 

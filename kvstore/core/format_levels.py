@@ -44,6 +44,7 @@ class Feature(Enum):
     RECOVERY = (2, "a recovery needs format level 2: restore a copy of the lost data directories, or a backup")
     REPLICA_CHANGES = (2, "replicas can change from format level 2 on: see `cluster level`")
     SPLITS = (3, f"more partitions need format level 3: {_HOW_TO_RISE}")
+    STAGED_RESTORES = (4, f"a restore beside the present keyspace needs format level 4: {_HOW_TO_RISE}")
     USERS = (2, "users and roles need format level 2: `kvstore cluster level` shows what it waits for")
 
     def __init__(self, level: int, refusal: str) -> None:

@@ -12,12 +12,15 @@ from typing import Final
 import msgspec
 
 from kvstore.core.ranges import range_after
+from kvstore.core.staged_names import final_name, is_staged
 from kvstore.core.text_format import quoted
 
 CLUSTER: Final = ""
 """In the place of a keyspace: the cluster with all its keyspaces."""
 BACKUP_SCHEDULE: Final = "kvstore-backup-schedule"
 """The keyspace of the backup schedule. Changing it needs `admin` on the cluster, as it says where all data is sent."""
+METRICS: Final = "kvstore-metrics"
+"""In the place of a keyspace: `read` on it shows the metrics of all keyspaces, and none of their keys."""
 KeyRange = tuple[bytes, bytes]
 """From a key to before another one; an empty end means no end."""
 
@@ -56,6 +59,8 @@ class Rights:
 
     def ranges(self, right: Right, keyspace: str) -> tuple[KeyRange, ...]:
         """Return the allowed keys of a keyspace, as ranges that are sorted and do not touch."""
+        if is_staged(keyspace):  # only for the users who may restore it
+            return self.ranges(Right.ADMIN, final_name(keyspace))
         if keyspace == BACKUP_SCHEDULE and right != Right.READ:
             return self._ranges.get((Right.ADMIN, CLUSTER), ())
         return self._ranges.get((right, CLUSTER)) or self._ranges.get((right, keyspace), ())

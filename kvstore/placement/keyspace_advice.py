@@ -26,15 +26,16 @@ def keyspace_advice(ring: Ring, split: Split | None, is_balancing: bool) -> tupl
     if nodes < REPLICAS_DEFAULT:  # a second replica alone would tolerate no failure either
         return ()
     advice = []
-    if fragile := [each for each in ring.keyspaces if each.settings.replicas < REPLICAS_DEFAULT]:
+    keyspaces = [each for each in ring.keyspaces if not each.is_marked]
+    if fragile := [each for each in keyspaces if each.settings.replicas < REPLICAS_DEFAULT]:
         advice.append(_more_replicas(fragile, nodes))
     splitting = None if split is None else split.keyspace
-    narrow = [each for each in ring.keyspaces if _needs_partitions(each, nodes) and each.id != splitting]
+    narrow = [each for each in keyspaces if _needs_partitions(each, nodes) and each.id != splitting]
     if to_split := [each for each in narrow if each.settings.mode != "leader"]:
         advice.append(_more_partitions(to_split, nodes))
     if to_copy := [each for each in narrow if each.settings.mode == "leader"]:
         advice.append(_more_partitions(to_copy, nodes))
-    if not is_balancing and (crowded := [each for each in ring.keyspaces if _is_unspread(each, nodes)]):
+    if not is_balancing and (crowded := [each for each in keyspaces if _is_unspread(each, nodes)]):
         advice.append(_spreading(crowded))
     return tuple(advice)
 

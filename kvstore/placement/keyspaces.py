@@ -11,10 +11,12 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, TTL_MS_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
 from kvstore.core.merge_functions.functions import IDENTITY
+from kvstore.core.staged_names import SEPARATOR
 from kvstore.placement.hashing import check_partitions, partition_of, partitions_of
 from kvstore.placement.nodes import HomeCluster, OfflineLeader
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
+_STAGED_SUFFIX = re.compile(rf"{SEPARATOR}[0-9a-f]{{8}}\Z")
 MODES: Final = ("leader", "multileader", "leaderless")
 ACKS: Final = ("leader", "majority", "all")
 ACKS_DEFAULT: Final = "majority"
@@ -247,9 +249,10 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
 
 def check_settings(settings: Settings) -> None:
     """Raise InvalidRequest for settings that are impossible in any cluster."""
-    if not NAME.fullmatch(settings.name):
+    name = _STAGED_SUFFIX.sub("", settings.name) if settings.is_incomplete else settings.name
+    if not NAME.fullmatch(name):
         raise InvalidRequest(
-            f"keyspace name {settings.name!r}: a letter or digit, then up to 63 of A-Z a-z 0-9 _ . - are allowed"
+            f"keyspace name {name!r}: a letter or digit, then up to 63 of A-Z a-z 0-9 _ . - are allowed"
         )
     if settings.mode not in MODES:
         raise InvalidRequest(f"mode {settings.mode!r}: must be one of {', '.join(MODES)}")

@@ -148,6 +148,26 @@ class AcceptKeyspaceReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class SwitchKeyspacesRequest(_message.Message):
+    __slots__ = ("switches",)
+    SWITCHES_FIELD_NUMBER: _ClassVar[int]
+    switches: _containers.RepeatedCompositeFieldContainer[KeyspaceSwitch]
+    def __init__(self, switches: _Optional[_Iterable[_Union[KeyspaceSwitch, _Mapping]]] = ...) -> None: ...
+
+class KeyspaceSwitch(_message.Message):
+    __slots__ = ("name", "id", "replaced_id")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    REPLACED_ID_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    id: int
+    replaced_id: int
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., replaced_id: _Optional[int] = ...) -> None: ...
+
+class SwitchKeyspacesReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class DropKeyspaceRequest(_message.Message):
     __slots__ = ("name", "id", "force")
     NAME_FIELD_NUMBER: _ClassVar[int]

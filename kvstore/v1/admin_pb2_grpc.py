@@ -71,6 +71,11 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceReply.FromString,
                 _registered_method=True)
+        self.SwitchKeyspaces = channel.unary_unary(
+                '/kvstore.v1.Admin/SwitchKeyspaces',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.SwitchKeyspacesRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.SwitchKeyspacesReply.FromString,
+                _registered_method=True)
         self.DropKeyspace = channel.unary_unary(
                 '/kvstore.v1.Admin/DropKeyspace',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.DropKeyspaceRequest.SerializeToString,
@@ -248,6 +253,12 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def AcceptKeyspace(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SwitchKeyspaces(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -452,6 +463,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.AcceptKeyspace,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceReply.SerializeToString,
+            ),
+            'SwitchKeyspaces': grpc.unary_unary_rpc_method_handler(
+                    servicer.SwitchKeyspaces,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.SwitchKeyspacesRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.SwitchKeyspacesReply.SerializeToString,
             ),
             'DropKeyspace': grpc.unary_unary_rpc_method_handler(
                     servicer.DropKeyspace,
@@ -778,6 +794,33 @@ class Admin:
             '/kvstore.v1.Admin/AcceptKeyspace',
             kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SwitchKeyspaces(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/SwitchKeyspaces',
+            kvstore_dot_v1_dot_admin__pb2.SwitchKeyspacesRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.SwitchKeyspacesReply.FromString,
             options,
             channel_credentials,
             insecure,

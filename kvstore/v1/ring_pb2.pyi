@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Ring(_message.Message):
-    __slots__ = ("epoch", "cluster", "timeline", "nodes", "keyspaces", "level", "raft_groups", "next_keyspace", "base_epoch", "dropped", "restricted_to")
+    __slots__ = ("epoch", "cluster", "timeline", "nodes", "keyspaces", "level", "raft_groups", "next_keyspace", "base_epoch", "dropped", "restricted_to", "staged")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
@@ -19,6 +19,7 @@ class Ring(_message.Message):
     BASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     DROPPED_FIELD_NUMBER: _ClassVar[int]
     RESTRICTED_TO_FIELD_NUMBER: _ClassVar[int]
+    STAGED_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     cluster: str
     timeline: int
@@ -30,7 +31,8 @@ class Ring(_message.Message):
     base_epoch: int
     dropped: _containers.RepeatedScalarFieldContainer[int]
     restricted_to: RingRestriction
-    def __init__(self, epoch: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[RingNode, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ..., level: _Optional[int] = ..., raft_groups: _Optional[_Iterable[_Union[RingPartition, _Mapping]]] = ..., next_keyspace: _Optional[int] = ..., base_epoch: _Optional[int] = ..., dropped: _Optional[_Iterable[int]] = ..., restricted_to: _Optional[_Union[RingRestriction, _Mapping]] = ...) -> None: ...
+    staged: _containers.RepeatedCompositeFieldContainer[RingKeyspace]
+    def __init__(self, epoch: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[RingNode, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ..., level: _Optional[int] = ..., raft_groups: _Optional[_Iterable[_Union[RingPartition, _Mapping]]] = ..., next_keyspace: _Optional[int] = ..., base_epoch: _Optional[int] = ..., dropped: _Optional[_Iterable[int]] = ..., restricted_to: _Optional[_Union[RingRestriction, _Mapping]] = ..., staged: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ...) -> None: ...
 
 class RingRestriction(_message.Message):
     __slots__ = ("user", "keyspaces")

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable
 from weakref import WeakKeyDictionary
 
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
+from kvstore.core.staged_names import final_name, is_staged
 from kvstore.placement.keyspace_table import KeyspacePage
 from kvstore.placement.keyspaces import Ancestor, Keyspace, Partition, Settings, public_settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
@@ -38,9 +39,23 @@ class RingFeed:
         return encode_compact(ring, leader_of, only) if base is None else _encode_delta(base, ring, leader_of)
 
 
-def _named(ring: Ring, names: Iterable[str]) -> list[Keyspace]:
-    """Return the keyspaces with these names that exist, in the order of their ids."""
-    return sorted(filter(None, map(ring.keyspaces.get, names)), key=lambda keyspace: keyspace.id)
+def _named(ring: Ring, names: Collection[str]) -> list[Keyspace]:
+    """Return the keyspaces that have these names or are staged for them, in the order of their ids."""
+    staged = [each for each in ring.keyspaces.marked if is_staged(each.name) and final_name(each.name) in names]
+    return sorted([*filter(None, map(ring.keyspaces.get, names)), *staged], key=lambda keyspace: keyspace.id)
+
+
+def _add(encoded: pb.Ring, keyspace: pb.RingKeyspace) -> pb.RingKeyspace:
+    """Add a copy of a keyspace to its field of the ring, and return the copy."""
+    field = encoded.staged if is_staged(keyspace.name) else encoded.keyspaces
+    field.append(keyspace)
+    return field[-1]
+
+
+def _with_compact(encoded: pb.Ring, keyspaces: Iterable[Keyspace]) -> pb.Ring:
+    for keyspace in keyspaces:
+        _add(encoded, _compact_keyspace(keyspace))
+    return encoded
 
 
 def encode_ring(ring: Ring, leader_of: LeaderOf, only: Collection[str] | None = None) -> pb.Ring:
@@ -52,10 +67,9 @@ def encode_ring(ring: Ring, leader_of: LeaderOf, only: Collection[str] | None = 
     }
     for keyspace in ring.keyspaces if only is None else _named(ring, only):
         if keyspace.has_own_replicas:
-            encoded.keyspaces.append(encode_keyspace(keyspace, leader_of))
+            _add(encoded, encode_keyspace(keyspace, leader_of))
             continue
-        encoded.keyspaces.append(_encode_settings(keyspace))
-        add = encoded.keyspaces[-1].partitions.add  # several times faster than `encode_keyspace`
+        add = _add(encoded, _encode_settings(keyspace)).partitions.add  # several times faster than `encode_keyspace`
         for partition in keyspace.partitions:
             added = add()
             added.MergeFromString(shared[partition.carrier])
@@ -67,11 +81,10 @@ def encode_compact(ring: Ring, leader_of: LeaderOf, only: Collection[str] | None
     """Encode the ring in the compact form, with all keyspaces or `only` those with these names."""
     encoded = _encode_groups(ring, leader_of)
     if only is not None:
-        encoded.keyspaces.extend(map(_compact_keyspace, _named(ring, only)))
-        return encoded
+        return _with_compact(encoded, _named(ring, only))
     for page in ring.keyspaces.pages:
         if page not in _COMPACT_PAGES:
-            _COMPACT_PAGES[page] = pb.Ring(keyspaces=map(_compact_keyspace, page.keyspaces)).SerializeToString()
+            _COMPACT_PAGES[page] = _with_compact(pb.Ring(), page.keyspaces).SerializeToString()
         encoded.MergeFromString(_COMPACT_PAGES[page])
     return encoded
 
@@ -81,7 +94,7 @@ def _encode_delta(base: Ring, ring: Ring, leader_of: LeaderOf) -> pb.Ring:
     encoded.base_epoch = base.epoch
     for before, after in ring.keyspaces.changes_since(base.keyspaces):
         if after is not None:
-            encoded.keyspaces.append(_compact_keyspace(after))
+            _add(encoded, _compact_keyspace(after))
         elif before is not None:
             encoded.dropped.append(before.id)
     # Another node may have sent the client a keyspace that was created and dropped between the two rings.

@@ -25,6 +25,7 @@ from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel
 from kvstore.node.metadata.commands.hand_overs import BeginHandOver
 from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, DropKeyspace
 from kvstore.node.metadata.commands.replicas import BeginChange
+from kvstore.node.metadata.commands.restores import SwitchKeyspaces
 from kvstore.node.metadata.keyspace_planning import with_defaults
 from kvstore.node.metadata.request_planning import plan_request
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE, Metadata, is_being_founded
@@ -55,7 +56,7 @@ _CONTRADICTED = (
 _HAS_NO_COPY = "no other node has a copy of the metadata: restore a backup of the data directory"
 
 
-_ANSWERED_WITH_EPOCH = (BeginHandOver, BeginChange, AlterKeyspace, ChangeAccess, DropKeyspace)
+_ANSWERED_WITH_EPOCH = (BeginHandOver, BeginChange, AlterKeyspace, ChangeAccess, DropKeyspace, SwitchKeyspaces)
 """The callers of these commands go on to wait until other nodes have the new epoch."""
 
 
@@ -130,7 +131,7 @@ class MetadataGroup(RaftGroup):
 
     @property
     def _has_unstored_keyspaces(self) -> bool:
-        """Whether a keyspace was created or dropped since the last flush.
+        """Whether a keyspace was created, restored or dropped since the last flush.
 
         A node that starts alone would acknowledge writes to a dropped multileader keyspace.
         """
@@ -138,6 +139,8 @@ class MetadataGroup(RaftGroup):
             return False
         old = self._state.on_disk
         new = self._state.now
+        if len(new.keyspaces.marked) < len(old.keyspaces.marked):
+            return True
         return old.next_keyspace != new.next_keyspace or len(old.keyspaces) != len(new.keyspaces)
 
     @property

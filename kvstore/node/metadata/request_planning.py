@@ -8,11 +8,13 @@ partitions, are made here once and written into the command, so that every node 
 from kvstore.core.errors import Unavailable, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.staged_names import is_staged
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.access import plan_access
 from kvstore.node.metadata.commands.apply import Change
 from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, CreateKeyspace, DropKeyspace, plan_alteration
 from kvstore.node.metadata.commands.offline_leaders import AdmitLeader, ChangeHome, ForgetLeader
+from kvstore.node.metadata.commands.restores import plan_switches
 from kvstore.node.metadata.keyspace_planning import (
     check_partition_limits,
     plan_in_groups,
@@ -20,7 +22,7 @@ from kvstore.node.metadata.keyspace_planning import (
     with_defaults,
 )
 from kvstore.node.metadata.state import Metadata
-from kvstore.node.requests.cluster_requests import AccessRequest, AlterKeyspaceRequest
+from kvstore.node.requests.cluster_requests import AccessRequest, AlterKeyspaceRequest, SwitchKeyspacesRequest
 from kvstore.node.requests.messages import (
     AdmitRequest,
     ChangeHomeRequest,
@@ -40,6 +42,8 @@ def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig) 
             return plan_alteration(state, AlterKeyspace(request.keyspace, request.revision, request.settings))
         case DropKeyspaceRequest():
             return _plan_drop(state, request)
+        case SwitchKeyspacesRequest():
+            return plan_switches(state, request)
         case AccessRequest():
             return plan_access(state, request.action)
         case AdmitRequest():
@@ -54,6 +58,8 @@ def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: Limi
     settings = with_defaults(request.settings, state.nodes)
     if (settings.ttl_ms or settings.quota_bytes) and request.home is None:
         require_level(Feature.KEYSPACE_LIMITS, state.level)
+    if is_staged(settings.name):
+        require_level(Feature.STAGED_RESTORES, state.level)
     if settings.hash_tags:
         require_level(Feature.HASH_TAGS, state.level)
     if request.home is None and state.keyspaces.get(settings.name) is None:

@@ -29,6 +29,23 @@ class AlterKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class KeyspaceSwitch(msgspec.Struct, frozen=True, gc=False):
+    """A staged keyspace takes its final `name`. Only the keyspace with the id `replaced` may have that name now."""
+
+    name: str
+    staged: KeyspaceId
+    replaced: int
+    revision: int | None = None
+    """That at which the replaced keyspace may be dropped; None: any."""
+
+
+class SwitchKeyspacesRequest(msgspec.Struct, frozen=True):
+    """End a restore. It needs format level 4. The answer is the epoch of the new ring."""
+
+    switches: tuple[KeyspaceSwitch, ...]
+    group: GroupId = METADATA_GROUP
+
+
 class AccessRequest(msgspec.Struct, frozen=True):
     """Change users, roles or tokens. The answer is the epoch of the metadata with the change."""
 

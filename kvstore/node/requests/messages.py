@@ -47,6 +47,7 @@ from kvstore.node.requests.cluster_requests import (
     SplitCheckRequest,
     SplitReport,
     SplitRequest,
+    SwitchKeyspacesRequest,
 )
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import HomeCluster, OfflineLeader
@@ -384,6 +385,7 @@ ChangeRequest = (
     | AlterKeyspaceRequest
     | CreateKeyspaceRequest
     | DropKeyspaceRequest
+    | SwitchKeyspacesRequest
     | AdmitRequest
     | ForgetRequest
     | ChangeHomeRequest

@@ -7,6 +7,7 @@ describe the whole cluster. A node is *dead* if it was declared lost for good, n
 import msgspec
 
 from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.core.staged_names import is_staged
 from kvstore.core.text_format import format_names
 from kvstore.node.metadata.leader import MetadataLeader
 from kvstore.node.metadata.state import Metadata
@@ -85,10 +86,18 @@ def lost_partitions_problems(metadata: Metadata) -> list[str]:
 
 
 def incomplete_keyspaces_problems(metadata: Metadata) -> list[str]:
-    """Name the keyspaces whose restore has not ended."""
-    names = [keyspace.name for keyspace in metadata.keyspaces.marked if keyspace.settings.is_incomplete]
+    """Name the keyspaces in service whose restore has not ended."""
+    marked = metadata.keyspaces.marked
+    names = [each.name for each in marked if each.settings.is_incomplete and not is_staged(each.name)]
     advice = "unless it is still running, repeat it with --replace, drop them, or run kvstore keyspace accept"
     return [f"incomplete keyspaces, whose restore has not ended: {format_names(names)}; {advice}"] if names else []
+
+
+def staged_keyspaces_warnings(metadata: Metadata) -> list[str]:
+    """Name the hidden keyspaces of restores, which take disk space."""
+    names = [keyspace.name for keyspace in metadata.keyspaces.marked if is_staged(keyspace.name)]
+    advice = "if it was killed, repeat it, or free their space with kvstore keyspace drop"
+    return [f"a restore is filling the hidden keyspaces {format_names(names)}; {advice}"] if names else []
 
 
 def _describe(ring: Ring, group: GroupId) -> str:

@@ -21,7 +21,12 @@ from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.status.document import BackupStatus, MergeFunctionStatus, NodeStatus, PeerStatus
 from kvstore.node.status.health import Health
 from kvstore.node.status.leader_zone import leader_zone_warnings
-from kvstore.node.status.members import members_status, moves_status, partitions_lacking_replicas
+from kvstore.node.status.members import (
+    members_status,
+    moves_status,
+    partitions_lacking_replicas,
+    staged_keyspaces_warnings,
+)
 from kvstore.node.status.readiness import Readiness
 from kvstore.node.status.replicas import list_replicas
 from kvstore.node.status.splits import SplitObserver
@@ -135,7 +140,11 @@ class StatusReporter:
             outside=offline_leaders_status(self._replicas),
             format_level=self._level_raise.status,
             unlisted=listing.unlisted,
-            warnings=[*self.warnings, *leader_zone_warnings(self._liveness, ring)],
+            warnings=[
+                *self.warnings,
+                *staged_keyspaces_warnings(metadata),
+                *leader_zone_warnings(self._liveness, ring),
+            ],
             keyspaces=len(metadata.keyspaces),
             members=members_status(self._replicas),
             moves=moves_status(self._replicas, self._metadata_leader),

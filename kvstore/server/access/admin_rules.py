@@ -8,6 +8,7 @@ from google.protobuf.message import Message
 from kvstore.core.errors import PermissionDenied
 from kvstore.core.ids import METADATA_GROUP, GroupId
 from kvstore.core.rights import ALL_RIGHTS, Right
+from kvstore.core.staged_names import final_name, is_staged
 from kvstore.core.text_format import quoted
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.node.causal.client_records import decode_rows
@@ -56,6 +57,8 @@ def _status(caller: Caller, node: Node, request: pb.StatusRequest) -> None:
 
 def _create_keyspace(caller: Caller, node: Node, request: pb.CreateKeyspaceRequest) -> None:
     keyspaces = node.replicas.metadata.keyspaces
+    if is_staged(request.name):
+        _require_drop(caller, node, final_name(request.name))
     if request.if_absent and keyspaces.get(request.name) is not None and caller.sees(request.name):
         return
     if request != CREATE_WATCH_GROUPS or not any(caller.sees(keyspace.name) for keyspace in keyspaces):
@@ -80,8 +83,19 @@ def _show_split(caller: Caller, node: Node, request: pb.ShowSplitRequest) -> Non
 
 
 def _drop_keyspace(caller: Caller, node: Node, request: pb.DropKeyspaceRequest) -> None:
-    caller.require(ADMIN, request.name)
-    keyspace = node.replicas.metadata.keyspaces.get(request.name)
+    _require_drop(caller, node, request.name)
+
+
+def _switch_keyspaces(caller: Caller, node: Node, request: pb.SwitchKeyspacesRequest) -> None:
+    if not request.switches:
+        caller.require(ADMIN)
+    for switch in request.switches:
+        _require_drop(caller, node, switch.name)
+
+
+def _require_drop(caller: Caller, node: Node, name: str) -> None:
+    caller.require(ADMIN, name)
+    keyspace = node.replicas.metadata.keyspaces.get(name)
     if keyspace is not None and keyspace.settings.quota_bytes:
         caller.require(ADMIN)  # it could be created again without the quota
 
@@ -174,6 +188,7 @@ RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
     "ShowSplit": _show_split,
     "CancelSplit": _keyspace_admin,
     "AcceptKeyspace": _keyspace_admin,
+    "SwitchKeyspaces": _switch_keyspaces,
     "DropKeyspace": _drop_keyspace,
     "Repair": _repair,
     "WhyNotGc": _read_key,

@@ -10,7 +10,7 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from kvstore.core.errors import UnknownKeyspace
-from kvstore.core.rights import NO_RIGHTS, Right
+from kvstore.core.rights import METRICS, NO_RIGHTS, Right
 from kvstore.core.text_format import quoted
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.server.access.caller import Caller
@@ -51,9 +51,10 @@ def restrict_ring(caller: Caller, ring: ring_pb2.Ring) -> None:
     """Remove the keyspaces in which the caller has no right."""
     if caller.sees_all:
         return
-    visible = [each for each in ring.keyspaces if each.name == WATCH_GROUPS or caller.sees(each.name)]
-    ring.ClearField("keyspaces")
-    ring.keyspaces.extend(visible)
+    for field in ("keyspaces", "staged"):
+        visible = [each for each in getattr(ring, field) if each.name == WATCH_GROUPS or caller.sees(each.name)]
+        ring.ClearField(field)
+        getattr(ring, field).extend(visible)
     ring.restricted_to.user = caller.name
     ring.restricted_to.keyspaces.extend(caller.keyspaces)
 
@@ -105,7 +106,9 @@ class _VisibleMetrics(Collector):
 
 def metrics_for(caller: Caller, metrics: Metrics) -> bytes:
     """Return the text for Prometheus, without the series of keyspaces that the caller has no right in."""
-    return metrics.text() if caller.sees_all else generate_latest(_VisibleMetrics(caller, metrics.registry))
+    if caller.sees_all or caller.allows(Right.READ, METRICS):
+        return metrics.text()
+    return generate_latest(_VisibleMetrics(caller, metrics.registry))
 
 
 def unknown_keyspace_for(caller: Caller, error: UnknownKeyspace) -> UnknownKeyspace:

@@ -9,5 +9,6 @@ plan_actions.py    translates requested changes of the members
 maintenance.py     requests that query several nodes and combine their answers
 stop_check.py      whether a node may stop without the loss of a quorum
 backup.py          passes the calls of backups and restores to their replicas
+restore.py         switches to the keyspaces that a restore has filled
 recovery.py        the recovery from a disaster
 """

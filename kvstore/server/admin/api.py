@@ -72,6 +72,7 @@ from kvstore.server.admin.maintenance import (
 )
 from kvstore.server.admin.plan_actions import decode_action
 from kvstore.server.admin.recovery import Recovery
+from kvstore.server.admin.restore import switch_keyspaces
 from kvstore.server.admin.splits import SplitCall
 from kvstore.server.admin.stop_check import stop_obstacles
 from kvstore.server.admin.users import AccessApi
@@ -211,6 +212,13 @@ class AdminApi(AccessApi, BackupApi):
         require_level(Feature.ALTERING_KEYSPACES, self._settled_level())
         await self._wait_for_latest_ring(deadline_ms)
         await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).accept(request)
+        await self._wait_for_all_nodes(deadline_ms)
+
+    async def switch_keyspaces(self, request: pb.SwitchKeyspacesRequest, deadline_ms: int) -> None:
+        ends_at = now() + deadline_ms / 1000
+        await self._wait_for_latest_ring(deadline_ms)
+        require_level(Feature.STAGED_RESTORES, self._settled_level())
+        await switch_keyspaces(self._host, self._ring(), self._commit, request, ends_at)
         await self._wait_for_all_nodes(deadline_ms)
 
     async def _commit(self, request: Request, deadline_ms: int) -> Ring:

@@ -59,15 +59,24 @@ class DropPreparation:
         every result. Raises ChangeIncomplete, or an error after which the drop can be repeated.
         """
         if level >= GROUPS_LEVEL and not force:
-            await self._mark(is_dropping=True)
-        obstacle = await self._wait_for_decisions()
+            await self.mark()
+        obstacle = await self.wait_for_decisions()
         if force:
             return None
         if obstacle:
-            with suppress(KvError):
-                await self._mark(is_dropping=False)
+            await self.unmark()
             raise ChangeIncomplete(f"nothing was dropped: {obstacle}. {_FORCE}")
         return self._keyspace.revision
+
+    async def mark(self) -> int:
+        """Return the marked revision."""
+        await self._mark(is_dropping=True)
+        return self._keyspace.revision
+
+    async def unmark(self) -> None:
+        """Does not raise, because the mark also expires."""
+        with suppress(KvError):
+            await self._mark(is_dropping=False)
 
     async def _mark(self, *, is_dropping: bool) -> None:
         keyspace = self._keyspace
@@ -82,7 +91,7 @@ class DropPreparation:
             raise Unavailable(f"nothing was dropped: {reason_of(error)}") from error
         self._keyspace = altered(keyspace, settings)
 
-    async def _wait_for_decisions(self) -> str:
+    async def wait_for_decisions(self) -> str:
         """Ask all partitions, for up to half of the time that is left. Return why the drop is not safe, if so."""
         each_s = max(WAIT_MS_MAX, 2 * self._host.config.raft.election_timeout_ms_max) / 1000
         ends_at = now() + self._left_ms / 2 / 1000

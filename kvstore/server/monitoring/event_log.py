@@ -91,6 +91,8 @@ class ClusterEventLog:
                 self._log(INFO, "keyspace created: %s", format_names(created))
             if dropped := [before.name for before, after in changes if before and not after and before.id not in split]:
                 self._log(INFO, "keyspace dropped: %s", format_names(dropped))
+            if restored := [after.name for before, after in changes if before and after and before.name != after.name]:
+                self._log(INFO, "keyspace restored: %s", format_names(restored))
         if self._keyspaces is not None:
             self._log_splits(node.replicas.metadata)
         self._last_split = node.replicas.metadata.last_split

@@ -140,6 +140,7 @@ ADMIN_REQUESTS = st.one_of(
     drawn(requests.ForgetRequest),
     drawn(requests.ChangeHomeRequest, home=HOMES),
     drawn(requests.DropKeyspaceRequest),
+    st.just(cluster_requests.SwitchKeyspacesRequest((cluster_requests.KeyspaceSwitch("orders", 7, 3, 1),))),
     drawn(cluster_requests.AlterKeyspaceRequest, settings=SETTINGS),
     drawn(requests.TransferRequest),
     drawn(requests.StatusRequest),

@@ -59,6 +59,7 @@ from kvstore.node.metadata.commands.replicas import (
     with_next_step,
     with_replicas,
 )
+from kvstore.node.metadata.commands.restores import SwitchKeyspaces, with_switches
 from kvstore.node.metadata.commands.splits import SplitChange, after_split_change, cancelled_split, guard_split
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.member_list import updated_list
@@ -91,6 +92,7 @@ Change = (
     | RaiseLevel
     | GroupChange
     | SplitChange
+    | SwitchKeyspaces
 )
 _ENCODER = msgspec.msgpack.Encoder()
 _CHANGES: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
@@ -100,6 +102,8 @@ def encode_change(change: Change) -> bytes:
     body = _ENCODER.encode(change)
     if isinstance(change, CreateKeyspace | CreateInGroups | AlterKeyspace) and change.settings.hash_tags:
         return format_levels.mark(format_levels.Feature.HASH_TAGS.level, body)
+    if isinstance(change, SwitchKeyspaces):
+        return format_levels.mark(format_levels.Feature.STAGED_RESTORES.level, body)
     if isinstance(change, SplitChange):
         return format_levels.mark(format_levels.Feature.SPLITS.level, body)
     if isinstance(change, GroupChange):
@@ -171,6 +175,8 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
             return state
         case DropKeyspace():
             return without_keyspace(state, change)
+        case SwitchKeyspaces():
+            return with_switches(state, change)
         case AdmitLeader():
             return with_leader(state, change)
         case ForgetLeader():

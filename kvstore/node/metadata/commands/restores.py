@@ -1,0 +1,65 @@
+"""The metadata command that ends a restore: staged keyspaces take their final names (`core/staged_names.py`).
+
+A keyspace keeps its id and its partitions, so no row moves. The keyspace that had the name is dropped in the same step.
+"""
+
+import msgspec
+from msgspec.structs import replace
+
+from kvstore.core.errors import KeyspaceExists, Unavailable, UnknownKeyspace
+from kvstore.core.format_levels import Feature, require_level
+from kvstore.core.staged_names import final_name, is_staged
+from kvstore.core.text_format import quoted
+from kvstore.node.metadata.commands.keyspaces import DropKeyspace, replace_keyspace, without_keyspace
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.requests.cluster_requests import KeyspaceSwitch, SwitchKeyspacesRequest
+from kvstore.placement.alteration import altered
+from kvstore.placement.keyspace_table import KeyspaceTable
+from kvstore.placement.keyspaces import Keyspace
+
+
+class SwitchKeyspaces(msgspec.Struct, frozen=True, tag="switch keyspaces"):
+    """Make all of these switches, or none."""
+
+    switches: tuple[KeyspaceSwitch, ...]
+
+
+def plan_switches(state: Metadata, request: SwitchKeyspacesRequest) -> SwitchKeyspaces:
+    """Raises NotYetAvailable."""
+    require_level(Feature.STAGED_RESTORES, state.level)
+    return SwitchKeyspaces(request.switches)
+
+
+def with_switches(state: Metadata, change: SwitchKeyspaces) -> Metadata:
+    """Raises UnknownKeyspace, KeyspaceExists or Unavailable."""
+    for switch in change.switches:
+        if (replaced := replaced_by(state.keyspaces, switch)) is not None:
+            if switch.revision not in (replaced.revision, None):
+                raise Unavailable(f"nothing was replaced: {quoted(switch.name)} was changed meanwhile; try again")
+            state = without_keyspace(state, DropKeyspace(switch.name))
+        staged = _restored_keyspace(state.keyspaces, switch)
+        if is_staged(staged.name):
+            settings = replace(staged.settings, name=switch.name, is_incomplete=False, is_dropping=False)
+            others = state.keyspaces.without(staged)
+            state = replace(state, keyspaces=others, plan=state.plan.without_keyspace(staged.name))
+            state = replace_keyspace(state, altered(staged, settings))
+    return state
+
+
+def replaced_by(keyspaces: KeyspaceTable, switch: KeyspaceSwitch) -> Keyspace | None:
+    """Return the keyspace that a switch drops; a repeated one drops none. Raises UnknownKeyspace or KeyspaceExists."""
+    restored = _restored_keyspace(keyspaces, switch)
+    present = keyspaces.get(switch.name)
+    if present is None or present.id == restored.id:
+        return None
+    if not present.has_had_id(switch.replaced):
+        message = f"another client has created the keyspace {quoted(switch.name)} meanwhile"
+        raise KeyspaceExists(message, keyspace=switch.name)
+    return present
+
+
+def _restored_keyspace(keyspaces: KeyspaceTable, switch: KeyspaceSwitch) -> Keyspace:
+    keyspace = keyspaces.by_any_id(switch.staged)
+    if keyspace is None or final_name(keyspace.name) != switch.name:
+        raise UnknownKeyspace(f"the staged keyspace for {quoted(switch.name)} was dropped")
+    return keyspace
