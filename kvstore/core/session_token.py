@@ -82,9 +82,12 @@ def combine(one: Context, other: Context) -> Context:
 def decode_position(after: bytes) -> Context:
     """Decode the position that a request demands. Raises InvalidRequest."""
     try:
-        return decode_context(after.removeprefix(BRIEF_WAIT))
+        position = decode_context(after.removeprefix(BRIEF_WAIT))
     except Corruption as error:
         raise InvalidRequest(f"`after` is not the position of a receipt: {error}") from None
+    if not 0 <= position.get(LOG, 0) < 1 << 63:
+        raise InvalidRequest(f"`after` is not the position of a receipt: no log has an entry {position[LOG]}")
+    return position
 
 
 class SessionState:

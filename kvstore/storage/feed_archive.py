@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from kvstore.core.change_feed import feed_gap, log_position
 from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption, FeedCompacted, NotReady
 from kvstore.core.ids import GroupId
@@ -138,7 +139,7 @@ class FeedArchive:
         header = self._header(partition)
         if header is None or after < header.after:
             begin = upto if header is None else min(upto, header.after)
-            raise FeedCompacted(f"the log begins after entry {begin}; the cursor is at {after}")
+            raise feed_gap(f"the log begins after entry {begin}; the cursor is at {after}", log_position(begin))
         if header != self._stored_header(partition):
             raise NotReady("older changes of the partition are being written to disk")
         for key, row in self._engine.scan(archive_key(partition, after + 1), archive_key(partition, upto + 1)):

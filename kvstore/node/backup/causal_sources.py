@@ -18,7 +18,7 @@ from kvstore.core import causality
 from kvstore.core.backup_data import BackupAnswer
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.change_feed import ACTOR_KEY
-from kvstore.core.errors import FeedCompacted
+from kvstore.core.errors import Corruption, FeedCompacted
 from kvstore.core.ids import NodeId
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.backup.sources import LOG_STEPS_MAX, PAGE_BYTES, Source, catching_up
@@ -121,19 +121,24 @@ class LeaderlessSource(Source):
 
     def log(self, after: bytes) -> BackupAnswer:
         position = decode_position(after)
-        tail = self._partition.tail
+        log = self._partition.log
         index = position.get(LOG, 0)
-        if position.get(ACTOR_KEY) != self._position[ACTOR_KEY] or index < tail.begins:
+        if position.get(ACTOR_KEY) != self._position[ACTOR_KEY] or not log.begins <= index <= log.last:
             raise FeedCompacted(f"{self._me} has restarted, or does not keep the writes since the last request")
+        log.retain()
+        log.hold.on_read(index)
         records: list[Record] = []
         size = 0
-        for entry in tail.after(index):
-            logged, _ = read_payload(entry.payload)
+        stop = min(log.last, index + LOG_STEPS_MAX)
+        while index < stop and size < PAGE_BYTES:
+            index += 1
+            try:
+                payload = log.payload(index)
+            except Corruption as error:
+                raise FeedCompacted(f"writes since the last request are lost on {self._me}: {error}") from error
+            logged, _ = read_payload(payload)
             records += logged
-            size = size + len(entry.payload)
-            index = entry.index
-            if size >= PAGE_BYTES:
-                break
+            size += len(payload)
         reached = encode_context({**position, LOG: index})
         more = index < self._position[LOG]
         return BackupAnswer(reached, self._stamp, encode(records), len(records), more=more)

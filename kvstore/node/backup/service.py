@@ -29,6 +29,7 @@ from kvstore.node.backup.sources import Source
 from kvstore.node.feeds.first_readers import FirstReaders, lacks_retention
 from kvstore.node.feeds.log_reader import LogReader
 from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.identity import Identity
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.pending_writes import PendingWrites
@@ -125,6 +126,8 @@ class BackupService:
             case BackupMarkRequest():
                 self._clock.check(out.now.wall, Stamp(request.closes))
                 self._clock.observe(Stamp(request.closes))
+                if isinstance(partition, LeaderlessPartition):
+                    partition.log.retain()
                 return source.mark()
             case BackupPageRequest():
                 check_bound(max(request.start, request.end, key=len))

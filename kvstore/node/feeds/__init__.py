@@ -8,6 +8,7 @@ Answering requests:
     change_search.py      finds the changes for a request that is behind
     examined_keys.py      lets such searches skip what others have read
     first_readers.py      starts the retention of a feed
+    reader_hold.py        extends it for running readers
 
 Reading changes from a log:
 

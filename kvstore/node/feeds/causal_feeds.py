@@ -17,8 +17,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import ACTOR_KEY, ChangeBatch, encode_row
-from kvstore.core.errors import FeedCompacted
+from kvstore.core.change_feed import ACTOR_KEY, ChangeBatch, encode_row, feed_gap
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.session_token import LOG
@@ -39,6 +38,7 @@ class CausalFeed(ABC, Generic[P]):
         """`is_copy`: the feed is read for a new replica, which applies the merge function only if a watch asks."""
         self.partition: P = partition
         self._merger = None if is_copy else partition.merger
+        self._is_copy = is_copy
         self._me = me
         self._partition_place = place
         self.decoded: DecodedEntries[list[ChangeBatch]] = DecodedEntries()
@@ -76,7 +76,8 @@ class CausalFeed(ABC, Generic[P]):
         history = self.usable_history()
         earlier = None if history is None else history.after(partial(self._has_read, position))
         if history is None or history.continues_at is None or earlier is None:
-            raise FeedCompacted(f"{self._me} does not have all changes since this cursor any more")
+            oldest = self._oldest_in_log() if history is None else history.first_position
+            raise feed_gap(f"{self._me} does not have all changes since this cursor any more", oldest)
         for reached, rows in earlier:
             yield ChangeBatch(reached, self.stamp, [self._row(key, record) for key, record in rows])
         yield ChangeBatch(encode_context(history.continues_at), self.stamp, [])
@@ -140,7 +141,11 @@ class CausalFeed(ABC, Generic[P]):
 
     @abstractmethod
     def _first_in_log(self) -> Context:
-        """Return the first position of the log that cursors may need."""
+        """Return the position from which the log fills the history of a new replica."""
+
+    @abstractmethod
+    def _oldest_in_log(self) -> Context:
+        """Return the position at `_complete_after`."""
 
     @abstractmethod
     def _has_read(self, position: Context, at: Context) -> bool:

@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Final
 
 from kvstore.core.causality import Context, decode_context, encode_context
-from kvstore.core.change_feed import FEED_BYTES_MAX, ChangeBatch, encode_feed
+from kvstore.core.change_feed import ACTOR_KEY, FEED_BYTES_MAX, ChangeBatch, encode_feed
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.feeds.change_search import EXAMINED_MAX
@@ -95,7 +95,9 @@ class FeedCopies:
             return  # the answer to an earlier request
         if page.is_first:
             history.clear()
-            history.source_end = decode_context(page.log_end)
+        source_end = decode_context(page.log_end)
+        if page.is_first or source_end[ACTOR_KEY] != history.source_end[ACTOR_KEY]:  # the source has restarted
+            history.source_end = source_end
         history.append(page.feed)
         history.position = page.position
         history.continues_at = feed.continuation(history)

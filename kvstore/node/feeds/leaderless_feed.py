@@ -1,46 +1,62 @@
 """The change feed of a leaderless replica: the records of a partition in the order in which this replica got them.
 
 Each replica has its own order, and each record reaches all replicas. A client that watches queries all of them, and
-skips the changes that another one has sent. So a replica needs to keep only the *tail* of its log, and nothing of it
-after a restart: then the id of its log, the *actor*, has changed, and it answers with FeedCompacted.
+skips the changes that another one has sent. The entries come from `leaderless/retained_log.py`.
 
-A *position* says how far a watch has read. It has the actor, an entry, and the number of records of the next entry that
-were sent. A client adds {actor: entry} for the other replicas that it reads.
+A *position* says how far a watch has read. It has an entry, the number of records of the next entry that were sent, and
+the *log id* under which the last of these was written. A client adds {log id: entry} for the other replicas that it
+reads. A batch without records marks where a log id begins, so that a history can place each position with that id.
 
 After a move, the feed begins with a *history*: the end of the feed of an old replica, its *source*. The new
 replica has compared its records with those of the source, so its own log is needed only from that comparison on.
 """
 
 from collections.abc import Iterator
+from typing import Final
 
 from kvstore.core.causality import Context, decode_context, encode_context
-from kvstore.core.change_feed import ACTOR_KEY, REPLICA_SENT_KEY, ChangeBatch
-from kvstore.core.ids import NodeId
-from kvstore.core.log_entries import Entry
+from kvstore.core.change_feed import ACTOR_KEY, REPLICA_SENT_KEY, ChangeBatch, feed_gap
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import Index, NodeId
 from kvstore.core.session_token import LOG
 from kvstore.node.feeds.causal_feeds import CausalFeed
 from kvstore.node.feeds.feed import LogOffset
-from kvstore.node.feeds.feed_history import FeedHistory
+from kvstore.node.feeds.feed_history import HISTORY_BYTES_MAX, FeedHistory
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.placement.replica_change import ReplicaChange
+
+READ_BYTES_MAX: Final = 4 << 20
+"""An answer ends after this much of the log, even if no key has matched."""
 
 
 class ReplicaFeed(CausalFeed[LeaderlessPartition]):
     """The feed of one replica."""
 
     @property
+    def end(self) -> int:
+        """The last entry on disk, or a later one after which the retention has begun."""
+        return max(self.partition.replica.persisted, self.partition.log.begins)
+
+    @property
     def end_position(self) -> Context:
-        """The position after all entries on disk. The first one that is given out is noted: no cursor is older."""
-        if self.partition.tail.first_read is None:
-            self.partition.tail.first_read = self.end
+        """The position after all entries on disk. A copy gets the log id that later positions of watches will have."""
+        if self._is_copy:
+            return {LOG: self.end, ACTOR_KEY: self.partition.log.log_id}
         return self._position(self.end)
 
-    def _position(self, index: int, delivered: int = 0) -> Context:
-        position = {LOG: index, ACTOR_KEY: self.partition.replica.log_id}
-        if delivered:
-            position[REPLICA_SENT_KEY] = delivered
-        return position
+    @property
+    def last_entry(self) -> Context:
+        return {LOG: self.partition.log.last, ACTOR_KEY: self.partition.log.log_id}
+
+    def _position(self, index: int) -> Context:
+        return {LOG: index, ACTOR_KEY: self.partition.log.id_at(index)}
+
+    def _position_before(self, index: int) -> Context:
+        return {LOG: index - 1, ACTOR_KEY: self.partition.log.id_at(index)}
+
+    def _mark(self, position: Context, *, ends_answer: bool = False) -> ChangeBatch:
+        return ChangeBatch(encode_context(position), self.stamp, [], ends_answer)
 
     def history_sources(self, change: ReplicaChange) -> list[NodeId]:
         """Return the old replica whose feed this one can continue; none after a restart."""
@@ -63,48 +79,72 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         return self._position(own_index)
 
     def _first_in_log(self) -> Context:
-        tail = self.partition.tail
-        return self._position(max(tail.begins, self.end if tail.first_read is None else tail.first_read))
+        return self._position(min(self.end, self.partition.log.start_of_last(HISTORY_BYTES_MAX)))
+
+    def _oldest_in_log(self) -> Context:
+        return self._position(self._complete_after)
 
     def _has_read(self, position: Context, at: Context) -> bool:
         read = _offset_at_actor(position, at[ACTOR_KEY])
         return read is not None and read >= (at[LOG], at.get(REPLICA_SENT_KEY, 0))
 
     def offset_in_log(self, position: Context) -> LogOffset | None:
-        read = _offset_at_actor(position, self.partition.replica.log_id)
-        if read is None or read.entry < self.partition.tail.begins:
-            return None
-        return read
+        log = self.partition.log
+        for log_id in (position.get(ACTOR_KEY, 0), *position):
+            read = _offset_at_actor(position, log_id)
+            if read is not None and (log.begins, 0) <= read <= (log.last_of(log_id), 0):
+                return read
+        return None
 
     def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
-        end = self.end
-        for entry in self.partition.tail.after(index):
-            if entry.index > end:
-                return
-            yield from (self.decoded.get(entry.index) or self._read(entry))[delivered:]
+        log = self.partition.log
+        log.hold.on_read(index)
+        read_bytes = 0
+        for entry in range(index + 1, self.end + 1):
+            if read_bytes >= READ_BYTES_MAX:
+                yield self._mark(self._position(entry - 1), ends_answer=True)
+            if self._is_copy and not delivered and log.id_at(entry) != log.id_at(entry - 1):
+                yield self._mark(self._position_before(entry))
+            try:
+                batches = self.decoded.get(Index(entry)) or self._read(entry)
+            except Corruption as error:
+                if entry > index + 1:  # the next request gets the error
+                    yield self._mark(self._position(entry - 1), ends_answer=True)
+                lost = f"changes after the cursor are lost on {self._me}: {error}"
+                raise feed_gap(lost, self._position(entry)) from error
+            for batch in batches[delivered:]:
+                ((_, row),) = batch.rows
+                read_bytes += len(row)
+                yield batch
             delivered = 0
 
     @property
     def _complete_after(self) -> int:
-        return self.partition.tail.begins
+        return self.partition.log.begins
 
     def _log_back_to(self, first: int) -> Iterator[ChangeBatch]:
-        for entry in reversed(list(self.partition.tail.after(first))):
-            yield ChangeBatch(encode_context(self._position(entry.index)), self.stamp, [])
+        log = self.partition.log
+        for entry in range(log.last, first, -1):
+            yield self._mark(self._position(entry))
             yield from reversed(self._read(entry))
-        yield ChangeBatch(encode_context(self._position(first)), self.stamp, [])
+            if log.id_at(entry) != log.id_at(entry - 1):
+                yield self._mark(self._position_before(entry))
+        yield self._mark(self._position(first))
 
-    def _read(self, entry: Entry) -> list[ChangeBatch]:
-        records, _ = read_payload(entry.payload)
+    def _read(self, entry: int) -> list[ChangeBatch]:
+        """Decode an entry into a batch for each record. Raises Corruption."""
+        payload = self.partition.log.payload(entry)
+        records, _ = read_payload(payload)
+        before = self._position_before(entry)
         batches = [
             ChangeBatch(
-                encode_context(self._position(entry.index - 1, nth)),
+                encode_context({**before, REPLICA_SENT_KEY: nth}),
                 self.stamp,
                 [self._row(key, self.partition.record_for_feed(record))],
             )
             for nth, (key, record) in enumerate(records, 1)
         ]
-        return self.decoded.put(entry.index, batches, len(entry.payload))
+        return self.decoded.put(Index(entry), batches, len(payload))
 
 
 def _offset_at_actor(position: Context, actor: int) -> LogOffset | None:

@@ -78,6 +78,10 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
             index = max(index, log.position_of_last(HISTORY_BYTES_MAX, end))
         return self._position(index, log.at(index).vector)
 
+    def _oldest_in_log(self) -> Context:
+        index = Index(min(self.end, self._complete_after))
+        return self._position(index, self.partition.replica.log.at(index).vector)
+
     def _has_read(self, position: Context, at: Context) -> bool:
         if position.get(ACTOR_KEY) == at[ACTOR_KEY]:
             return _offset_of(position) >= _offset_of(at)

@@ -52,6 +52,8 @@ class SplitFeeds:
         place = older.place_of(group)
         if parent is None or place is None:
             return
+        if isinstance(parent, LeaderlessPartition) and not parent.log.is_retained:
+            return
         batches = _last_batches(self._feed_of(parent, place), ancestor.partitions)
         if not batches:
             return
@@ -66,6 +68,8 @@ class SplitFeeds:
         page = self._pages.pop(replica.group, None)
         if page is not None and not replica.replica.is_recovering:
             replica.feed_history = FeedHistory.of(page, self._feed_of(replica, place).end_position)
+            if isinstance(replica, LeaderlessPartition):
+                replica.log.retain()
 
     def _feed_of(self, replica: CausalReplica, place: Place) -> ReplicaFeed | VectorFeed:
         if isinstance(replica, LeaderlessPartition):

@@ -32,6 +32,7 @@ from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.feeds.watched_log import FeedId, WatchedLog
 from kvstore.node.feeds.watched_partition import IDLE_MS, WatchedPartition
 from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -130,6 +131,7 @@ class Feeds:
             watched = None
         if watched is None:
             watched = self._open(now, feed_id, partition, place)
+        is_first_reader = isinstance(partition, LeaderlessPartition) and partition.retain_feed(out)
         watched.requested_at = now
         watched.replicas = place.partition.replicas
         self._send_changes(out, watched)
@@ -138,7 +140,8 @@ class Feeds:
         position = decode_position(request.after) if request.after else watched.position
         watched.add_cursor(now, position.get(LOG, 0))
         if not request.after:
-            out.reply(handle, self._empty_answer(watched))
+            reply = out.reply_after_fsync if is_first_reader else out.reply  # the position must outlast a crash
+            reply(handle, self._empty_answer(watched))
             return
         is_cheap = position == watched.position and not request.expirations
         if not is_cheap and self.backlog.defers((handle, request, now), is_step_full=self.examined >= STEP_WRITES_MAX):

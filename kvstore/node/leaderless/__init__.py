@@ -5,7 +5,7 @@
     admin_answers.py      answers to `repair` and `why-not-gc`
     state.py              replay of the log, rounds of tombstone removal
     log.py                the format of log entries
-    log_tail.py           the latest entries, for change feeds
+    retained_log.py       the entries that are kept for watches and backups
     replica_changes.py    the metadata's replicas, in the terms of the protocol
     change_checks.py      refuses or cancels changes of replicas that would lose writes
     hint_stores.py        all hint stores of a node

@@ -29,8 +29,8 @@ from kvstore.node.causal.reader_view import page_limits
 from kvstore.node.leader.serving.read_results import PlainRead
 from kvstore.node.leaderless import quorums
 from kvstore.node.leaderless.admin_answers import repair_answer, tombstone_answer
-from kvstore.node.leaderless.log_tail import LogTail
 from kvstore.node.leaderless.replica_changes import KNOWS_OF_DEAD, configuration_of, encode_round, fallback_nodes_in
+from kvstore.node.leaderless.retained_log import RetainedLog
 from kvstore.node.leaderless.state import LeaderlessState
 from kvstore.node.requests.messages import Answer as NodeAnswer
 from kvstore.node.requests.messages import (
@@ -94,7 +94,7 @@ class TrafficLimits(NamedTuple):
 
 
 class LeaderlessPartition(CausalPartition):
-    """The replica of one partition. The log start in its metadata is only for `verify`: the state has it too."""
+    """The replica of one partition. The log start in its metadata is the end of a completed flush."""
 
     def __init__(
         self,
@@ -105,6 +105,7 @@ class LeaderlessPartition(CausalPartition):
         *,
         settings: LeaderlessSettings,
         limits: TrafficLimits,
+        log_bytes_max: int,
         rng: Random,
         now: Millis,
     ) -> None:
@@ -118,7 +119,6 @@ class LeaderlessPartition(CausalPartition):
         self.tree = StateTree(self.state, bits_for(len(self.keyspace.partitions)))
         for entry in entry_log.load(self._engine, partition_id, self.state.applied.index):
             self.state.replay(entry)
-        self.tail = LogTail(self.state.applied.index)
         self._clock.observe(Stamp(self.state.stamp))
         self.replica: LeaderlessReplica = LeaderlessReplica(
             me=self._me,
@@ -138,6 +138,14 @@ class LeaderlessPartition(CausalPartition):
             copy_from=group_metadata.staging_cursor,
         )
         self.replica.down |= members.down
+        self.log = RetainedLog(
+            self._engine,
+            partition_id,
+            group_metadata.retained_log,
+            log_id=self.replica.log_id,
+            last=self.state.applied.index,
+            bytes_max=log_bytes_max,
+        )
         self._on_opened(now)
 
     @property
@@ -198,10 +206,12 @@ class LeaderlessPartition(CausalPartition):
             self._store_stop_mark(out, None)
         if effects.append:
             self._append(out, effects.append, self.replica.last)
-            is_new = self.replica.compared_source is not None and self._me not in self.replica.configuration.before
-            self.tail.extend(effects.append, is_arriving=is_new)
-            if self.feed_history is not None:
-                self.feed_history.on_log_cut(self.tail.begins)
+            self.log.extend(effects.append)
+            if (stored := self.group_metadata.retained_log) and stored[-1].log_id != self.log.log_id:
+                self._store_retained_log(out)
+        if (compared := self.replica.compared_source) and self._me not in self.replica.configuration.before:
+            self.log.retain()  # watches continue from the comparison, but only when the ring names this replica
+            self.log.hold.on_read(compared[1])
         if self.group_metadata.voter_status == VoterStatus.RECOVERING and not self.replica.is_recovering:
             self._store_metadata(out, replace(self.group_metadata, voter_status=VoterStatus.VOTER, staging_cursor=b""))
 
@@ -330,9 +340,37 @@ class LeaderlessPartition(CausalPartition):
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_slice_done(self, out: StepOutput) -> None:
-        """Handle that a slice is on disk. After the last one, the log is not needed up to there."""
+        """Handle that a slice is on disk. After the last one, only readers need the log up to there."""
         if self.state.is_flushing and self.state.end_slice():
             catch_up = self.replica.catch_up  # a new replica's copy, which continues at its cursor after a restart
             cursor = catch_up.cursor if catch_up is not None else self.group_metadata.staging_cursor
-            self._store_metadata(out, replace(self.group_metadata, log_start=self.state.flushed, staging_cursor=cursor))
-            entry_log.compact(out.batch, self.group, Index(self.state.flushed.index))
+            self.group_metadata = replace(self.group_metadata, log_start=self.state.flushed, staging_cursor=cursor)
+            self.log.shorten(out.now.monotonic, self.state.flushed.index)
+            self._delete_unretained(out)
+
+    # ── the log ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def retain_feed(self, out: StepOutput) -> bool:
+        """Keep the log for watches, also across restarts. Return whether that begins with this step."""
+        if self.log.is_watched:
+            return False
+        self.log.retain()
+        self.log.is_watched = True
+        self._store_retained_log(out)
+        return True
+
+    def reclaim_log(self, out: StepOutput, *, full: bool) -> bool:
+        """Delete some entries that readers no longer hold, or all on a full disk. Return whether there were any."""
+        is_cut = self.log.shorten(out.now.monotonic, self.group_metadata.log_start.index, is_disk_full=full)
+        if is_cut:
+            self._delete_unretained(out)
+        return is_cut
+
+    def _delete_unretained(self, out: StepOutput) -> None:
+        self._store_retained_log(out)
+        entry_log.compact(out.batch, self.group, Index(min(self.log.begins, self.group_metadata.log_start.index)))
+        if self.feed_history is not None:
+            self.feed_history.on_log_cut(self.log.begins)
+
+    def _store_retained_log(self, out: StepOutput) -> None:
+        self._store_metadata(out, self.group_metadata.with_retained_log(self.log.row))

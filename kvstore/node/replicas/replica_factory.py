@@ -220,6 +220,7 @@ class ReplicaFactory:
             rng=Random(self._rng.getrandbits(64)),
             settings=self.leaderless_settings(place),
             limits=TrafficLimits(self._exchanges, self.throttle, self.hedging),
+            log_bytes_max=self._config.leaderless.log_bytes_max,
             now=now.monotonic,
         )
 

@@ -1,11 +1,13 @@
 """Frees disk space in the background: old versions, expired values, old log entries, and the rows of dropped data.
 
-`Housekeeping` calls `run` at every heartbeat. To keep that step short, the Raft groups take turns, unless the disk is
+`Housekeeping` calls `run` at every heartbeat. To keep that step short, the replicas take turns, unless the disk is
 full. Values expire by the time in a group's log, so an idle group that *waits for time* logs an entry with the present
 time. That time never goes back, so it is taken only from a clock that peers confirm or that has run steadily.
 """
 
+from kvstore.core.ids import GroupId
 from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.step_output import StepOutput
 
@@ -17,6 +19,8 @@ class SpaceReclaimer:
         self._replicas = replicas
         self._states = replicas.snapshots.states
         self._turn = 0
+        self._logs_due: list[GroupId] = []
+        """The partitions without a single leader that have not had their turn in this round."""
 
     def run(self, out: StepOutput, *, full: bool, is_clock_verified: bool) -> None:
         groups = list(self._replicas.raft_groups())
@@ -30,5 +34,15 @@ class SpaceReclaimer:
             if is_clock_verified or group.proposals.is_clock_steady(out.now):
                 self._replicas.touch(group.group)
                 group.advance_time(out)
+        self._reclaim_logs(out, full=full)
         if self._states.has_deletions:
             self._states.delete_some(out.rows)
+
+    def _reclaim_logs(self, out: StepOutput, *, full: bool) -> None:
+        """Shorten logs that were kept for readers. A partition keeps its turn while it has more to delete."""
+        if full or not self._logs_due:
+            self._logs_due = [each.group for each in self._replicas.leaderless_partitions()]
+        for _ in range(len(self._logs_due) if full else min(1, len(self._logs_due))):
+            partition = self._replicas.causal_partition(self._logs_due.pop())
+            if isinstance(partition, LeaderlessPartition) and partition.reclaim_log(out, full=full) and not full:
+                self._logs_due.append(partition.group)

@@ -18,7 +18,7 @@ that were accepted together could elect one another, and contradict what a third
 """
 
 from kvstore.core.errors import Corruption, ForeignData
-from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, Term, has_same_origin
+from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, Index, Term, has_same_origin
 from kvstore.core.log_entries import LOG_START, HardState
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.members.identity import Identity
@@ -94,8 +94,9 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
             batch.put(deletion_key(group_metadata.data_id), b"")
             entry_log.reset(batch, group)
         else:
-            _move_log(engine, batch, group, kept_number(group))
-            put_metadata(batch, kept_number(group), group_metadata.with_voter_status(VoterStatus.KEPT))
+            _move_log(engine, batch, group, kept_number(group), group_metadata.log_start.index)
+            kept = group_metadata.with_voter_status(VoterStatus.KEPT).with_retained_log(())
+            put_metadata(batch, kept_number(group), kept)
         put_metadata(batch, group, GroupMetadata(data_id, LOG_START, joined=group_metadata.joined).as_behind())
         data_id += 1
     claim(engine, batch, incarnation)
@@ -112,8 +113,8 @@ def _can_continue(reader: Reader, group: GroupId, ring: Ring | None) -> bool:
     return place.keyspace.settings.mode == "leader" or len(place.partition.replicas) == 1
 
 
-def _move_log(reader: Reader, batch: DiskBatch, group: GroupId, to: GroupId) -> None:
-    for key, row in reader.scan(*log_range(group)):
+def _move_log(reader: Reader, batch: DiskBatch, group: GroupId, to: GroupId, after: Index) -> None:
+    for key, row in reader.scan(log_key(group, Index(after + 1)), log_range(group)[1]):
         batch.put(log_key(to, entry_log.decode_row(key, row).index), row)
     entry_log.reset(batch, group)
 
@@ -136,7 +137,7 @@ def accept(engine: Engine) -> list[GroupId]:
         if kept is not None:
             batch.put(deletion_key(all_metadata[group].data_id), b"")
             entry_log.reset(batch, group)
-            _move_log(engine, batch, kept_number(group), group)
+            _move_log(engine, batch, kept_number(group), group, kept.log_start.index)
             delete_metadata(batch, kept_number(group))
             put_metadata(batch, group, kept.with_voter_status(VoterStatus.VOTER))
             continue

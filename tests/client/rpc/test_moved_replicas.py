@@ -11,7 +11,7 @@ from kvstore.core import change_feed
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import FeedCompacted
-from kvstore.node.feeds import feed_copy, feed_history
+from kvstore.node.feeds import feed_copy, feed_history, reader_hold
 from kvstore.testing import SimCluster
 
 CAUSAL_MODES = ["leaderless", "multileader"]
@@ -157,7 +157,8 @@ def test_a_cursor_older_than_the_history_is_refused(mode, monkeypatch):
 
 
 @pytest.mark.parametrize("mode", CAUSAL_MODES)
-def test_a_history_is_freed_when_the_log_no_longer_continues_it(mode):
+def test_a_history_is_freed_when_the_log_no_longer_continues_it(mode, monkeypatch):
+    monkeypatch.setattr(reader_hold, "PERIOD_MS", 10_000)
     with SimCluster(nodes=2, seed=5, mode=mode, partitions=1, replicas=1) as cluster:
         db = cluster.client()
         with db.watch():
@@ -232,18 +233,19 @@ def test_an_idle_client_outlives_all_nodes_that_it_knew():
 
 @pytest.mark.parametrize("has_propagated", [False, True])
 @pytest.mark.detects("cursor-marks-recent-gaps")
-def test_a_cursor_relies_on_a_restarted_replica_only_after_the_propagation_time(monkeypatch, has_propagated):
+def test_a_cursor_relies_on_a_rebuilt_replica_only_after_the_propagation_time(monkeypatch, has_propagated):
     monkeypatch.setattr(change_feed, "PROPAGATION_S", 20.0)
 
-    def restart(*nodes):
+    def rebuild(*nodes):
         for node in nodes:
             cluster.kill(node)
+            cluster.wipe(node)
             cluster.start(node)
 
     with SimCluster(mode="leaderless", partitions=1) as cluster:
         db = cluster.client()
         with db.watch(progress=1) as watch:
-            restart("n1")
+            rebuild("n1")
             until = cluster.now + (25 if has_propagated else 5)
             while cluster.now < until:
                 db.put(f"before {cluster.now}", b"")
@@ -251,7 +253,7 @@ def test_a_cursor_relies_on_a_restarted_replica_only_after_the_propagation_time(
                 cluster.sleep(0.5)
             cursor = str(watch.cursor)
         db.put("after", b"", write=3)
-        restart("n2", "n3")
+        rebuild("n2", "n3")
         with nullcontext() if has_propagated else pytest.raises(FeedCompacted), db.watch(since=cursor) as resumed:
             keys_until(resumed, b"after")
             db.put("last", b"")

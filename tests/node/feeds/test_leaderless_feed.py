@@ -8,14 +8,10 @@ import pytest
 from kvstore.core.causality import Versions, decode, includes
 from kvstore.core.change_feed import decode_records
 from kvstore.core.commands import Command, Kind, batch_of, encode
-from kvstore.core.errors import FeedCompacted
-from kvstore.core.ids import GroupId, Index, NodeId, Term
-from kvstore.core.log_entries import Entry
-from kvstore.node.leaderless.log_tail import LogTail
+from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
-    Failure,
     FeedFound,
     FeedRequest,
     Found,
@@ -78,32 +74,14 @@ def test_siblings_are_delivered_together_and_every_position_can_be_resumed() -> 
         assert decode_records(carts.request(N1, position).feed) == reported[nth:]
 
 
-def test_a_restarted_replica_reports_its_log_as_compacted() -> None:
+def test_a_restarted_replica_continues_its_feed() -> None:
     carts = Carts()
+    carts.put(N1, (b"a", b"1"), quorum=3)
     carts.cluster.crash(N1)
     carts.cluster.start(N1)
     carts.cluster.run(2_000)
-    answer = carts.cluster.answer(N1, FeedRequest(carts.group, carts.begun[N1]))
-    assert isinstance(answer, Failure) and isinstance(answer.error(), FeedCompacted)
-
-
-def test_the_end_of_a_log_is_bounded() -> None:
-    tail = LogTail(Index(7), bytes_max=30)
-    entries = [Entry(Term(1), Index(index), b"x" * 10) for index in range(8, 13)]
-    tail.extend(entries)
-    assert tail.begins == 9
-    assert list(tail.after(9)) == entries[2:] and list(tail.after(11)) == entries[4:]
-
-
-def test_the_log_of_a_new_replica_is_longer_and_shrinks_as_it_is_written() -> None:
-    tail = LogTail(Index(0), bytes_max=20)
-    entries = [Entry(Term(1), Index(index), b"x" * 10) for index in range(1, 10)]
-    tail.extend(entries[:5], is_arriving=True)
-    begins = [tail.begins]
-    for entry in entries[5:]:
-        tail.extend([entry])
-        begins.append(tail.begins)
-    assert begins == [0, 2, 4, 6, 7]
+    carts.put(N1, (b"b", b"2"), quorum=3)
+    assert values(carts.request(N1, carts.begun[N1])) == [(b"a", [b"1"]), (b"b", [b"2"])]
 
 
 @pytest.mark.parametrize("seed", range(4))
