@@ -31,6 +31,7 @@ happen during the run.
 """
 SMALL_LIMITS: Final = {
     "raft": {"log_entries_max": 50, "snapshot_chunk_bytes": 4 << 10},
+    "leaderless": SETTINGS["leaderless"] | {"log_bytes_max": 16 << 10},
     "multileader": {"log_bytes_max": 4 << 10},
     "storage": {
         "map_bytes_start": 1 << 20,
@@ -145,15 +146,22 @@ class RunPlan:
         load = "" if self.load is None else f" --rate {self.load.rate:g} --mix {self.load.mix}"
         return f"kvstore chaos {self.command} {cluster_options} {fault_options}{load} --seed {self.seed}"
 
+    @property
+    def _may_lose_feeds(self) -> bool:
+        names = {name for choice in self.choices for name in choice}
+        if names & {"wipe", "full-disk"} or self._has("members") or self.schedule is not None or self.previous:
+            return True
+        may_restart = not names <= {"pause", *PARTITIONS, *NETWORK_FAULTS}
+        return may_restart and (self._has("move") or self.splits or self._has("small-limits"))
+
     def workload_on(self, testbed: Testbed) -> Workload:
         replicas = min(REPLICAS_MAX, len(testbed.nodes))
-        only_network = {name for choice in self.choices for name in choice} <= {"pause", *PARTITIONS, *NETWORK_FAULTS}
-        restarts = not only_network or self._has("members") or self.schedule is not None or bool(self.previous)
         config = WorkloadConfig(
             self.mode,
             replicas,
             Random(f"{self.seed} workload"),
-            restarts_nodes=restarts,
+            may_lose_feeds=self._may_lose_feeds,
+            has_short_logs=self._has("small-limits"),
             has_older_nodes=bool(self.previous),
             partitions=1 if self.splits else USUAL_PARTITIONS,
         )

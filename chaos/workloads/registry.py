@@ -1,6 +1,7 @@
 """The list of workloads, and the choice of the one that fits a name and a replication mode."""
 
 from chaos.workloads.causal_register import CausalRegisters
+from chaos.workloads.consumer_group import ConsumerGroups
 from chaos.workloads.crdt import Carts, Counters, Sets
 from chaos.workloads.edits import Edits
 from chaos.workloads.lock import Locks
@@ -14,7 +15,7 @@ from chaos.workloads.workload import MODES, Workload, WorkloadConfig
 
 WORKLOADS: tuple[type[Workload], ...] = (
     Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, SloppyPuts,
-    Deletes, Edits,
+    Deletes, Edits, ConsumerGroups,
 )  # fmt: skip
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 

@@ -7,9 +7,10 @@
 
 In mode leader a few keys are written repeatedly, and each write is an event of its own. The log keeps far more than a
 watcher is ever behind, so a gap there is suspicious: the missed events cannot be checked. In the other modes a replica
-may receive two writes at once, so each key is written once, and its event may come twice; and a restarted replica has
-lost the events that it had not sent. If no node restarts, a gap is a violation there, however the replicas move,
-and whether or not the keyspace is split.
+may receive two writes at once, so each key is written once, and its event may come twice. A gap is a violation
+there, unless a disk is lost or full, or nodes restart beside moves and splits.
+
+Now and then a client writes megabytes at once.
 """
 
 import asyncio
@@ -26,13 +27,17 @@ from chaos.history import Instant, Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
-from kvstore.client.results import EventKind
-from kvstore.core.errors import FeedCompacted
+from kvstore.client.results import Event, EventKind
+from kvstore.core.errors import FeedCompacted, KvError
 
 KEYS: Final = 8
 RECEIVE_TIMEOUT_S: Final = 30.0
 """Seconds to wait after the last write until all watchers have received it."""
 POLL_S: Final = 0.05
+BULK_TURNS: Final = (150, 600, 2_400)
+"""The turns that are bulk writes. They are few, because each costs as much as thousands of others."""
+BULK_KEYS: Final = 40
+BULK_PADDING: Final = 250_000
 
 
 class Watches(Workload):
@@ -44,6 +49,7 @@ class Watches(Workload):
 
     def __init__(self, config: WorkloadConfig) -> None:
         super().__init__(config)
+        self._turns = 0
         self._written = 0
         self._tried: set[str] = set()
         self._acknowledged: set[str] = set()
@@ -53,15 +59,38 @@ class Watches(Workload):
         """
 
     async def turn(self, me: RecordingClient) -> None:
-        self._written += 1
+        self._turns += 1
+        has_usual_limits = self.config.keyspace is None and not self.config.has_short_logs
+        if self._turns in BULK_TURNS and has_usual_limits:
+            await self._write_bulk(me)
+            return
+        value = self._next_value(me)
         key = f"w{me.rng.randrange(KEYS)}" if self.config.mode == LEADER else f"w{self._written}"
-        value = f"{me.name}.{self._written}"
-        self._tried.add(value)
         if await me.call("put", key, value, self._put(me, key, value)) is not None:
             self._acknowledged.add(value)
 
+    def _next_value(self, me: RecordingClient) -> str:
+        self._written += 1
+        value = f"{me.name}.{self._written}"
+        self._tried.add(value)
+        return value
+
     async def _put(self, me: RecordingClient, key: str, value: str) -> CallResult:
         return CallResult(None, (await me.db.write(key, value.encode())).receipt)
+
+    async def _write_bulk(self, me: RecordingClient) -> None:
+        """Send large puts at once. The client batches them like a `put_many`, and each has an outcome of its own."""
+
+        async def put(value: str) -> CallResult | KvError:
+            try:
+                return await self._put(me, f"w{value}", value + " " * BULK_PADDING)
+            except KvError as error:
+                return error
+
+        values = [self._next_value(me) for _ in range(BULK_KEYS)]
+        requests = [("put", f"w{value}", value) for value in values]
+        results = await me.call_many(requests, asyncio.gather(*map(put, values)), unordered=True)
+        self._acknowledged.update(value for value, result in zip(values, results, strict=True) if result is not None)
 
     async def run_in_background(self, me: RecordingClient, ready: Callable[[], None]) -> None:
         """Watch the keyspace, and start again if events were lost."""
@@ -72,11 +101,9 @@ class Watches(Workload):
                     self._received[me.name] = set(self._tried)
                     ready()
                     async for event in events:
-                        if event.kind in (EventKind.PUT, EventKind.CONFLICT):
-                            values = [sibling.value for sibling in event.siblings] or [event.value or b""]
-                            for value in values:
-                                me.record_event("seen", event.key.decode(), value.decode())
-                                self._received[me.name].add(value.decode())
+                        for value in values_of(event):
+                            me.record_event("seen", event.key.decode(), value)
+                            self._received[me.name].add(value)
             except FeedCompacted as error:
                 me.calls.errors[type(error).__name__] += 1
 
@@ -93,16 +120,30 @@ class Watches(Workload):
         if not any(each.kind == "put" and each.outcome is Outcome.OK for each in history):
             yield CheckResult(check="writes were made", verdict=Verdict(Judgement.UNKNOWN, ("nothing was written",)))
         gaps = Counter(each.process for each in history if each.kind == "gap")
-        if gaps and (self.config.mode == LEADER or not self.config.restarts_nodes):
+        if gaps and not self._expects_gaps:
             answer = Judgement.UNKNOWN if self.config.mode == LEADER else Judgement.INVALID
             findings = (
                 f"{watcher} missed events {count} times, although the log has all of them"
                 for watcher, count in gaps.items()
             )
             yield CheckResult(check="watchers miss nothing", verdict=Verdict(answer, tuple(findings)))
-        yield CheckResult(
-            check="watchers receive every write in order", verdict=check(history, once=self.config.mode == LEADER)
-        )
+        yield self._check_events(history)
+
+    @property
+    def _expects_gaps(self) -> bool:
+        return self.config.mode != LEADER and self.config.may_lose_feeds
+
+    def _check_events(self, history: Sequence[Operation]) -> CheckResult:
+        verdict = check(history, once=self.config.mode == LEADER)
+        return CheckResult(check="watchers receive every write in order", verdict=verdict)
+
+
+def values_of(event: Event[bytes]) -> list[str]:
+    """Return the written values that an event shows, without their padding."""
+    if event.kind not in (EventKind.PUT, EventKind.CONFLICT):
+        return []
+    values = [sibling.value for sibling in event.siblings] or [event.value or b""]
+    return [value.partition(b" ")[0].decode() for value in values]
 
 
 def check(history: Sequence[Operation], *, once: bool) -> Verdict:
@@ -120,7 +161,7 @@ def check(history: Sequence[Operation], *, once: bool) -> Verdict:
         values = [each.output for each in received]
         known = set(values)
         findings += (
-            f"{watcher} received an event without a write: {each}" for each in received if not _has_write(puts, each)
+            f"{watcher} received an event without a write: {each}" for each in received if not has_write(puts, each)
         )
         if once:
             twice = [value for value, count in Counter(values).items() if count > 1]
@@ -162,7 +203,7 @@ def _streams(history: Iterable[Operation]) -> Iterator[tuple[Hashable, list[Oper
         yield watcher, events, since.get(watcher, -inf), inf
 
 
-def _has_write(puts: dict[Hashable, Operation], event: Operation) -> bool:
+def has_write(puts: dict[Hashable, Operation], event: Operation) -> bool:
     put = puts.get(event.output)
     is_tried = put is not None and put.outcome is not Outcome.FAILED and put.invoked_at <= event.invoked_at
     return is_tried and put is not None and put.key == event.key

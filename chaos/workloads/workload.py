@@ -69,8 +69,10 @@ class WorkloadConfig:
     """Isolation level of transactions."""
     extra_replicas: int = 0
     """How many more replicas a partition may have at times."""
-    restarts_nodes: bool = True
-    """Whether faults may end a node, which loses what it has only in memory."""
+    may_lose_feeds: bool = True
+    """Whether faults may take a replica's change feed: its disk, or the history that a new one has only in memory."""
+    has_short_logs: bool = False
+    """Whether nodes keep so little of their logs that a slow reader loses its position."""
     alters_quorums: bool = False
     """Whether R and W of the keyspace change. They continue to overlap, but two read quorums may not."""
     has_older_nodes: bool = False

@@ -142,6 +142,7 @@ def _leaderless(rng: Random) -> LeaderlessConfig:
         collect_after_ms=rng.choice((0, 300, 1_000, 3_000, NEVER_MS)),
         exchange_interval_ms=rng.choice((100, 500, 2_000, 10_000)),
         exchange_keys_per_s=rng.choice((20, 1_000, 20_000)),
+        log_bytes_max=16 << 10,  # so that the few writes of a run cut it
     )
 
 

@@ -67,8 +67,8 @@ def test_a_watcher_with_only_gaps_is_inconclusive_in_mode_leader(mode: str, answ
     assert ("w1 missed events 2 times" in str(judgements[0].verdict)) == (mode == LEADER)
 
 
-def test_a_gap_without_a_restart_is_a_violation():
-    watches = Watches(WorkloadConfig(LEADERLESS, 3, Random(1), restarts_nodes=False))
+def test_a_gap_without_a_lost_feed_is_a_violation():
+    watches = Watches(WorkloadConfig(LEADERLESS, 3, Random(1), may_lose_feeds=False))
     judgements = watches.check_history((A, seen(None, 2.5)), lambda: False)
     assert Answer.INVALID in {each.verdict.answer for each in judgements}
 
