@@ -1,12 +1,9 @@
-"""One process on this machine: starts it without ever losing track of it, identifies it, sends signals, waits for it.
-
-A process is identified by its id *and* its start time as counted by the kernel, because the id may have been reused.
+"""One process on this machine: starts it without ever losing track of it, and checks its health.
 
 The health checks query a node's HTTP port for readiness and status. They need no gRPC, which takes long to load.
 """
 
 import os
-import signal
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -17,61 +14,19 @@ from typing import Any
 
 import msgspec
 
+from kvstore.system.processes import Process as Process
 from kvstore.system.processes import facts_of
+from kvstore.system.processes import wait_until as wait_until
 from kvstore.tls.certificates import TlsFiles
 from kvstore.tls.credentials import CallMetadata
 from kvstore.tls.https import http_connection
 
-POLL_S = 0.005
 SUSPENDED_S_MIN = 30.0
 """Two checks are less than this many seconds apart, unless this process or the machine was stopped or suspended."""
 
 # The child waits for one line before it runs its program. If this process dies before the child is recorded, the line
 # never comes, `read` fails, and the child exits.
 _START_GATE = ("/bin/sh", "-c", 'read -r go && exec "$@" </dev/null', "kvstore-gate")
-
-
-class Process(msgspec.Struct, frozen=True):
-    """A process that was started here, in its stored form."""
-
-    pid: int
-    began: int
-    """See `ProcessFacts.began`."""
-
-    @property
-    def state(self) -> str | None:
-        """The kernel's state: R, S, T (stopped by SIGSTOP) …, or None if the process is gone. Reaps a child that has
-        ended.
-
-        A process is gone when its last thread has ended. Until then its ports are in use, even if it is a zombie
-        already.
-        """
-        facts = facts_of(self.pid)
-        if facts is None or facts.began not in (None, self.began):
-            return None
-        return None if facts.state in "ZX" and _has_ended(self.pid) else facts.state
-
-    @property
-    def is_alive(self) -> bool:
-        return self.state is not None
-
-    @property
-    def is_stopped(self) -> bool:
-        """Whether the process exists and is stopped until SIGCONT."""
-        return (self.state or "") in ("T", "t")
-
-    def signal(self, number: signal.Signals) -> bool:
-        """Send a signal, if this is still the process that was started. Return False if it is gone."""
-        if not self.is_alive:
-            return False
-        with suppress(ProcessLookupError):
-            os.kill(self.pid, number)
-            return True
-        return False
-
-    def wait(self, seconds: float) -> bool:
-        """Wait for the end of the process. Return whether it ended within `seconds`."""
-        return wait_until(lambda: not self.is_alive, seconds)
 
 
 def start(
@@ -122,25 +77,6 @@ def _spawn(command: Sequence[str], stdin: int, log: Path, environment: Mapping[s
     facts = facts_of(child.pid)
     assert facts is not None, "a child exists until it is reaped, even if it has ended"
     return Process(pid=child.pid, began=facts.began or 0)
-
-
-def _has_ended(zombie: int) -> bool:
-    """Return whether a zombie has no threads left. The kernel allows a child to be reaped only then."""
-    try:
-        return os.waitpid(zombie, os.WNOHANG) != (0, 0)
-    except ChildProcessError:  # not a child of this process; its parent may reap it later
-        facts = facts_of(zombie)
-        return facts is None or facts.threads <= 1
-
-
-def wait_until(holds: Callable[[], bool], seconds: float) -> bool:
-    """Poll a condition. Return whether it became true within `seconds`."""
-    deadline = time.monotonic() + seconds
-    while not holds():
-        if time.monotonic() >= deadline:
-            return False
-        time.sleep(POLL_S)
-    return True
 
 
 class AwakeTimeout:

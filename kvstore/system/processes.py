@@ -1,13 +1,17 @@
 """Processes: their state and identity, forks, and the limit of open files."""
 
 import os
+import signal
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvstore.system import IS_POSIX
 
+POLL_S: Final = 0.005
 _STATE, _THREADS, _START_TIME = 0, 17, 19  # fields of /proc/PID/stat after the name, which may contain anything
 _OPEN_MAX: Final = 10_240
 """The number of open files that macOS always allows."""
@@ -46,6 +50,69 @@ def _facts_by_psutil(pid: int) -> ProcessFacts | None:
         return ProcessFacts("Z", 0, None)
     except (psutil.NoSuchProcess, psutil.AccessDenied):
         return None
+
+
+@dataclass(frozen=True, slots=True)
+class Process:
+    """A process in its stored form. The start time identifies it, because the id may have been reused."""
+
+    pid: int
+    began: int
+    """See `ProcessFacts.began`."""
+
+    @property
+    def state(self) -> str | None:
+        """The kernel's state: R, S, T (stopped by SIGSTOP) …, or None if the process is gone. Reaps a child that has
+        ended.
+
+        A process is gone when its last thread has ended. Until then its ports are in use, even if it is a zombie
+        already.
+        """
+        facts = facts_of(self.pid)
+        if facts is None or facts.began not in (None, self.began):
+            return None
+        return None if facts.state in "ZX" and _has_ended(self.pid) else facts.state
+
+    @property
+    def is_alive(self) -> bool:
+        return self.state is not None
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the process exists and is stopped until SIGCONT."""
+        return (self.state or "") in ("T", "t")
+
+    def signal(self, number: signal.Signals) -> bool:
+        """Send a signal, if this is still the process that was started. Return False if it is gone."""
+        if not self.is_alive:
+            return False
+        with suppress(ProcessLookupError):
+            os.kill(self.pid, number)
+            return True
+        return False
+
+    def wait(self, seconds: float) -> bool:
+        """Wait for the end of the process. Return whether it ended within `seconds`."""
+        return wait_until(lambda: not self.is_alive, seconds)
+
+
+def _has_ended(zombie: int) -> bool:
+    """Return whether a zombie has no threads left. The kernel allows a child to be reaped only then."""
+    try:
+        return os.waitpid(zombie, os.WNOHANG) != (0, 0)
+    except ChildProcessError:  # not a child of this process; its parent may reap it later
+        facts = facts_of(zombie)
+        return facts is None or facts.threads <= 1
+
+
+def wait_until(holds: Callable[[], bool], seconds: float) -> bool:
+    """Poll a condition. Return whether it became true within `seconds`."""
+    deadline = time.monotonic() + seconds
+    while not holds():
+        if time.monotonic() >= deadline:
+            return False
+        time.sleep(POLL_S)
+    return True
 
 
 def thread_names() -> set[str]:
