@@ -20,7 +20,7 @@ There is one exception: codecs without a type (`json` and `msgpack(Any)`) return
     other dates and times, Decimal, UUID, Enum  str, or as the Enum's value       the same
     text with lone surrogates                   CodecError       CodecError       CodecError
 
-If two keys of a dict have the same text in JSON, like 1 and "1", the last one is kept.
+If two keys of a dict have the same text in JSON, like 1 and "1", `json` keeps the last one.
 """
 
 from collections.abc import Callable, Iterator
@@ -30,7 +30,9 @@ from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
+from kvstore.client import pydantic_models
 from kvstore.client.pydantic_models import dump_model, load_model
+from kvstore.client.round_trip import change_of
 from kvstore.core.errors import CodecError, InvalidRequest
 
 V = TypeVar("V")
@@ -107,37 +109,60 @@ class Text:
 class Structured(Generic[V]):
     """Stores values of one type as JSON or MessagePack. The type is checked on writing and on reading."""
 
-    __slots__ = ("_decoder", "_encoder", "_kind", "name")
+    __slots__ = ("_adapter", "_decoder", "_encoder", "_has_dataclasses", "_kind", "name")
 
     def __init__(self, name: str, kind: Any) -> None:
         form = msgspec.json if name == "json" else msgspec.msgpack
-        self.name, self._kind = name, kind
-        self._encoder = form.Encoder(enc_hook=dump_model)
-        self._decoder = form.Decoder(kind, dec_hook=load_model)
+        self.name = name
+        self._kind = kind
+        self._encoder = form.Encoder(enc_hook=_dump_checked_model if kind is Any else dump_model)
+        self._has_dataclasses = pydantic_models.has_dataclasses(kind)
+        self._adapter = None
+        try:
+            self._decoder = form.Decoder(kind, dec_hook=load_model)
+        except TypeError as error:
+            self._adapter = pydantic_models.adapter_for(kind)
+            if self._adapter is None:
+                raise InvalidRequest(f"a codec cannot have the type {self._type_name}: {error}") from None
+            self._decoder = form.Decoder()
 
     def encode(self, value: V) -> bytes:
+        plain = value
         try:
-            data: bytes = self._encoder.encode(value)
+            if self._adapter is not None:
+                plain = self._adapter.dump_python(value, **pydantic_models.STORED_FORM)
+            data: bytes = self._encoder.encode(plain)
         except OverflowError:
-            found = _describe_first(value, _is_too_large)
+            found = _describe_first(plain, _is_too_large)
             raise CodecError(
                 f"{found} cannot be stored as msgpack, whose integers have 64 bits: use json, or store text"
             ) from None
         except (TypeError, ValueError, RecursionError) as error:
-            raise CodecError(f"{type(value).__name__} cannot be stored as {self.name}: {error}") from None
-        if self.name == "json" and b"null" in data and not _is_finite(value):  # msgspec writes nan as null
-            found = _describe_first(value, _is_not_finite)
+            raise self._refusal(value, error) from None
+        if self.name == "json" and b"null" in data and not _is_finite(plain):  # msgspec writes nan as null
+            found = _describe_first(plain, _is_not_finite)
             raise CodecError(
                 f"{found} cannot be stored as json, whose numbers are finite: use msgpack, or store None or text"
             )
         if self._kind is not Any:
-            self.decode(data)  # encoding does not check the types of fields
+            read = self.decode(data)  # encoding does not check the types of fields
+            try:
+                _check_unchanged(value, read, self._kind)
+            except (ValueError, RecursionError) as error:
+                raise self._refusal(value, error) from None
         return data
+
+    def _refusal(self, value: V, error: Exception) -> CodecError:
+        return CodecError(f"{type(value).__name__} cannot be stored as {self.name}: {error}")
 
     def decode(self, data: bytes) -> V:
         try:
             found: V = self._decoder.decode(data)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            if self._adapter is not None:
+                found = self._adapter.validate_json(pydantic_models.json_text_of(found))
+            elif self._has_dataclasses:
+                pydantic_models.validate_dataclasses(found)
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
             wanted = self.name if self._kind is Any else f"{self.name} of {self._type_name}"
             raise CodecError(f"the value is not {wanted}: {error}") from None
         return found
@@ -156,6 +181,18 @@ class Structured(Generic[V]):
 def unreadable_value(key: bytes, error: CodecError) -> CodecError:
     """Return the error for a stored value that cannot be decoded."""
     return CodecError(f"the value of key {key!r} cannot be read: {error}", **{**error.facts, "key": key})
+
+
+def _check_unchanged(written: Any, read: Any, kind: Any) -> None:
+    if change := change_of(written, read, kind):
+        raise ValueError(f"{change}. Declare each subclass in a union, and let each field be read as it is written")
+
+
+def _dump_checked_model(value: Any) -> Any:
+    """The `enc_hook` of codecs without a type. pydantic may drop or replace fields even there."""
+    plain = dump_model(value)
+    _check_unchanged(value, plain, Any)
+    return plain
 
 
 def _is_finite(value: Any) -> bool:

@@ -1,8 +1,10 @@
 """Stored form of documents and their indexes (pure). `docs/guides/documents.md` lists the keys."""
 
+from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from typing import Any
 
+import msgspec
 from msgspec import NODEFAULT, Struct
 from msgspec.inspect import (
     AnyType,
@@ -14,11 +16,11 @@ from msgspec.inspect import (
     Type,
     TypedDictType,
     UnionType,
-    type_info,
 )
 
-from kvstore.client.codecs import json
-from kvstore.client.pydantic_models import with_model_fields
+from kvstore.client.codecs import Codec, json
+from kvstore.client.pydantic_models import dump_model, type_info, with_model_fields
+from kvstore.client.round_trip import change_of
 from kvstore.core.errors import CodecError, InvalidRequest
 
 DOCUMENTS, ENTRIES, CATALOG = b"doc/", b"index/", b"indexes"
@@ -128,6 +130,56 @@ def fields_of(kind: Any) -> dict[str, tuple[str, Any]]:
 
 def as_json(value: Any) -> Any:
     return json.decode(json.encode(value))
+
+
+def replacement(stored: bytes, old: Any, new: bytes, codec: Codec[Any]) -> bytes:
+    """Return the document `new` with the stored fields that its type does not read. `old` is `stored`, decoded.
+
+    A field that would change what the type reads is left out: it is a former name. Raises CodecError.
+    """
+    known = json.decode(msgspec.json.encode(old, enc_hook=dump_model))
+    fields = json.decode(new)
+    merged = keep_unknown(json.decode(stored), known, fields)
+    if merged == fields:
+        return new
+    wanted = codec.decode(new)
+
+    def reads_back() -> bool:
+        try:
+            return not change_of(wanted, codec.decode(json.encode(merged)), Any)
+        except CodecError:
+            return False
+
+    _restore(list(_take_unknown(merged, fields)), reads_back)
+    if not reads_back():
+        raise CodecError("the stored fields of a list would change the document; nothing was written: delete it first")
+    return json.encode(merged)
+
+
+_TakenField = tuple[dict[str, Any], str, Any]
+"""An object, and the name and the value of a field that was removed from it."""
+
+
+def _take_unknown(merged: Any, new: Any) -> Iterator[_TakenField]:
+    if isinstance(merged, dict):
+        for name in list(merged):
+            if name in new:
+                yield from _take_unknown(merged[name], new[name])
+            else:
+                yield merged, name, merged.pop(name)
+
+
+def _restore(fields: list[_TakenField], is_harmless: Callable[[], bool]) -> None:
+    """Put back the harmless fields. Bisection finds the others."""
+    for parent, name, value in fields:
+        parent[name] = value
+    if is_harmless():
+        return
+    for parent, name, _ in fields:
+        del parent[name]
+    if half := len(fields) // 2:
+        _restore(fields[:half], is_harmless)
+        _restore(fields[half:], is_harmless)
 
 
 def keep_unknown(stored: Any, known: Any, new: Any) -> Any:

@@ -2,15 +2,21 @@
 
 A model is stored as the JSON value that pydantic gives it, with its aliases. pydantic is no dependency: a program that
 has a model has imported it.
+
+msgspec has no hook for pydantic's dataclasses. They are stored like other dataclasses, and validated after decoding.
 """
 
+import dataclasses
 import json
 import sys
-from typing import Any
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, get_args, get_origin
 
-from msgspec import NODEFAULT, inspect
+from msgspec import NODEFAULT, Struct, inspect, structs
 
 from kvstore.core.errors import CodecError
+
+STORED_FORM: Final = {"mode": "json", "by_alias": True, "round_trip": True, "warnings": False}
 
 
 def is_model(kind: Any) -> bool:
@@ -22,13 +28,36 @@ def dump_model(value: Any) -> Any:
     """The `enc_hook` of msgspec. Raises TypeError or ValueError."""
     if not is_model(type(value)):
         raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
-    _check_lossless(value)
-    return value.model_dump(mode="json", by_alias=True, round_trip=True, warnings=False)
+    return value.model_dump(**STORED_FORM)
 
 
 def load_model(kind: Any, value: Any) -> Any:
     """The `dec_hook` for stored values. They pass as JSON text, because a strict model takes dates only from that."""
-    return kind.model_validate_json(json.dumps(value, default=json_value_of)) if is_model(kind) else value
+    if not is_model(kind):
+        return value
+    if kind.model_config.get("table"):  # SQLModel validates its tables only in this method
+        return kind.model_validate(value)
+    return kind.model_validate_json(json_text_of(value))
+
+
+def adapter_for(kind: Any) -> Any:
+    """Return pydantic's adapter for a type that msgspec refuses, such as a union of models; None if there is none."""
+    pydantic = sys.modules.get("pydantic")
+    if pydantic is None or not _mentions_pydantic(kind):
+        return None
+    try:
+        return pydantic.TypeAdapter(kind)
+    except pydantic.PydanticUserError:
+        return None
+
+
+def _mentions_pydantic(kind: Any) -> bool:
+    kind = getattr(kind, "__value__", kind)  # the statement `type`
+    return hasattr(kind, "__pydantic_validator__") or any(map(_mentions_pydantic, get_args(kind)))
+
+
+def json_text_of(value: Any) -> str:
+    return json.dumps(value, default=json_value_of)
 
 
 def convert_model(kind: Any, value: Any) -> Any:
@@ -44,30 +73,65 @@ def json_value_of(value: Any) -> Any:
         raise CodecError(f"pydantic cannot write the value as JSON: {error}") from None
 
 
-def _check_lossless(value: Any) -> None:
-    """Raise ValueError for the parts of a model that pydantic would replace without an error."""
-    if is_model(kind := type(value)):
-        for name, field in kind.model_fields.items():
-            if not field.exclude:
-                _check_alias(kind, name, field)
-                _check_lossless(getattr(value, name, None))
-    elif isinstance(value, dict | list | tuple | set | frozenset):
-        for item in value.values() if isinstance(value, dict) else value:
-            _check_lossless(item)
-    elif hasattr(value, "get_secret_value"):
-        raise ValueError(f"pydantic writes a {kind.__name__} as asterisks: use a plain type, or exclude the field")
+def declared_fields(kind: Any) -> Mapping[str, Any]:
+    """Return the `FieldInfo` of each field of a pydantic model or dataclass; nothing for other types."""
+    return getattr(kind, "model_fields" if is_model(kind) else "__pydantic_fields__", {})
 
 
-def _check_alias(kind: Any, name: str, field: Any) -> None:
-    written = field.serialization_alias or name
-    read = getattr(field.validation_alias, "choices", [field.validation_alias or name])
-    reads_names = kind.model_config.get("populate_by_name") or kind.model_config.get("validate_by_name")
-    if written not in read and not (reads_names and written == name):
-        raise ValueError(f"{kind.__name__}.{name} is written as {written!r}, but not read so: give it one alias")
+def fields_in(value: Any) -> dict[str, Any] | None:
+    """Return the stored fields of a model, dataclass or struct by name; None for other values."""
+    kind = type(value)
+    names: Iterable[str]
+    if is_model(kind):
+        names = (name for name, field in declared_fields(kind).items() if not field.exclude)
+    elif isinstance(value, Struct):
+        names = value.__struct_fields__
+    elif dataclasses.is_dataclass(kind):
+        names = (field.name for field in dataclasses.fields(kind))
+    else:
+        return None
+    return {name: getattr(value, name, None) for name in names} | (getattr(value, "__pydantic_extra__", None) or {})
+
+
+def has_dataclasses(kind: Any) -> bool:
+    """Return whether msgspec creates pydantic dataclasses when it decodes this type."""
+    pending: list[Any] = [type_info(kind)] if "pydantic.dataclasses" in sys.modules else []
+    seen = set()
+    while pending:
+        info = pending.pop()
+        if isinstance(info, inspect.DataclassType) and declared_fields(get_origin(info.cls) or info.cls):
+            return True
+        if isinstance(info, tuple):
+            pending += info
+        elif isinstance(info, inspect.Type | inspect.Field) and id(info) not in seen:
+            seen.add(id(info))
+            pending += structs.astuple(info)
+    return False
+
+
+def validate_dataclasses(value: Any) -> None:
+    """Give the pydantic dataclasses in a decoded value their defaults, and check them. Raises ValueError."""
+    if is_model(type(value)):
+        return
+    fields = value if isinstance(value, dict) else fields_in(value) or {}
+    for part in value if isinstance(value, list | tuple | set | frozenset) else fields.values():
+        validate_dataclasses(part)
+    if declared := declared_fields(type(value)):
+        missing = sys.modules["pydantic.fields"].FieldInfo
+        names = (each.name for each in dataclasses.fields(value) if each.init)
+        given = (name for name in names if not isinstance(fields[name], missing))
+        value.__init__(**{_argument_of(name, declared[name]): fields[name] for name in given})
+
+
+def _argument_of(name: str, field: Any) -> str:
+    aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
+    return next((alias for alias in aliases if isinstance(alias, str)), name)
 
 
 def with_model_fields(info: inspect.Type) -> inspect.Type:
     """Describe a model as a dataclass; return any other type unchanged. The types of its fields may be models again."""
+    if isinstance(info, inspect.DataclassType) and (declared := declared_fields(info.cls)):
+        return structs.replace(info, fields=tuple(_with_default(each, declared[each.name]) for each in info.fields))
     kind: Any = info.cls if isinstance(info, inspect.CustomType) else None
     if not is_model(kind) or kind.__pydantic_root_model__:
         return info
@@ -75,17 +139,31 @@ def with_model_fields(info: inspect.Type) -> inspect.Type:
     return inspect.DataclassType(kind, tuple(fields))
 
 
-def _field_of(name: str, field: Any) -> inspect.Field:
+def type_info(kind: Any) -> inspect.Type:
     try:
-        info = inspect.type_info(field.annotation)
+        return inspect.type_info(kind)
     except TypeError:  # for example a union of models
-        info = inspect.AnyType()
+        return inspect.AnyType()
+
+
+def _field_of(name: str, field: Any) -> inspect.Field:
     has_default = not field.is_required() and field.default_factory is None
     return inspect.Field(
         name=name,
         encode_name=field.serialization_alias or name,
-        type=info,
+        type=type_info(field.annotation),
         required=field.is_required(),
         default=json_value_of(field.default) if has_default else NODEFAULT,
         default_factory=field.default_factory or NODEFAULT,
+    )
+
+
+def _with_default(field: inspect.Field, declared: Any) -> inspect.Field:
+    """msgspec takes the `Field(…)` of a pydantic dataclass itself for the default."""
+    has_default = not declared.is_required() and declared.default_factory is None
+    return structs.replace(
+        field,
+        required=declared.is_required(),
+        default=declared.default if has_default else NODEFAULT,
+        default_factory=declared.default_factory or NODEFAULT,
     )

@@ -1,8 +1,12 @@
 """pydantic models as typed values, as documents and as rows of tables."""
 
+import dataclasses
 import pickle
-from datetime import date, timedelta
+from datetime import date, datetime, timedelta, tzinfo
+from decimal import Decimal
+from typing import Annotated, Any, Generic, TypeVar
 
+import msgspec
 import pytest
 from kvstore.errors import CodecError, InvalidRequest
 
@@ -25,6 +29,20 @@ class User(pydantic.BaseModel, strict=True):
     score: float | None = None
 
 
+class Flat(Address):
+    floor: int
+
+
+class Picture(pydantic.BaseModel, ser_json_bytes="base64"):
+    data: bytes
+
+
+@dataclasses.dataclass
+class Login:
+    password: pydantic.SecretStr
+
+
+T = TypeVar("T")
 ADA = User(name="Ada", born=date(1815, 12, 10), homes=[Address(zip="W1")])
 
 
@@ -36,7 +54,14 @@ def db():
 
 @pytest.mark.parametrize("typed", TYPED)
 @pytest.mark.parametrize(
-    ("kind", "value"), [(User, ADA), (dict[str, list[User]], {"a": [ADA]}), (User | None, None), (User | None, ADA)]
+    ("kind", "value"),
+    [
+        (User, ADA),
+        (dict[str, list[User]], {"a": [ADA]}),
+        (User | None, None),
+        (User | None, ADA),
+        (list[User | Address | Flat], [ADA, Flat(zip="W1", floor=2), Address(zip="W1")]),
+    ],
 )
 def test_a_model_is_read_as_it_was_written(typed, kind, value):
     codec = pickle.loads(pickle.dumps(typed(kind)))
@@ -54,15 +79,112 @@ def test_the_rules_of_a_model_hold_in_both_directions(typed):
 @pytest.mark.parametrize(
     ("field", "value", "reason"),
     [
-        ((list[pydantic.SecretStr], ...), ["secret"], "asterisks"),
-        ((int, pydantic.Field(0, serialization_alias="other")), 1, "one alias"),
+        ((list[pydantic.SecretStr], ...), ["secret"], r"value.field\[0\] would come back with another value"),
+        ((int, pydantic.Field(0, serialization_alias="other")), 1, "another value"),
+        ((Any, ...), {"a": pydantic.SecretStr("secret")}, "as str, not as SecretStr"),
+        ((Login, ...), Login(pydantic.SecretStr("secret")), "value.field.password"),
+        ((Any, ...), Login(pydantic.SecretStr("secret")), "value.field.password"),
+        ((Address, ...), Flat(zip="W1", floor=2), "as Address, not as Flat"),
+        ((Picture, ...), Picture(data=b"\xff"), "value.field.data"),
+        ((list[str | date], ...), [date(2030, 1, 1)], "as str, not as date"),
+        ((dict[str | int, int], ...), {1: 1}, "as str, not as int"),
+        ((Annotated[int, pydantic.AfterValidator(lambda cents: cents * 100)], ...), 1, "another value"),
         ((float | None, None), float("nan"), "finite"),
     ],
 )
 def test_a_field_that_would_be_lost_is_refused(field, value, reason):
     kind = pydantic.create_model("Lossy", field=field)
-    with pytest.raises(CodecError, match=reason):
-        codecs.typed_json(kind).encode(kind(field=value))
+    for codec in (codecs.typed_json(kind), codecs.typed_json(dict), codecs.json):
+        with pytest.raises(CodecError, match=reason) as refusal:
+            codec.encode(kind(field=value))
+        assert "secret" not in str(refusal.value)
+
+
+@pytest.mark.parametrize("typed", TYPED)
+def test_a_subclass_of_any_kind_of_record_is_refused(typed):
+    for define in (dataclasses.make_dataclass, msgspec.defstruct):
+        base = define("Base", [("a", int)])
+        with pytest.raises(CodecError, match=r"value\[1\] would come back as Base, not as Derived"):
+            typed(list[base]).encode([base(1), define("Derived", [("b", int)], bases=(base,))(1, 2)])
+
+
+class Box(pydantic.BaseModel, Generic[T]):
+    content: T
+    cache: int = pydantic.Field(0, exclude=True)
+    _handle: object = pydantic.PrivateAttr(default_factory=object)
+
+
+class RepeatedHour(tzinfo):
+    def utcoffset(self, moment):
+        return timedelta(hours=2 - moment.fold)
+
+
+@pytest.mark.parametrize("typed", TYPED)
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Box[int], Box(content=1, cache=2)),
+        (Box[dict], Box(content={1: (date(2030, 1, 1), ADA)})),
+        (dict[str, Any], {"a": {date(2030, 1, 1)}, "b": ADA}),
+        (dict[str, Address], {"a": {"zip": "W1"}}),
+        (list[set[int]], ([2, 1, 2],)),
+        (datetime, datetime(2030, 10, 27, 2, 30, tzinfo=RepeatedHour())),
+        (list[Decimal], [Decimal("nan")]),
+    ],
+)
+def test_an_unequal_value_that_loses_nothing_is_accepted(typed, kind, value):
+    assert typed(kind).decode(typed(kind).encode(value)) != value
+
+
+@pydantic.dataclasses.dataclass(frozen=True)
+class Item:
+    count: int = pydantic.Field(1, gt=0, alias="n")
+    tags: list[bytes] = pydantic.Field(default_factory=list)
+
+
+@pytest.mark.parametrize("typed", TYPED)
+def test_a_pydantic_dataclass_has_its_defaults_and_constraints(typed):
+    codec = typed(msgspec.defstruct("Cart", [("items", list[Item])]))
+    stored = typed(Any).encode({"items": [{}, {"count": 2, "tags": [b"\xff"]}]})
+    assert codec.decode(stored).items == [Item(), Item(n=2, tags=[b"\xff"])]
+    with pytest.raises(CodecError, match="greater than 0"):
+        codec.decode(typed(Any).encode({"items": [{"count": 0}]}))
+
+
+def test_a_pydantic_dataclass_is_a_document(db):
+    db.documents("item:", dict).put("a", {})
+    items = db.documents("item:", Item)
+    items.create_index("count")
+    items.put("b", Item(n=2))
+    assert items.find(count=1) == {b"a": Item()}
+
+
+def test_an_unsupported_type_is_a_typed_error(db):
+    with pytest.raises(InvalidRequest, match="cannot have the type"):
+        codecs.typed_json(str | bytes)
+    with pytest.raises(InvalidRequest, match="of one type"):
+        db.documents("any:", User | Address)
+
+
+@pytest.mark.parametrize("extra", ["ignore", "forbid"])
+def test_a_put_drops_the_former_name_of_a_field_and_keeps_unknown_fields(db, extra):
+    class Contact(pydantic.BaseModel, extra=extra):
+        email: str = pydantic.Field(validation_alias=pydantic.AliasChoices("mail", "email"))
+
+    stored = db.documents("box:", dict)
+    stored.put("a", {"content": {"mail": "old"}, "newer": 1, "newest": 2})
+    boxes = db.documents("box:", Box[Contact])
+    boxes.put("a", Box(content=Contact(email="new")))
+    assert boxes.get("a").content.email == "new"
+    assert stored.get("a") == {"content": {"email": "new"}, "newer": 1, "newest": 2}
+
+
+def test_a_union_of_models_passes_through_a_table(db):
+    pyarrow = pytest.importorskip("pyarrow")
+    codec = codecs.typed_json(User | Address)
+    db.space("a:", codec=codec).put("home", Address(zip="W1"))
+    db.space("b:", codec=codec).write_arrow(pyarrow.table(db.space("a:", codec=codec).to_arrow()))
+    assert db.space("b:", codec=codec).get("home") == Address(zip="W1")
 
 
 def test_documents_are_found_by_the_fields_of_a_model(db):
@@ -85,3 +207,13 @@ def test_the_fields_of_a_model_are_columns(db):
     assert table.to_pylist() == [{"key": b"ada", **ADA.model_dump(by_alias=True)}]
     copies.write_arrow(table)
     assert copies.get("ada") == ADA
+
+
+def test_a_codec_without_a_type_takes_a_model_that_is_only_written():
+    class Login(pydantic.BaseModel):
+        user: Any = pydantic.Field(alias="name")
+        password: str = pydantic.Field(exclude=True)
+
+    assert codecs.json.encode(Login(name="ada", password="x")) == b'{"name":"ada"}'
+    with pytest.raises(CodecError, match="SecretStr"):
+        codecs.json.encode(Login(name=pydantic.SecretStr("ada"), password="x"))

@@ -25,6 +25,7 @@ T = TypeVar("T")
 Tx = AsyncTransactionSpace[bytes]
 STEP_KEYS = 200
 EXPIRY_MARGIN_MS = 120_000  # entries outlive their document: its ttl starts at the commit, and clocks differ
+_CATALOG_CODEC = codecs.typed_json(dict[str, Index])
 _WRITE_LOCKS: WeakKeyDictionary[object, Lock] = WeakKeyDictionary()  # by transaction: writes must see earlier entries
 
 
@@ -123,8 +124,7 @@ class AsyncDocuments(Generic[V]):
                 if not index.is_unique(term) or await tx.get_for_update(index.entry(term)) == key:
                     await tx.delete(index.entry(term, key))
         if data is not None and old is not None:
-            known, decode = as_json(self._decode(key, old)), codecs.json.decode
-            data = codecs.json.encode(form.keep_unknown(decode(old), known, decode(data)))
+            data = form.replacement(old, self._decode(key, old), data, self._codec)
         if ttl is None:  # the entries follow the default that this client knows, so the document must do so, too
             ttl = (await tx._route(tx._deadline(None))).info.ttl_ms / 1000 or None
         await (tx.delete(DOCUMENTS + key) if data is None else tx.put(DOCUMENTS + key, data, ttl=ttl))
@@ -147,7 +147,7 @@ class AsyncDocuments(Generic[V]):
 async def _catalog(tx: Tx, for_write: bool = False) -> dict[str, Index]:
     """Read the indexes. A write must conflict with their change, also at level `snapshot`."""
     read = tx.get_for_update if for_write and not tx._attempt.is_serializable else tx.get
-    return codecs.typed_json(dict[str, Index]).decode(await read(CATALOG, b"{}"))
+    return _CATALOG_CODEC.decode(await read(CATALOG, b"{}"))
 
 
 def _current(catalog: dict[str, Index], index: Index) -> Index:

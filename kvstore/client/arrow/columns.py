@@ -53,7 +53,7 @@ class Inferred(NamedTuple):
 def type_of_codec(codec: codecs.Codec[Any]) -> Any:
     """Return the type of a codec's values; Any if it is unknown."""
     if isinstance(codec, codecs.Structured):
-        return codec._kind
+        return codec._kind if codec._adapter is None else Any
     return bytes if isinstance(codec, codecs.Raw) else str if isinstance(codec, codecs.Text) else Any
 
 

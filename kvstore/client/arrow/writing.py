@@ -15,7 +15,7 @@ from kvstore.client.distinct_keys import DistinctKeys
 from kvstore.client.ignored_options import log
 from kvstore.client.keys import encode_key
 from kvstore.client.options import Ttl
-from kvstore.client.pydantic_models import convert_model
+from kvstore.client.pydantic_models import convert_model, has_dataclasses, validate_dataclasses
 from kvstore.client.sync.space import Space
 from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.core.text_format import format_names
@@ -75,6 +75,7 @@ def _pair_function(kind: Any, schema: Any, key_column: str) -> Callable[[dict[st
     texts = [field.name for field in fields if field.metadata == AS_JSON and field.name in names]
     unset = [field for field in fields_of(kind) or () if field.default is field.default_factory is msgspec.NODEFAULT]
     optional = {field.encode_name for field in unset if not field.required}  # a null is a missing field
+    needs_validation = has_dataclasses(kind)
 
     def pair_of(row: dict[str, Any]) -> tuple[bytes, Any]:
         key = encode_key(str(cell) if type(cell := row[key_column]) is int else cell)
@@ -84,7 +85,10 @@ def _pair_function(kind: Any, schema: Any, key_column: str) -> Callable[[dict[st
             value = cells[VALUE] if is_whole else cells
             value = value.encode() if kind is bytes and isinstance(value, str) else value
             # `builtin_types`: text is no base64
-            return key, msgspec.convert(value, kind, builtin_types=(bytes,), str_keys=True, dec_hook=convert_model)
+            value = msgspec.convert(value, kind, builtin_types=(bytes,), str_keys=True, dec_hook=convert_model)
+            if needs_validation:
+                validate_dataclasses(value)
+            return key, value
         except ValueError as error:
             raise CodecError(f"the row with key {key!r} does not fit the codec: {error}") from None
 

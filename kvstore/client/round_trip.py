@@ -1,0 +1,117 @@
+"""Compares a value with what a codec reads back of it, so that a write that would change it can be refused.
+
+Two differences are no change. pydantic does not store excluded fields and private attributes. And a part whose class
+the type does not declare is converted: a tuple becomes the declared list, and a date becomes text under `Any`.
+"""
+
+from collections import deque
+from collections.abc import Mapping, Set
+from datetime import UTC, datetime
+from types import UnionType
+from typing import Annotated, Any, Union, get_args, get_origin
+
+from kvstore.client.pydantic_models import declared_fields, fields_in, is_model, load_model
+
+_SEQUENCES = list, tuple, deque, Set
+_NO_CHANGE = ""
+
+
+def change_of(written: Any, read: Any, kind: Any, place: str = "value") -> str:
+    """Describe the first change, without the values, which may be secret. Return nothing if there is none."""
+    if _is_equal(written, read):
+        return _NO_CHANGE
+    if _class_of(written) is not _class_of(read):
+        if not _is_conversion(written, read, kind):
+            return f"{place} would come back as {type(read).__name__}, not as {type(written).__name__}"
+        if is_model(type(written)):
+            read = _as_model(type(written), read)
+    try:
+        parts = _parts(written, read, kind)
+    except ValueError:
+        return f"{place} would come back with another number of elements"
+    if parts is None:
+        return f"{place} would come back with another value" if _differs(written, read) else _NO_CHANGE
+    changes = (change_of(before, after, inner, place + step) for step, before, after, inner in parts)
+    return next(filter(None, changes), _NO_CHANGE)
+
+
+def _as_model(kind: Any, stored: Any) -> Any:
+    """Read a model that is stored without a type. If its class cannot read that form, return its fields by name."""
+    try:
+        return load_model(kind, stored)
+    except ValueError:
+        if kind.__pydantic_root_model__ or not isinstance(stored, dict):
+            return {"root": stored}
+        names = {field.serialization_alias: name for name, field in declared_fields(kind).items()}
+        return {names.get(alias, alias): value for alias, value in stored.items()}
+
+
+def _is_equal(written: Any, read: Any) -> bool | None:
+    """Return None if the values cannot be compared as a whole, like arrays of NumPy."""
+    try:
+        return bool(written == read)
+    except (TypeError, ValueError, ArithmeticError, AttributeError):
+        return None
+
+
+def _class_of(value: Any) -> type:
+    """pydantic makes a subclass for each parameter of a generic model."""
+    return getattr(type(value), "__pydantic_generic_metadata__", {}).get("origin") or type(value)
+
+
+def _is_conversion(written: Any, read: Any, kind: Any) -> bool:
+    if hasattr(written, "get_secret_value") or (isinstance(written, float) and read is None):
+        return False  # pydantic writes placeholders for secrets and for nan
+    if fields_in(written) is not None and fields_in(read) is not None:
+        return False
+    return type(written) not in map(_origin_of, _alternatives(kind))
+
+
+def _origin_of(kind: Any) -> Any:
+    return get_origin(kind) or kind
+
+
+def _alternatives(kind: Any) -> list[Any]:
+    """Return the members of a union, or else the type itself, without metadata."""
+    if get_origin(kind) is Annotated:
+        return _alternatives(get_args(kind)[0])
+    if get_origin(kind) in (Union, UnionType):
+        return [each for member in get_args(kind) for each in _alternatives(member)]
+    return [kind]
+
+
+def _element_types(collection: Any, kind: Any) -> list[Any]:
+    """Return the parameters with which a type declares this collection."""
+    declared = (get_args(each) for each in _alternatives(kind) if get_origin(each) is type(collection))
+    return [each for each in next(declared, ()) if each is not ...] or [Any]
+
+
+def _parts(written: Any, read: Any, kind: Any) -> list[tuple[str, Any, Any, Any]] | None:
+    """Return the position, both values and the type of each part. Raises ValueError if their numbers differ."""
+    if (fields := fields_in(written)) is not None:
+        found = fields | read if isinstance(read, dict) else fields_in(read) or fields
+        types = {name: field.annotation for name, field in declared_fields(type(written)).items()}
+        return [(f".{name}", value, found.get(name), types.get(name, Any)) for name, value in fields.items()]
+    inner = _element_types(read, kind)
+    if isinstance(written, Mapping) and isinstance(read, Mapping):
+        keys = list(zip(written, written if written.keys() == read.keys() else read, strict=True))
+        values = [(f"[{key!r}]", written[key], read[other], inner[-1]) for key, other in keys]
+        return [(".keys()", key, other, inner[0]) for key, other in keys] + values
+    if isinstance(written, _SEQUENCES) and isinstance(read, _SEQUENCES):
+        if isinstance(read, Set):
+            if not isinstance(written, Set):
+                return None
+            common = written & read
+            written = sorted(written - common, key=repr)
+            read = sorted(read - common, key=repr)
+        return [(f"[{at}]", *pair, inner[at % len(inner)]) for at, pair in enumerate(zip(written, read, strict=True))]
+    return None
+
+
+def _differs(written: Any, read: Any) -> bool:
+    """Return whether unequal values without parts are known to differ."""
+    if type(written) is not type(read) or type(written).__eq__ is object.__eq__:
+        return False
+    if isinstance(written, datetime) and written.tzinfo and read.tzinfo:
+        return bool(written.astimezone(UTC) != read.astimezone(UTC))  # a time that occurs twice equals no other zone's
+    return bool(_is_equal(written, written) or _is_equal(read, read))  # nan equals nothing
