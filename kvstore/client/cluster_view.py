@@ -142,6 +142,11 @@ class OfflineLeaderView:
     lag: int | None
     """Writes that it lacked at its last contact; None if it has not contacted any node since that node started."""
     heard_ms: int
+    waiting: int | None = None
+    """Writes that it had at its last contact, and a node lacks."""
+    refused: bool = False
+    problem: str = ""
+    """Why the cluster does not take those writes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -433,6 +438,9 @@ def _offline_leaders(reports: Iterable[Report]) -> list[OfflineLeaderView]:
             connected=any(leader["connected"] for leader in reports),
             lag=max((leader["lag"] for leader in reports if leader["lag"] is not None), default=None),
             heard_ms=max(int(leader["heard_ms"]) for leader in reports),
+            waiting=max((leader["waiting"] for leader in reports if leader.get("waiting") is not None), default=None),
+            refused=any(leader.get("refused") for leader in reports),
+            problem=max(str(leader.get("problem", "")) for leader in reports),
         )
         for name, reports in sorted(by_name.items())
     ]

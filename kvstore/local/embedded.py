@@ -31,7 +31,6 @@ from kvstore.client.rpc.transport import Listener
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import (
     ClientClosed,
-    DeadlineExceeded,
     InvalidRequest,
     KeyspaceExists,
     KvError,
@@ -49,6 +48,7 @@ from kvstore.placement.ring import Ring
 from kvstore.server.admin.api import AdminApi, InProcessAdmin
 from kvstore.server.metadata_changes import commit_change
 from kvstore.server.offline.home_cluster import HomeClusterClient
+from kvstore.server.offline.sync_status import SyncStatus
 from kvstore.server.opening import open_runtime
 from kvstore.server.runtime import NodeRuntime
 from kvstore.tls.channels import find_tls_error, open_channel
@@ -318,13 +318,10 @@ class EmbeddedTransport(InProcessAdmin):
 
     async def sync(self, keyspace: str, timeout_s: float) -> None:
         """See `Database.sync`."""
-        links = self._open_home_client()
-        try:
-            async with asyncio.timeout(timeout_s):
-                await links.sync(keyspace)
-        except TimeoutError:
-            message = f"{keyspace!r} and its cluster were not in sync after {timeout_s:g} s; local writes are kept"
-            raise DeadlineExceeded(message) from None
+        await self._open_home_client().sync(keyspace, timeout_s)
+
+    async def sync_status(self, keyspace: str) -> SyncStatus:
+        return self._open_home_client().status(keyspace)
 
     async def _run_admin(self, work: Callable[[AdminApi, int], Awaitable[T]], timeout_s: float) -> T:
         """Run the call on this node, which is the whole cluster."""
@@ -391,6 +388,13 @@ class AsyncDatabase(AsyncClient):
         """
         await self.embedded.transport.sync(keyspace or self._target.keyspace, timeout)
 
+    async def sync_status(self, keyspace: str = "") -> SyncStatus:
+        """Return how many local writes wait for the cluster that this database has joined, and why. Sends nothing.
+
+        Raises InvalidRequest if the keyspace has not joined a cluster.
+        """
+        return await self.embedded.transport.sync_status(keyspace or self._target.keyspace)
+
     @asynccontextmanager
     async def offline(self) -> AsyncIterator[None]:
         """Stop synchronization with the cluster inside the block. Reads and writes work as usual.
@@ -423,6 +427,13 @@ class Database(Client):
         here. Whatever happens, everything that was written here stays here.
         """
         self._thread.run(self.embedded.transport.sync(keyspace or self._default_keyspace, timeout))
+
+    def sync_status(self, keyspace: str = "") -> SyncStatus:
+        """Return how many local writes wait for the cluster that this database has joined, and why. Sends nothing.
+
+        Raises InvalidRequest if the keyspace has not joined a cluster.
+        """
+        return self._thread.run(self.embedded.transport.sync_status(keyspace or self._default_keyspace))
 
     @contextmanager
     def offline(self) -> Iterator[None]:

@@ -156,6 +156,15 @@ class OfflineLeaderDisconnected(msgspec.Struct, frozen=True, gc=False):
     peer: NodeId
 
 
+class HomeTimeReceived(msgspec.Struct, frozen=True, gc=False):
+    """At an offline leader: the cluster of a keyspace has sent its time (`multileader/home_clock.py`)."""
+
+    keyspace: str
+    offset: int
+    """That time minus this node's monotonic clock."""
+    tolerance_ms: int
+
+
 class PeerRefused(msgspec.Struct, frozen=True, gc=False):
     """The connection of a peer was refused, because its configuration does not match that of this node."""
 
@@ -216,6 +225,7 @@ ConnectionEvent = (
     | OfflineLeaderConnected
     | OfflineLeaderMessages
     | OfflineLeaderDisconnected
+    | HomeTimeReceived
     | PeerRefused
     | MemberListArrived
 )

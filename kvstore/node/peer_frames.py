@@ -14,6 +14,7 @@ from kvstore.node.effects import (
     NODE_LEVEL,
     ConnectionEvent,
     FrameArrived,
+    HomeTimeReceived,
     LinkLost,
     MemberListArrived,
     NodeHeartbeat,
@@ -149,6 +150,10 @@ class PeerFrames:
                 self._replicas.on_peer_up(out, peer)
             case OfflineLeaderDisconnected(peer=peer):
                 self._replicas.on_peer_down(out, peer)
+            case HomeTimeReceived():
+                for partition in self._replicas.multileader_partitions():
+                    if partition.keyspace.name == event.keyspace:
+                        partition.home_clock.follow(event.offset, event.tolerance_ms)
             case PeerRefused(peer=peer, why=why, keyspace=keyspace):
                 self._refused_peers[peer] = why
                 if keyspace:

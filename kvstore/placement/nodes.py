@@ -9,7 +9,8 @@ cluster and keeps its own writes until the cluster has them.
 A name belongs to one database. Each time a database is opened it offers a new *session*, a random number, and lists the
 sessions that the cluster may know from before. The cluster records the last session that it accepted. If a folder is
 copied, the first copy to connect continues; the second lists only sessions that are superseded, and is refused before
-any of its writes is taken.
+any of its writes is taken. A copy that was made during a session has the present one. Where the last writer wins, a
+folder that may be a copy is therefore also refused if it lacks writes that its leader has confirmed.
 """
 
 import re
@@ -148,13 +149,17 @@ class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
     before: tuple[int, ...] = ()
     """Earlier sessions that the cluster may have accepted; empty if it never accepted one."""
     place: str = ""
-    """Path of the folder when it was last opened. Under another path it is a copy, which writes under a new name."""
+    """The identity of the folder when it was last opened. A copy has another one, but `chmod` changes it, too."""
     epoch: int = 0
     """The cluster's epoch at which `nodes` and `replicas` were read."""
     tls: tuple[str, str, str] | None = None
     """Paths of the CA, the certificate and the key, if the connections use TLS."""
     keyspace_id: int = 0
     """The id of the keyspace in the cluster. A folder of an earlier version has 0 until it gets a table."""
+    maybe_copied_at: int = 0
+    """The stamp at which the folder was first opened at another `place`; 0 once the cluster has accepted it."""
+    admitted_ms: Millis = Millis(0)
+    """The cluster's time when it last accepted a session."""
 
     def with_table(self, table: HomeTable) -> "HomeCluster":
         """Return the record with the nodes and replicas of a table, if that is newer."""
@@ -173,6 +178,11 @@ class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
         """The nodes that hold a replica of the keyspace."""
         return {node for replicas in self.replicas for node in replicas}
 
+    @property
+    def replica_addresses(self) -> set[str]:
+        replica_nodes = self.replica_nodes
+        return {node.client_address for node in self.nodes if node.id in replica_nodes}
+
     def peer(self, node: NodeId) -> NodeId:
         """Return the offline leader's name for a node of the cluster. Names of nodes never contain an @."""
         return NodeId(f"{self.keyspace}@{node}")
@@ -184,6 +194,7 @@ def with_session(
     before: tuple[int, ...],
     nodes: tuple[NodeInfo, ...],
     advice: str = REJOIN,
+    forgotten_sessions: tuple[int, ...] = (),
 ) -> tuple[OfflineLeader, ...]:
     """Return the keyspace's offline leaders with a new one added, or with the new session of a known one.
 
@@ -192,7 +203,7 @@ def with_session(
     """
     known = next((leader for leader in leaders if leader.name == new.name), None)
     if known is None:
-        if before:
+        if before or new.session in forgotten_sessions:
             raise ForgottenLeader(f"the cluster has forgotten the offline leader {new.name}: {advice}", node=new.name)
         _check_new(leaders, new, nodes)
         return (*leaders, new)

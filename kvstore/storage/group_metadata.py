@@ -1,7 +1,8 @@
 """Metadata of a group on this node: the data id of its state, the start of its log, and a snapshot being received.
 
     row g(group) := record(msgpack [data_id, [term, index], voter_status, staging, [term, index], cursor, disk, joined,
-                                    configuration, missing_keys, collected_stamp, stop_mark, retained_log])
+                                    configuration, missing_keys, collected_stamp, stop_mark, retained_log,
+                                    confirmed_writes])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
 at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete snapshot
@@ -181,6 +182,8 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     stop_mark: StopMark | None = None
     retained_log: tuple[LogSegment, ...] = ()
     """Leaderless mode: the entries that are kept for watches. They may begin before `log_start`."""
+    confirmed_writes: dict[int, int] = {}
+    """In an offline leader: by its actors, how many writes the cluster had confirmed at the last flush or close."""
 
     @property
     def is_recovering(self) -> bool:
@@ -204,6 +207,9 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
 
     def with_collected_stamp(self, stamp: int) -> "GroupMetadata":
         return msgspec.structs.replace(self, collected_stamp=stamp)
+
+    def with_confirmed_writes(self, confirmed: dict[int, int]) -> "GroupMetadata":
+        return msgspec.structs.replace(self, confirmed_writes=confirmed)
 
     def with_stop_mark(self, mark: StopMark | None) -> "GroupMetadata":
         return msgspec.structs.replace(self, stop_mark=mark)

@@ -9,18 +9,31 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class SyncMessage(_message.Message):
-    __slots__ = ("hello", "welcome", "messages", "refused", "table")
+    __slots__ = ("hello", "welcome", "messages", "refused", "table", "node", "wall_ms", "early_ms")
+    class EarlyMsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
     HELLO_FIELD_NUMBER: _ClassVar[int]
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
     TABLE_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    WALL_MS_FIELD_NUMBER: _ClassVar[int]
+    EARLY_MS_FIELD_NUMBER: _ClassVar[int]
     hello: SyncHello
     welcome: bool
     messages: _containers.RepeatedCompositeFieldContainer[_peer_pb2.Addressed]
     refused: _kv_pb2.Failure
     table: SyncTable
-    def __init__(self, hello: _Optional[_Union[SyncHello, _Mapping]] = ..., welcome: _Optional[bool] = ..., messages: _Optional[_Iterable[_Union[_peer_pb2.Addressed, _Mapping]]] = ..., refused: _Optional[_Union[_kv_pb2.Failure, _Mapping]] = ..., table: _Optional[_Union[SyncTable, _Mapping]] = ...) -> None: ...
+    node: str
+    wall_ms: int
+    early_ms: _containers.ScalarMap[int, int]
+    def __init__(self, hello: _Optional[_Union[SyncHello, _Mapping]] = ..., welcome: _Optional[bool] = ..., messages: _Optional[_Iterable[_Union[_peer_pb2.Addressed, _Mapping]]] = ..., refused: _Optional[_Union[_kv_pb2.Failure, _Mapping]] = ..., table: _Optional[_Union[SyncTable, _Mapping]] = ..., node: _Optional[str] = ..., wall_ms: _Optional[int] = ..., early_ms: _Optional[_Mapping[int, int]] = ...) -> None: ...
 
 class SyncTable(_message.Message):
     __slots__ = ("epoch", "addresses", "partitions", "keyspace_id")
@@ -48,7 +61,7 @@ class SyncReplicas(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SyncHello(_message.Message):
-    __slots__ = ("cluster", "timeline", "keyspace", "name", "prefix", "session", "before", "stamp", "keyspace_id", "hash_tags")
+    __slots__ = ("cluster", "timeline", "keyspace", "name", "prefix", "session", "before", "stamp", "keyspace_id", "hash_tags", "can_pause", "waiting_writes", "maybe_copied_at", "vectors")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
@@ -59,6 +72,10 @@ class SyncHello(_message.Message):
     STAMP_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
     HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
+    CAN_PAUSE_FIELD_NUMBER: _ClassVar[int]
+    WAITING_WRITES_FIELD_NUMBER: _ClassVar[int]
+    MAYBE_COPIED_AT_FIELD_NUMBER: _ClassVar[int]
+    VECTORS_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     timeline: int
     keyspace: str
@@ -69,4 +86,8 @@ class SyncHello(_message.Message):
     stamp: int
     keyspace_id: int
     hash_tags: bool
-    def __init__(self, cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., keyspace: _Optional[str] = ..., name: _Optional[str] = ..., prefix: _Optional[bytes] = ..., session: _Optional[int] = ..., before: _Optional[_Iterable[int]] = ..., stamp: _Optional[int] = ..., keyspace_id: _Optional[int] = ..., hash_tags: _Optional[bool] = ...) -> None: ...
+    can_pause: bool
+    waiting_writes: int
+    maybe_copied_at: int
+    vectors: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., keyspace: _Optional[str] = ..., name: _Optional[str] = ..., prefix: _Optional[bytes] = ..., session: _Optional[int] = ..., before: _Optional[_Iterable[int]] = ..., stamp: _Optional[int] = ..., keyspace_id: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., can_pause: _Optional[bool] = ..., waiting_writes: _Optional[int] = ..., maybe_copied_at: _Optional[int] = ..., vectors: _Optional[_Iterable[bytes]] = ...) -> None: ...

@@ -102,9 +102,11 @@ async def test_where_the_last_writer_wins_old_writes_do_not_come_back(
         await db.put("1", b"1")
         await db.sync(timeout=TIMEOUT_S)
     shutil.copytree(tmp_path / "laptop", tmp_path / "copy")
+    async with await kvstore.open_async(tmp_path / "laptop", keyspace="plans") as db:
+        await db.sync(timeout=TIMEOUT_S)
     async with await kvstore.open_async(tmp_path / "copy", keyspace="plans") as copy:
         await copy.put("2", b"2")
-        with pytest.raises(ClonedLeader, match=r"copied or moved.*Join from an empty folder"):
+        with pytest.raises(ClonedLeader, match=r"another copy.*Join from an empty folder"):
             await copy.sync(timeout=TIMEOUT_S)
     with pytest.raises(InvalidRequest, match=r"cannot rejoin.*undo newer deletes"):
         await kvstore.open_async(tmp_path / "copy", join=url(cluster), keyspace="plans", rejoin=True)

@@ -42,7 +42,7 @@ from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.row_repair import RowRepair
 from kvstore.replication.multileader.state_transfer import LEAVES, TREE_BITS, StateTransfer
 from kvstore.replication.multileader.step_log import StepLog
-from kvstore.server.offline.home_cluster import SyncBarrier
+from kvstore.server.offline.sync_barrier import SyncBarrier
 
 
 def _ignore_dependencies(commit: Commit, vector: Context) -> bool:

@@ -5,6 +5,7 @@ from kvstore.node.members.address_book import AddressBook
 from kvstore.node.multileader import offline_leaders
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
+from kvstore.server.offline import sync_service
 from kvstore.server.peers.duplicate_nodes import DuplicateDetector
 
 RULES = (
@@ -28,6 +29,12 @@ RULES = (
         "offline-leaders-need-a-checked-disk",
         "Where the last writer wins, a node serves offline leaders only after a peer has checked its disk.",
         replace_with(MultileaderPartition, "serves_offline_leaders", property(lambda self: True)),
+        mode="multileader",
+    ),
+    Rule(
+        "older-copies-are-refused",
+        "Where the last writer wins, a copy of an offline leader is refused if it lacks confirmed writes.",
+        replace_with(sync_service, "_check_not_behind", do_nothing),
         mode="multileader",
     ),
     Rule(

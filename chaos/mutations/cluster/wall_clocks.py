@@ -1,11 +1,12 @@
-"""Rules for a node whose wall clock is far ahead of the others."""
+"""Rules for a node whose wall clock differs much from the others."""
 
 from collections.abc import Callable
 from typing import Any
 
-from chaos.mutations.patching import Rule, replace_with, wrap_with
+from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.node.members import peer_clocks
 from kvstore.node.members.peer_clocks import PeerClocks
+from kvstore.node.multileader.home_clock import HomeClock
 
 
 def _ignore_peers_that_are_down(choose_reference: Callable[..., Any]) -> Callable[..., Any]:
@@ -27,5 +28,11 @@ RULES = (
         "late-heartbeats-keep-the-time",
         "Heartbeats that arrive late do not set a node's time back.",
         replace_with(peer_clocks, "SET_BACK_AFTER_MS", 0),
+    ),
+    Rule(
+        "offline-leaders-use-the-cluster-time",
+        "An offline leader with a wrong clock stamps writes and expires values by the time of its cluster.",
+        replace_with(HomeClock, "follow", do_nothing),
+        mode="multileader",
     ),
 )

@@ -208,6 +208,7 @@ OFFLINE_LEADER_COLUMNS = (
     Column("prefix"),
     Column("lag", Shape.NUMBER),
     Column("heard"),
+    Column("waiting", Shape.NUMBER),
 )
 
 
@@ -216,11 +217,12 @@ def offline_leaders_table(view: ClusterView) -> TableResult:
     rows = [
         (
             leader.name,
-            "connected" if leader.connected else "away",
+            "connected" if leader.connected else "refused" if leader.refused else "away",
             leader.keyspace,
             leader.prefix or None,
             leader.lag,
             local_time(leader.heard_ms) if leader.heard_ms else None,
+            leader.waiting,
         )
         for leader in view.offline_leaders
     ]

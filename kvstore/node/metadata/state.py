@@ -66,6 +66,8 @@ class Metadata(msgspec.Struct, frozen=True):
     """The split of a keyspace's partitions that is in progress."""
     next_split: int = 1
     last_split: EndedSplit | None = None
+    forgotten_sessions: tuple[int, ...] = ()
+    """The sessions of the offline leaders that were forgotten last. A late hello of a first join has no other mark."""
 
     def view(self) -> MetadataView:
         """Return the part that Raft groups need to take and release partitions."""

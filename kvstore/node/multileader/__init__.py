@@ -4,6 +4,7 @@
     consistency.py      how many disks a write needs; levels of reads
     session_waits.py    requests that wait for writes which their session has seen
     offline_leaders.py  links to embedded databases, and what these refuse
+    home_clock.py       the cluster's time in such a database
     why_not_gc.py       why a tombstone is kept
     state.py            replay of the log, the tree for state transfers
     commit_backlog.py   limits the writes of other leaders in one step

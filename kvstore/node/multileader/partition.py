@@ -34,7 +34,7 @@ from kvstore.core.change_feed import ACTOR_KEY
 from kvstore.core.commands import PutBatch, WriteBatch
 from kvstore.core.errors import Corruption, KvError
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.ids import GroupId, Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.session_token import BRIEF_WAIT, decode_position
 from kvstore.core.voter_status import VoterStatus
@@ -43,6 +43,7 @@ from kvstore.node.causal.reader_view import page_limits
 from kvstore.node.leader.serving.read_results import PlainRead
 from kvstore.node.multileader import late_joiners, offline_leaders
 from kvstore.node.multileader.consistency import check_read_level, required_disks
+from kvstore.node.multileader.home_clock import HomeClock
 from kvstore.node.multileader.kept_log import KeptLogReader
 from kvstore.node.multileader.replica_change import observe_clocks, progress_of
 from kvstore.node.multileader.session_waits import SessionWaits, brief_wait_ms, decode_seen
@@ -145,6 +146,7 @@ class MultileaderPartition(CausalPartition):
         )
         self.replica.tombstone_collector.on_collected(group_metadata.collected_stamp)
         self.replica.down.update(filter(self._liveness.is_down, self.replica.links))
+        self.home_clock = HomeClock()
         self._opened_at = now
         self._on_opened(now)
         self._kept_log = KeptLogReader(self._engine, partition_id, self.replica)
@@ -173,6 +175,33 @@ class MultileaderPartition(CausalPartition):
         if not peers or self.replica.settings.policy is not LAST_WRITER_WINS:
             return True
         return any(map(self._liveness.has_checked_disk, peers))
+
+    def count_waiting_writes(self) -> int:
+        """In an offline leader: return the number of its writes that no node has confirmed."""
+        confirmed = self._confirmed_writes()
+        return sum(max(0, last - confirmed[actor]) for actor, last in self.replica.own_writes.items())
+
+    def _confirmed_writes(self) -> Context:
+        vectors = [link.vector for link in self.replica.links.values()]
+        if not all(link.ever_sent_vector for link in self.replica.links.values()):
+            vectors.append(self.group_metadata.confirmed_writes)
+        return {actor: max(vector.get(actor, 0) for vector in vectors) for actor in self.replica.own_writes}
+
+    def _store_confirmed_writes(self, out: StepOutput) -> None:
+        """Let an offline leader count its waiting writes after a restart, too."""
+        if (
+            self.keyspace.home is not None
+            and (confirmed := self._confirmed_writes()) != self.group_metadata.confirmed_writes
+        ):
+            self._store_metadata(out, self.group_metadata.with_confirmed_writes(confirmed))
+
+    def _checked_time(self, now: Instant) -> Instant:
+        home = self._place.keyspace.home
+        if home is None:
+            return super()._checked_time(now)
+        is_connected = bool(self.replica.sources)
+        self._clock.is_wall_checked = is_connected
+        return self.home_clock.corrected(now, home.admitted_ms, is_connected=is_connected)
 
     def follow_settings(self, place: Place) -> None:
         super().follow_settings(place)
@@ -248,6 +277,7 @@ class MultileaderPartition(CausalPartition):
         """
         self.replica.deferred_commits.disable()
         self.step_replica(out, TimePassed())
+        self._store_confirmed_writes(out)
         if len(self.voters) <= 1:
             return
         may_lack_writes = self._is_starting and not self._have_all_peers_confirmed()
@@ -420,7 +450,7 @@ class MultileaderPartition(CausalPartition):
             acknowledged=on_disk or 1,
             on_disk=on_disk,
             index=self.replica.log.last,
-            stamp=self._clock.latest,
+            stamp=self._receipt_stamp(),
             siblings=siblings,
             position=encode_context(self._persisted_vector),
         )
@@ -431,6 +461,7 @@ class MultileaderPartition(CausalPartition):
         """Handle that a slice is on disk. After the last one, the log may be shortened."""
         if self.state.is_flushing and self.state.end_slice():
             self.replica.log.on_flushed()
+            self._store_confirmed_writes(out)
             self._shorten_log(out)
 
     def _shorten_log(self, out: StepOutput) -> None:

@@ -3,7 +3,8 @@
 document.py     the fields of the status report
 report.py       builds that report from the parts below
 replicas.py     one entry for each replica
-totals.py       sums over all replicas: hints, conflicts, transactions, offline leaders
+totals.py       sums over all replicas: hints, conflicts, transactions
+offline_leaders.py  what offline leaders lack, and why their writes wait
 members.py      the members of the cluster, and the replicas that move
 splits.py       the split of a keyspace: how long its pause lasts, and whether it was cancelled lately
 health.py       the problems that keep a node from being healthy

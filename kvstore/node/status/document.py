@@ -154,6 +154,11 @@ class OfflineLeaderStatus(msgspec.Struct, frozen=True):
     """Writes applied here that it lacked at its last message to this node; None without a message since the start."""
     heard_ms: int
     """Time of that message, in ms since 1970; 0: unknown."""
+    waiting: int | None = None
+    """Writes that it had then, and this node lacks."""
+    refused: bool = False
+    problem: str = ""
+    """Why those writes wait, if this node does not take them."""
 
 
 class BackupStatus(msgspec.Struct, frozen=True):

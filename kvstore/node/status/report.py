@@ -18,7 +18,7 @@ from kvstore.node.metadata.leader import MetadataLeader
 from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.open_requests import OpenRequests
-from kvstore.node.status.document import BackupStatus, MergeFunctionStatus, NodeStatus, PeerStatus
+from kvstore.node.status.document import BackupStatus, MergeFunctionStatus, NodeStatus, OfflineLeaderStatus, PeerStatus
 from kvstore.node.status.health import Health
 from kvstore.node.status.leader_zone import leader_zone_warnings
 from kvstore.node.status.members import (
@@ -27,10 +27,11 @@ from kvstore.node.status.members import (
     partitions_lacking_replicas,
     staged_keyspaces_warnings,
 )
+from kvstore.node.status.offline_leaders import SyncProblem, offline_leader_warnings, offline_leaders_status
 from kvstore.node.status.readiness import Readiness
 from kvstore.node.status.replicas import list_replicas
 from kvstore.node.status.splits import SplitObserver
-from kvstore.node.status.totals import conflicts_status, hints_status, offline_leaders_status, transactions_status
+from kvstore.node.status.totals import conflicts_status, hints_status, transactions_status
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.lost_writes import LostWrites
 from kvstore.node.storage.quota_meter import QuotaMeter
@@ -94,6 +95,8 @@ class StatusReporter:
         self._call_durations = call_durations
         self.version = ""
         """Set by the server."""
+        self.sync_problems: dict[NodeId, SyncProblem] = {}
+        """By the names of offline leaders; the service that admits them sets it."""
         self.warnings: list[str] = []
         """What an operator should change, though the node is healthy. The server updates them."""
         self.backup_status: Callable[[], BackupStatus | None] | None = None
@@ -103,9 +106,13 @@ class StatusReporter:
     def backups(self) -> BackupStatus | None:
         return None if self.backup_status is None else self.backup_status()
 
+    def offline_leaders(self, now: Instant) -> list[OfflineLeaderStatus]:
+        return offline_leaders_status(self._replicas, self.sync_problems, self._liveness.clocks.corrected(now).wall)
+
     def report(self, now: Instant) -> NodeStatus:
         ring = self._replicas.ring
         metadata = self._replicas.metadata
+        offline_leaders = self.offline_leaders(now)
         listing = list_replicas(self._replicas, now)
         problems = self._health.problems()
         return NodeStatus(
@@ -137,11 +144,12 @@ class StatusReporter:
             scrub=self._scrubber.status,
             conflicts=conflicts_status(self._ledger, self._clock_refusals),
             transactions=transactions_status(self._replicas, self._transaction_coordinators),
-            outside=offline_leaders_status(self._replicas),
+            outside=offline_leaders,
             format_level=self._level_raise.status,
             unlisted=listing.unlisted,
             warnings=[
                 *self.warnings,
+                *offline_leader_warnings(offline_leaders),
                 *staged_keyspaces_warnings(metadata),
                 *leader_zone_warnings(self._liveness, ring),
             ],

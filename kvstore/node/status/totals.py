@@ -1,20 +1,17 @@
 """Sums over all replicas of a node, for its status report and its metrics.
 
-A *hint* is a leaderless write that is kept for a replica which was down. An *offline leader* is an embedded database
-that synchronizes a multileader keyspace from time to time. The *conflict ledger* keeps the values that lost a conflict.
+A *hint* is a leaderless write that is kept for a replica which was down.
+The *conflict ledger* keeps the values that lost a conflict.
 """
 
 from collections import Counter
 
-from kvstore.core.ids import NodeId
 from kvstore.node.causal.clock_refusals import ClockRefusals
 from kvstore.node.causal.conflict_ledger import ConflictLedger
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.status.document import ConflictsStatus, HintsStatus, OfflineLeaderStatus, TransactionsStatus
-from kvstore.replication.multileader.log_shipping import Link
-from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.node.status.document import ConflictsStatus, HintsStatus, TransactionsStatus
 
 
 def transactions_status(replicas: Replicas, transaction_coordinators: TransactionCoordinators) -> TransactionsStatus:
@@ -33,31 +30,6 @@ def transactions_status(replicas: Replicas, transaction_coordinators: Transactio
             len(partition.admission.locks) for group in leading for partition in group.queues.active.values()
         ),
     )
-
-
-def offline_leaders_status(replicas: Replicas) -> list[OfflineLeaderStatus]:
-    """Describe the offline leaders of all partitions on this node."""
-    links: dict[tuple[str, NodeId], list[tuple[MultileaderReplica, Link]]] = {}
-    for partition in replicas.multileader_partitions():
-        for link in partition.replica.links.values():
-            if link.offline_relation is not None:
-                links.setdefault((partition.keyspace.name, link.peer), []).append((partition.replica, link))
-    found = []
-    for (keyspace, peer), here in sorted(links.items()):
-        _, first_link = here[0]
-        relation = first_link.offline_relation
-        lags = [link.lag(replica) for replica, link in here if link.ever_sent_vector]
-        found.append(
-            OfflineLeaderStatus(
-                name=peer,
-                keyspace=keyspace,
-                prefix=relation.prefix.decode(errors="replace") if relation is not None else "",
-                connected=any(peer not in replica.down for replica, _ in here),
-                lag=sum(lags) if lags else None,
-                heard_ms=replicas.offline_leader_message_at.get(peer, 0),
-            )
-        )
-    return found
 
 
 def hints_status(replicas: Replicas) -> HintsStatus:

@@ -1,6 +1,6 @@
 """Stamps that clients bring: snapshots of reads, transactions and backups, and writes with stamps of their own.
 
-A node advances its clock to such a stamp. All keyspaces share that clock, and their values expire by it. So a user's
+A node advances its clock to such a stamp. Leader keyspaces share that clock, and values expire by it. So a user's
 stamp is accepted only once the clock of some node has reached it. Stamps that nodes have issued are accepted at once,
 apart from the delay of a heartbeat.
 """

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from kvstore.core.causality import Sibling
 from kvstore.core.errors import Corruption, MalformedFrame
+from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId
 from kvstore.core.rights import ALL_RIGHTS, Right
 from kvstore.core.text_format import quoted
@@ -43,13 +44,26 @@ async def admit_sync_messages(caller: Caller, runtime: "NodeRuntime", messages: 
     """
     while True:
         try:
-            siblings = [one for each in messages for one in _checked_siblings(caller, runtime.node.replicas, *each)]
+            writes = [
+                (group, _checked_siblings(caller, runtime.node.replicas, group, each)) for group, each in messages
+            ]
         except Corruption as error:
             raise MalformedFrame(str(error)) from error
-        ahead_ms = ms_ahead(runtime.node, runtime.now().wall, max((each.stamp for each in siblings), default=0))
+        ahead_ms = max((ms_until_due(runtime, group, siblings) for group, siblings in writes), default=0)
         if not ahead_ms or caller.rights is ALL_RIGHTS:
             return [(group, _with_own_ids(caller, runtime.node.replicas, group, each)) for group, each in messages]
         await asyncio.sleep(ahead_ms / 1000)
+
+
+def ms_until_due(runtime: "NodeRuntime", group: GroupId, writes: list[Sibling]) -> int:
+    """Return the milliseconds until the clock of a node or of the partition has reached the stamps of these writes.
+    Raises ClockTooFarAhead.
+    """
+    stamp = Stamp(max((each.stamp for each in writes), default=0))
+    partition = runtime.node.replicas.multileader_partition(group)
+    if partition is not None and wall_of(stamp) <= wall_of(partition.replica.clock.latest):
+        return 0
+    return ms_ahead(runtime.node, runtime.now().wall, stamp)
 
 
 def _with_own_ids(caller: Caller, groups: Replicas, group: GroupId, message: Message) -> Message:

@@ -12,37 +12,40 @@ import contextlib
 import logging
 import random
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import grpc
 import msgspec
 
-from kvstore.core.causality import Context, descends
+from kvstore.core.causality import encode_context
 from kvstore.core.errors import (
     ClockTooFarAhead,
-    ClonedLeader,
     ConfigError,
+    Corruption,
+    DeadlineExceeded,
     DivergedLeader,
     InvalidRequest,
     KvError,
     NotConnected,
-    NotReady,
     PermissionDenied,
     TlsError,
     Unauthenticated,
     WrongCluster,
+    WrongTimeline,
 )
-from kvstore.core.ids import NodeId
+from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.ids import Millis, NodeId
 from kvstore.core.text_format import format_count
-from kvstore.node.effects import OfflineLeaderConnected, PeerRefused
+from kvstore.node.effects import HomeTimeReceived, OfflineLeaderConnected, PeerRefused
+from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests.messages import ChangeHomeRequest
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
-from kvstore.replication.multileader.divergence import count_unsendable_writes
-from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.server.metadata_changes import commit_change
+from kvstore.server.offline.sync_barrier import SyncBarrier
+from kvstore.server.offline.sync_status import Obstacles, SyncStatus
 from kvstore.server.offline.sync_streams import OPTIONS, SyncStream
 from kvstore.server.peers.joining import error_of
 from kvstore.tls.certificates import Certificates, TlsFiles
@@ -69,6 +72,11 @@ DIVERGED_AFTER_S = 3.0
 """Seconds for which all nodes must lack writes that cannot be sent from here. Their vectors may be outdated, or another
 offline leader may send the writes.
 """
+SET_OFFLINE: Final = "the database is set offline; local writes are kept and sent later"
+CLOCK_TOLERANCE_MS = 1_000
+"""The own clock counts as right if it differs from the cluster's by at most this and the duration of the handshake."""
+OF_ANY_CLUSTER: Final = (WrongCluster, WrongTimeline, Unauthenticated, PermissionDenied)
+"""Refusals of a hello that may come from another cluster, which has taken the address of a node."""
 REFUSALS: Final = (InvalidRequest, Unauthenticated, PermissionDenied)
 """Errors after which the cluster is not dialled again."""
 STREAM_ERRORS: Final = (grpc.aio.AioRpcError, asyncio.InvalidStateError)
@@ -81,10 +89,7 @@ class HomeClusterClient:
     def __init__(self, runtime: "NodeRuntime") -> None:
         self._runtime = runtime
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self.refused: dict[str, KvError] = {}
-        """By keyspace, the error with which its cluster refused this leader."""
-        self._dial_errors: dict[tuple[str, str], KvError] = {}
-        """By keyspace and address, why TLS or the clock kept the last connection from opening."""
+        self._obstacles: dict[str, Obstacles] = {}
         self._is_offline = False
         """Whether the application has switched synchronization off."""
         self.addresses: dict[str, tuple[str, ...]] = {}
@@ -113,18 +118,27 @@ class HomeClusterClient:
         if self._is_offline:
             joined = set()
         for name in joined - self._tasks.keys():
-            self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
+            self._start(name)
         for name in self._tasks.keys() - joined:
             self._tasks.pop(name).cancel()
         for changed in self._table_changed.values():
             changed.set()
+
+    def _start(self, name: str) -> None:
+        self._obstacles[name] = Obstacles(name)
+        self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
+
+    def _partitions(self, name: str) -> list[MultileaderPartition]:
+        keyspace, _ = self._keyspace(name)
+        found = (self._runtime.node.replicas.multileader_partition(each.group) for each in keyspace.partitions)
+        return [partition for partition in found if partition is not None]
 
     def _keyspace(self, name: str) -> tuple[Keyspace, HomeCluster]:
         ring = self._runtime.node.ring
         assert ring is not None, "only called for a keyspace of the ring"
         keyspace = ring.keyspace(name)
         if keyspace.home is None:
-            raise InvalidRequest(f"{name!r} was dropped and created again, and has not joined a cluster")
+            raise InvalidRequest(f"{name!r} has not joined a cluster, or was dropped and created again since")
         return keyspace, keyspace.home
 
     async def _run_leader(self, name: str) -> None:
@@ -135,6 +149,7 @@ class HomeClusterClient:
             dialling: dict[NodeId, asyncio.Task[None]] = {}
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._keep_trying(partial(self._request_table, name), first_wait_s=LOOK_UP_AFTER_S))
+                group.create_task(self._watch_for_divergence(name))
                 while True:
                     _, home = self._keyspace(name)
                     for node in dialling.keys() - home.replica_nodes:
@@ -148,28 +163,40 @@ class HomeClusterClient:
         except* REFUSALS as errors:
             error = errors.exceptions[0]
             assert isinstance(error, KvError), "a task group keeps what its tasks raised"
-            self.refused[name] = error
-            why = f"{name} is no longer synchronized: {error}"
-            log.warning("%s", why)
-            _, home = self._keyspace(name)
-            self._runtime.submit(PeerRefused(home.peer(home.replicas[0][0]), why, name))
+            self._obstacles[name].refusal = error
+            log.warning("%s is no longer synchronized: %s", name, error)
+            self._report_refusal(name, error)
+
+    def _report_refusal(self, name: str, error: KvError) -> None:
+        _, home = self._keyspace(name)
+        why = f"{name} is no longer synchronized: {error}"
+        self._runtime.submit(PeerRefused(home.peer(home.replicas[0][0]), why, name))
+
+    async def _watch_for_divergence(self, name: str) -> None:
+        """Record whether the cluster lacks writes that cannot be sent from here."""
+        obstacles = self._obstacles[name]
+        while True:
+            barriers = [SyncBarrier(each.replica) for each in self._partitions(name)]
+            await asyncio.sleep(DIVERGED_AFTER_S)
+            with contextlib.suppress(Corruption):  # the replica reports its damaged log
+                lost = sum(barrier.count_unsendable_writes() for barrier in barriers)
+                obstacles.divergence = _diverged(self._keyspace(name)[1], lost) if lost else None
 
     async def _begin_session(self, name: str) -> HomeCluster:
-        """Begin a new session. Keep the current one if the cluster has never accepted it and the folder was not
-        copied or moved.
+        """Begin a new session. Keep the current one if the cluster has never accepted it and the folder is certainly
+        no copy.
         """
         place = self._runtime.directory.place
-        keyspace, home = self._keyspace(name)
-        if home.place != place and keyspace.settings.conflicts == "lww":
-            raise ClonedLeader(
-                f"the folder of {home.name} was copied or moved: {JOIN_FROM_EMPTY_FOLDER}", node=home.name
-            )
+        stamps = [each.replica.clock.latest for each in self._partitions(name)]
+        stamps.append(stamp_at(max(self._runtime.wall(), self._keyspace(name)[1].admitted_ms)))
 
         def with_session(home: HomeCluster) -> HomeCluster:
-            if home.session not in home.before and home.place == place:
+            if home.place != place:
+                home = msgspec.structs.replace(home, place=place, maybe_copied_at=home.maybe_copied_at or max(stamps))
+            elif home.session not in home.before:
                 return home
             before = home.before if home.session in home.before or not home.before else (*home.before, home.session)
-            return msgspec.structs.replace(home, session=secrets.randbits(63) | 1, before=before, place=place)
+            return msgspec.structs.replace(home, session=secrets.randbits(63) | 1, before=before)
 
         while True:
             try:
@@ -213,54 +240,81 @@ class HomeClusterClient:
         """Exchange messages with a node until the stream ends. A dead node has no address."""
         _, home = self._keyspace(name)
         for address in [each.client_address for each in home.nodes if each.id == node]:
-            async with self._connect(name, address) as stream:
-                await SyncStream(self._runtime, home.peer(node), name).run(
-                    partial(self._read, name, stream), stream.write
-                )
+            async with self._connect(name, address, node) as stream:
+                exchange = SyncStream(self._runtime, home.peer(node), name)
+                try:
+                    await exchange.run(partial(self._read, name, stream), stream.write)
+                except ClockTooFarAhead as error:  # from a node that cannot report early writes
+                    self._on_failed(name, address, _too_early(error.facts["ahead_ms"] / 1000))
 
     async def _request_table(self, name: str) -> None:
         """If no replica is connected, try the other known addresses until one answers with its table."""
         _, home = self._keyspace(name)
-        dialled = {each.client_address for each in home.nodes if each.id in home.replica_nodes}
+        dialled = home.replica_addresses
         for address in (*self.addresses.get(name, ()), *(each.client_address for each in home.nodes)):
             if any(home.peer(node) in self._runtime.sync_streams for node in home.replica_nodes):
                 return
             if address not in dialled:
                 dialled.add(address)
-                with contextlib.suppress(WrongCluster, NotConnected, NotReady, TimeoutError, *STREAM_ERRORS):
+                with contextlib.suppress(NotConnected, ConfigError):
                     async with self._connect(name, address):
                         return
 
     @contextlib.asynccontextmanager
-    async def _connect(self, name: str, address: str) -> AsyncIterator[Any]:
-        """Open a stream, and store what the welcome contains."""
+    async def _connect(self, name: str, address: str, node: str = "") -> AsyncIterator[Any]:
+        """Open a stream to that node, or to any, and store what the welcome contains.
+
+        Raises NotConnected, ConfigError, or the refusal of the cluster.
+        """
         certificates = self._certificates_of(name, address)
+        metadata = self._metadata_of(name)
         async with open_channel(address, certificates, OPTIONS) as channel:
-            stream = sync_pb2_grpc.SyncStub(channel).Lead(metadata=self._metadata_of(name))
+            stream = sync_pb2_grpc.SyncStub(channel).Lead(metadata=metadata)
+            began = self._runtime.now().monotonic
             try:
-                with contextlib.suppress(*STREAM_ERRORS):  # reading reports the reason
-                    await stream.write(pb.SyncMessage(hello=self._hello(name)))
-                async with asyncio.timeout(WELCOME_S_MAX):
-                    first = await self._read(name, stream)
-            except grpc.aio.AioRpcError as error:
-                cause = await find_tls_error(error, address, certificates) or error_of(error)
-                if isinstance(cause, Unauthenticated):
-                    raise cause from None
-                if isinstance(cause, TlsError):
-                    self._on_dial_error(name, address, cause)
-                raise
-            except ClockTooFarAhead as error:  # it ends with time, so the cluster is dialled again
-                why = (
-                    f"the clock of this database is or was {error.facts.get('ahead_ms')} ms ahead of the cluster's. "
-                    "Its writes are kept until that time has come; or join from an empty folder, and copy them there"
-                )
-                self._on_dial_error(name, address, ClockTooFarAhead(why, **error.facts))
-                raise
-            self._dial_errors.pop((name, address), None)
-            if first is grpc.aio.EOF:
-                raise NotConnected(f"{address} closed the stream")
-            await self._change_home(name, _as_accepted)
+                welcome = await self._greet(name, stream, address, certificates)
+                if node and welcome.node not in ("", node):
+                    raise NotConnected(f"{welcome.node} answers in place of {node}")
+            except KvError as error:
+                if isinstance(error, REFUSALS) and not isinstance(error, OF_ANY_CLUSTER):
+                    raise
+                self._on_failed(name, address, error)
+                raise NotConnected(f"{address}: {error}") from error
+            self._obstacles[name].by_address.pop(address, None)
+            if welcome.wall_ms:
+                now = self._runtime.now().monotonic
+                self._runtime.submit(HomeTimeReceived(name, welcome.wall_ms - now, CLOCK_TOLERANCE_MS + now - began))
+            await self._change_home(name, partial(_as_accepted, wall=Millis(welcome.wall_ms)))
             yield stream
+
+    async def _greet(self, name: str, stream: Any, address: str, certificates: Certificates | None) -> Any:
+        """Send the hello and return the welcome. Raises KvError."""
+        try:
+            with contextlib.suppress(*STREAM_ERRORS):  # reading reports the reason
+                await stream.write(pb.SyncMessage(hello=self._hello(name)))
+            async with asyncio.timeout(WELCOME_S_MAX):
+                first = await self._read(name, stream)
+        except grpc.aio.AioRpcError as error:
+            cause = await find_tls_error(error, address, certificates) or error_of(error)
+            raise (cause if isinstance(cause, Unauthenticated | TlsError) else NotConnected(str(cause))) from None
+        except TimeoutError:
+            raise NotConnected(f"no answer within {WELCOME_S_MAX:g} s") from None
+        if first is grpc.aio.EOF:
+            raise NotConnected("the stream was closed")
+        return first
+
+    def _on_failed(self, name: str, address: str, error: KvError) -> None:
+        """Record why a connection has failed. Raise the error if the cluster refuses the login.
+
+        Other clusters are dialled on, even at all addresses: the device may be in another network for a while.
+        """
+        obstacles = self._obstacles[name]
+        obstacles.on_failed(address, error)
+        common = obstacles.common_error(self._keyspace(name)[1].replica_addresses)
+        if isinstance(common, Unauthenticated | PermissionDenied):
+            raise common
+        if isinstance(common, WrongCluster | WrongTimeline):
+            self._report_refusal(name, common)
 
     def _metadata_of(self, name: str) -> CallMetadata:
         """Return the credentials for a connection; by default those of the environment. Raises Unauthenticated."""
@@ -280,8 +334,7 @@ class HomeClusterClient:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         if self._tasks.get(name) is task:
-            self.refused.pop(name, None)
-            self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
+            self._start(name)
 
     def _certificates_of(self, name: str, address: str) -> Certificates | None:
         """Read the files for a connection, if it uses TLS. Raises ConfigError."""
@@ -289,13 +342,8 @@ class HomeClusterClient:
         try:
             return None if paths is None else TlsFiles(*paths).load()
         except ConfigError as error:
-            self._on_dial_error(name, address, error)
+            self._on_failed(name, address, error)
             raise
-
-    def _on_dial_error(self, name: str, address: str, error: KvError) -> None:
-        if (name, address) not in self._dial_errors:
-            log.warning("%s is not synchronized with %s: %s", name, address, error)
-        self._dial_errors[name, address] = error
 
     async def use_tls(self, name: str, paths: tuple[str, str, str] | None) -> None:
         """Store other files, and connect again with them. With None the connections are plain."""
@@ -318,7 +366,8 @@ class HomeClusterClient:
 
     def _hello(self, name: str) -> pb.SyncHello:
         keyspace, home = self._keyspace(name)
-        return pb.SyncHello(
+        partitions = self._partitions(name)
+        hello = pb.SyncHello(
             cluster=home.cluster,
             timeline=home.timeline,
             keyspace=home.keyspace,
@@ -328,8 +377,13 @@ class HomeClusterClient:
             prefix=home.prefix,
             session=home.session,
             before=home.before,
-            stamp=self._runtime.node.clock.latest,
+            can_pause=True,
+            waiting_writes=sum(each.count_waiting_writes() for each in partitions),
         )
+        if home.maybe_copied_at and keyspace.settings.conflicts == "lww":
+            hello.maybe_copied_at = home.maybe_copied_at
+            hello.vectors.extend(encode_context(each.replica.vector) for each in partitions)
+        return hello
 
     async def rejoin(self, name: str, new_name: NodeId) -> None:
         """Join the cluster again as a new leader. Raises InvalidRequest if that cannot help."""
@@ -339,11 +393,10 @@ class HomeClusterClient:
         task = self._tasks[name]
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
-        self.refused.pop(name, None)
         await self._change_home(
             name, lambda home: msgspec.structs.replace(home, name=new_name, session=secrets.randbits(63) | 1, before=())
         )
-        self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
+        self._start(name)
 
     async def wait_for_admission(self, name: str) -> None:
         """Where the last writer wins, wait until the cluster has accepted this leader once. It keeps no tombstones for
@@ -352,59 +405,82 @@ class HomeClusterClient:
         A folder that has writes already does not wait: commit 2c0d979 did not, and its folders must open offline.
         """
         keyspace, _ = self._keyspace(name)
-        hosts = [
-            self._runtime.node.replicas.multileader_partition(partition.group) for partition in keyspace.partitions
-        ]
-        if keyspace.settings.conflicts != "lww" or any(host and any(host.replica.vector.values()) for host in hosts):
+        has_writes = any(any(each.replica.vector.values()) for each in self._partitions(name))
+        if keyspace.settings.conflicts != "lww" or has_writes:
             return
         ends_at = self._runtime.loop.time() + WELCOME_S_MAX
         while not (home := self._keyspace(name)[1]).before:
-            if name in self.refused:
-                raise self.refused[name]
+            if name in self._tasks and (error := self._lasting_error(name)) is not None:
+                raise error
             if self._runtime.loop.time() >= ends_at:
                 raise NotConnected(f"the cluster has not admitted {home.name} yet: open it again with `join=`")
             await asyncio.sleep(SYNC_POLL_S)
 
-    async def sync(self, name: str) -> None:
+    def _lasting_error(self, name: str, outdated: Collection[KvError] = ()) -> KvError | None:
+        obstacles = self._obstacles[name]
+        return obstacles.refusal or obstacles.common_error(self._keyspace(name)[1].replica_addresses, outdated)
+
+    def _early_s(self, name: str) -> float:
+        _, home = self._keyspace(name)
+        return self._runtime.sync_streams.early_s(map(home.peer, home.replica_nodes))
+
+    def status(self, name: str) -> SyncStatus:
+        """Report how many writes wait, and why. Raises InvalidRequest if the keyspace has not joined a cluster."""
+        partitions = self._partitions(name)
+        is_connected = name in self._tasks and all(each.replica.sources for each in partitions)
+        waiting = sum(each.count_waiting_writes() for each in partitions)
+        error: KvError | None
+        if name not in self._tasks:
+            error = NotConnected(SET_OFFLINE)
+        elif not is_connected:
+            error = self._lasting_error(name) or self._obstacles[name].not_connected()
+        elif waiting and (early_s := self._early_s(name)):
+            error = _too_early(early_s)
+        else:
+            error = self._obstacles[name].divergence
+        return SyncStatus(
+            name=self._keyspace(name)[1].name, connected=is_connected, waiting_writes=waiting, error=error
+        )
+
+    async def sync(self, name: str, timeout_s: float) -> None:
         """Wait until the cluster has all local writes and this database has all writes that the cluster had at the
         call.
 
         For each partition, at least one of its nodes must be connected, and all connected ones must be in sync. Raises
-        KvError if the cluster refuses this leader, or TLS fails at all nodes. Waits forever if it cannot be reached.
-        Raises DivergedLeader if the cluster has lost writes that it cannot get from here.
+        KvError if the cluster refuses this leader or TLS fails, DivergedLeader if the cluster has lost writes that it
+        cannot get from here, ClockTooFarAhead if writes are not due before the timeout, or DeadlineExceeded.
         """
         if self._is_offline:
-            raise NotConnected("the database is set offline; local writes are kept and sent later")
+            raise NotConnected(SET_OFFLINE)
         if name not in self._tasks:
             raise InvalidRequest(f"{name!r} has not joined a cluster: there is nothing to synchronize with")
-        if isinstance(self.refused.get(name), Unauthenticated | PermissionDenied):  # the user may have changed
+        if isinstance(self._obstacles[name].refusal, Unauthenticated | PermissionDenied):  # the user may have changed
             await self._restart(name)
-        keyspace, _ = self._keyspace(name)
-        hosts = [
-            self._runtime.node.replicas.multileader_partition(partition.group) for partition in keyspace.partitions
-        ]
-        barriers = [SyncBarrier(host.replica) for host in hosts if host is not None]
+        ends_at = self._runtime.loop.time() + timeout_s
         self._sync_waiting.set()
         try:
-            await self._wait_in_sync(name, barriers)
+            async with asyncio.timeout_at(ends_at):
+                await self._wait_in_sync(name, ends_at)
+        except TimeoutError:
+            status = self.status(name)
+            raise DeadlineExceeded(
+                f"{name!r} and its cluster were not in sync after {timeout_s:g} s; local writes are kept "
+                f"({status.waiting_writes:,} waiting){f': {status.error}' if status.error else ''}"
+            ) from None
         finally:
             self._sync_waiting.clear()
 
-    async def _wait_in_sync(self, name: str, barriers: "list[SyncBarrier]") -> None:
+    async def _wait_in_sync(self, name: str, ends_at: float) -> None:
+        barriers = [SyncBarrier(each.replica) for each in self._partitions(name)]
         queried: set[NodeId] = set()
-        former = list(self._dial_errors.values())
+        outdated = list(self._obstacles[name].by_address.values())
         sendable_at = self._runtime.loop.time()
         while True:
             _, home = self._keyspace(name)
-            errors = [
-                self._dial_errors.get((name, node.client_address))
-                for node in home.nodes
-                if node.id in home.replica_nodes
-            ]
-            if errors and errors[0] and all(error and error not in former for error in errors):
-                raise errors[0]
-            if name in self.refused:
-                raise self.refused[name]
+            if (error := self._lasting_error(name, outdated)) is not None:
+                raise error
+            early_s = self._early_s(name)
+            is_too_early = early_s > max(0.0, ends_at - self._runtime.loop.time())
             up = {peer for barrier in barriers for peer in barrier.replica.sources}
             if up - queried:
                 self._runtime.submit(
@@ -416,6 +492,8 @@ class HomeClusterClient:
                     raise _diverged(home, lost)
             elif all(barrier.is_in_sync() for barrier in barriers):
                 return
+            elif is_too_early and all(barrier.has_received() for barrier in barriers):
+                raise _too_early(early_s)
             else:
                 sendable_at = self._runtime.loop.time()
             await asyncio.sleep(SYNC_POLL_S)
@@ -440,37 +518,12 @@ class HomeClusterClient:
         await self.go_offline()
 
 
-class SyncBarrier:
-    """Detects when one partition and its replicas in the home cluster have each other's writes, as of the call of
-    `sync`.
-    """
-
-    def __init__(self, replica: MultileaderReplica) -> None:
-        self.replica = replica
-        self._local_vector = replica.own_writes
-        if replica.log.may_lack_former_actors:  # any applied write may be a local one
-            self._local_vector = replica.vector | self._local_vector
-        self._peer_vectors: dict[NodeId, Context] = {}
-        self._applied = replica.vector
-
-    def count_unsendable_writes(self) -> int:
-        """Return how many writes from before the call the cluster lacks, and cannot get from here."""
-        return count_unsendable_writes(self.replica, self._applied)
-
-    def is_in_sync(self) -> bool:
-        """Return whether at least one replica is connected, all connected ones have the local writes, and theirs are
-        here.
-        """
-        links = [self.replica.links[peer] for peer in self.replica.sources]
-        for link in links:
-            if link.has_sent_vector:
-                self._peer_vectors.setdefault(link.peer, link.vector)
-        return bool(links) and all(
-            link.peer in self._peer_vectors
-            and descends(link.vector, self._local_vector)
-            and descends(self.replica.vector, self._peer_vectors[link.peer])
-            for link in links
-        )
+def _too_early(early_s: float) -> ClockTooFarAhead:
+    return ClockTooFarAhead(
+        f"this database has written with a clock that was ahead of the cluster's. Its writes are kept, and are sent in "
+        f"{early_s:,.0f} s; or join from an empty folder, and copy them there",
+        ahead_ms=round(early_s * 1000),
+    )
 
 
 def _diverged(home: HomeCluster, lost: int) -> DivergedLeader:
@@ -482,6 +535,8 @@ def _diverged(home: HomeCluster, lost: int) -> DivergedLeader:
     )
 
 
-def _as_accepted(home: HomeCluster) -> HomeCluster:
+def _as_accepted(home: HomeCluster, wall: Millis) -> HomeCluster:
     """Record that the cluster has accepted the session: only this one has to be named next time."""
-    return home if home.session in home.before else msgspec.structs.replace(home, before=(home.session,))
+    if home.session in home.before:
+        return home
+    return msgspec.structs.replace(home, before=(home.session,), maybe_copied_at=0, admitted_ms=wall)

@@ -2,12 +2,15 @@
 
 import logging
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import grpc
 
+from kvstore.core.causality import decode_context, descends
 from kvstore.core.errors import (
+    ClockTooFarAhead,
+    ClonedLeader,
+    Corruption,
     InvalidRequest,
     KvError,
     MalformedFrame,
@@ -16,18 +19,21 @@ from kvstore.core.errors import (
     WrongCluster,
     WrongTimeline,
 )
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import NodeId
 from kvstore.core.rights import Right
 from kvstore.node.requests.messages import AdmitRequest, Failure
 from kvstore.node.requests.older_clients import check_offline_copy
-from kvstore.placement.nodes import HomeTable, OfflineLeader
+from kvstore.node.status.offline_leaders import SyncProblem
+from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeTable, OfflineLeader
 from kvstore.placement.ring import Ring
+from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.server.access.caller import Caller
-from kvstore.server.access.sync_rules import admit_sync_messages, check_offline_leader
+from kvstore.server.access.sync_rules import Messages, admit_sync_messages, check_offline_leader
 from kvstore.server.access.views import unknown_keyspace_for
 from kvstore.server.admin.api import AdminApi
 from kvstore.server.metadata_changes import commit_change
+from kvstore.server.offline.early_writes import without_early_commits
 from kvstore.server.offline.sync_streams import SyncStream
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import sync_pb2 as pb
@@ -55,15 +61,24 @@ class SyncService(sync_pb2_grpc.SyncServicer):
                 raise MalformedFrame("the first message of an offline leader must be a hello")
             await self._admit(first.hello)
             table = self._table(first.hello)
-            await context.write(pb.SyncMessage(welcome=True, table=encode_table(table)))
+            await context.write(self._welcome(table))
             await self._exchange(first.hello, table, context)
         except KvError as error:
             log.warning("an offline leader is refused: %s", error)
             await context.write(pb.SyncMessage(refused=encode_failure(Failure.of(error))))
 
-    async def _admit(self, hello: pb.SyncHello) -> None:
-        """Commit the session to the cluster metadata and wait until this node has applied it. Raises KvError."""
+    def _welcome(self, table: HomeTable) -> pb.SyncMessage:
         runtime = self._runtime
+        has_time = runtime.node.liveness.clocks.is_checked and not runtime.node.clock_guard.is_ahead
+        return pb.SyncMessage(
+            welcome=True,
+            table=encode_table(table),
+            node=runtime.config.node.id,
+            wall_ms=runtime.wall() if has_time else 0,
+        )
+
+    async def _admit(self, hello: pb.SyncHello) -> None:
+        """Check a leader and begin its session. The status shows why a known one is refused. Raises KvError."""
         ring = self._ring()
         check_offline_leader(self._caller_of_call(), hello.keyspace, hello.prefix)
         if hello.cluster != ring.cluster:
@@ -74,13 +89,35 @@ class SyncService(sync_pb2_grpc.SyncServicer):
                 "recreated or restored since. Join it from an empty folder, and write the missing data again"
             )
         _check_keyspace(ring, hello)
-        now = runtime.wall()
-        runtime.node.clock.check(now, Stamp(hello.stamp))
         known = _known_leader(ring, hello)
         if known is not None and known.prefix != hello.prefix:  # the rights were checked for that of the hello
             raise InvalidRequest(f"the offline leader {hello.name} has joined with another prefix: choose another name")
-        if self._is_current(ring, hello):
-            return
+        problems = self._runtime.node.status.sync_problems
+        try:
+            replicas = self._replicas(ring, hello)
+            if all(wall_of(each.clock.latest) < wall_of(Stamp(hello.stamp)) for each in replicas.values()):
+                self._runtime.node.clock.check(self._runtime.wall(), Stamp(hello.stamp))
+            if known is not None and hello.before and hello.maybe_copied_at:
+                _check_not_behind(replicas, hello)
+            if not self._is_current(ring, hello):
+                await self._commit_session(hello)
+        except (ClonedLeader, ClockTooFarAhead) as error:
+            if known is not None:
+                problems[known.name] = SyncProblem.of_refusal(error, hello.waiting_writes)
+            raise
+        problems.pop(NodeId(hello.name), None)
+
+    def _replicas(self, ring: Ring, hello: pb.SyncHello) -> dict[int, MultileaderReplica]:
+        """Return the replicas of the keyspace on this node, by the numbers of their partitions."""
+        keyspace = ring.keyspaces.get(hello.keyspace)
+        partitions = keyspace.partitions if keyspace is not None else ()
+        here = (self._runtime.node.replicas.multileader_partition(each.group) for each in partitions)
+        return {number: partition.replica for number, partition in enumerate(here) if partition is not None}
+
+    async def _commit_session(self, hello: pb.SyncHello) -> None:
+        """Commit the session to the cluster metadata and wait until this node has applied it. Raises KvError."""
+        runtime = self._runtime
+        now = runtime.wall()
         leader = OfflineLeader(NodeId(hello.name), hello.session, hello.prefix, joined_ms=now, seen_ms=now)
         try:
             await commit_change(runtime, AdmitRequest(hello.keyspace, leader, tuple(hello.before)), _ADMIT_MS_MAX)
@@ -93,7 +130,15 @@ class SyncService(sync_pb2_grpc.SyncServicer):
     ) -> None:
         """Exchange messages until the leader disconnects or its session is no longer the current one."""
         caller = self._caller_of_call()
-        admit = partial(admit_sync_messages, caller, self._runtime)
+
+        async def admit(messages: Messages) -> Messages:
+            try:
+                return await admit_sync_messages(caller, self._runtime, messages)
+            except ClockTooFarAhead:
+                if not hello.can_pause:
+                    raise
+            return await admit_sync_messages(caller, self._runtime, self._drop_early(stream, messages))
+
         stream = SyncStream(self._runtime, NodeId(hello.name), hello.keyspace, admit)
 
         def check_session() -> None:
@@ -113,6 +158,16 @@ class SyncService(sync_pb2_grpc.SyncServicer):
         finally:
             self._runtime.unwatch_ring(check_session)
             self._runtime.gate.unwatch(check_session)
+
+    def _drop_early(self, stream: SyncStream, messages: Messages) -> Messages:
+        """Return the messages without their early commits, and report these to the leader and in the status."""
+        node = self._runtime.node
+        due, early_ms = without_early_commits(self._runtime, messages)
+        if early_ms:
+            stream.send_early({node.replicas.place_of(group).number: ms for group, ms in early_ms.items()})
+            due_ms = self._runtime.wall() + max(early_ms.values())
+            node.status.sync_problems[stream.peer] = SyncProblem.of_early_writes(due_ms)
+        return due
 
     def _table(self, hello: pb.SyncHello) -> HomeTable:
         ring = self._ring()
@@ -151,9 +206,28 @@ def _check_keyspace(ring: Ring, hello: pb.SyncHello) -> None:
     )
 
 
+def _check_not_behind(replicas: dict[int, MultileaderReplica], hello: pb.SyncHello) -> None:
+    """Refuse a folder if another copy has confirmed deletes that it lacks: its writes could undo them.
+
+    After a restart a replica does not know what the leader has confirmed. But it has collected only tombstones that the
+    leader had, so one from after the folder was opened shows another copy. Raises ClonedLeader or MalformedFrame.
+    """
+    for number, replica in replicas.items():
+        try:
+            vector = decode_context(hello.vectors[number])
+        except (IndexError, Corruption) as error:
+            raise MalformedFrame(f"the hello has no valid vector for partition {number}") from error
+        link = replica.links.get(NodeId(hello.name))
+        if link is not None and link.ever_sent_vector:
+            is_behind = not descends(vector, link.vector)
+        else:
+            is_behind = replica.tombstone_collector.collected_stamp > hello.maybe_copied_at
+        if is_behind:
+            raise ClonedLeader(
+                f"the folder is an older copy of {hello.name}: {JOIN_FROM_EMPTY_FOLDER}", node=hello.name
+            )
+
+
 def _known_leader(ring: Ring, hello: pb.SyncHello) -> OfflineLeader | None:
     keyspace = ring.keyspaces.get(hello.keyspace)
     return next((each for each in keyspace.offline_leaders if each.name == hello.name), None) if keyspace else None
-
-
-# ── message streams ───────────────────────────────────────────────────────────────────────────────────────────────────

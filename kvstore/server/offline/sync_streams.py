@@ -7,16 +7,18 @@ dropped, and the leaders send them again.
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 import grpc
 
+from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import NodeId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.node.effects import Addressed, OfflineLeaderConnected, OfflineLeaderDisconnected, OfflineLeaderMessages
 from kvstore.placement.nodes import HomeTable
 from kvstore.server.access.sync_rules import Messages
+from kvstore.server.offline.early_writes import CommitPauses
 from kvstore.v1 import sync_pb2 as pb
 from kvstore.wire.multileader_messages import decode_sync, encode_sync, encode_table
 
@@ -54,6 +56,7 @@ class SyncStream:
         self._keyspace = keyspace
         self._runtime = runtime
         self._admit = admit
+        self.pauses = CommitPauses()
         self._waiting: deque[pb.SyncMessage] = deque()
         self._waiting_bytes = 0
         self._has_output = asyncio.Event()
@@ -66,7 +69,7 @@ class SyncStream:
 
     def send(self, messages: list[Addressed]) -> None:
         """Queue the messages of a step, or drop them if the queue is full."""
-        if self._waiting_bytes > self._runtime.config.limits.peer_queue_bytes_max:
+        if self._is_full:
             self._runtime.metrics.frames_dropped.inc()
             return
         ring = self._runtime.node.ring
@@ -75,18 +78,31 @@ class SyncStream:
         if keyspace is None:
             return  # dropped while the messages waited for the disk, or later in their step
         groups = {partition.group for partition in keyspace.partitions}  # the name may have been used again
-        for message in encode_sync(keyspace, [each for each in messages if each[0] in groups]):
-            self._waiting.append(message)
-            self._waiting_bytes += message.ByteSize()
-        self._has_output.set()
+        now = self._runtime.loop.time()
+        to_send = [
+            (group, each) for group, each in messages if group in groups and self.pauses.admits(now, group, each)
+        ]
+        for message in encode_sync(keyspace, to_send):
+            self._queue(message)
 
     def send_table(self, table: HomeTable) -> None:
         """Queue a new table, even if the queue is full. New replicas on this node learn of the connection."""
-        message = pb.SyncMessage(table=encode_table(table))
+        self._queue(pb.SyncMessage(table=encode_table(table)))
+        self._runtime.sync_streams.announce(self.peer)
+
+    def send_early(self, early_ms: dict[int, int]) -> None:
+        """Report by the numbers of partitions how early the dropped commits were, unless the queue is full."""
+        if not self._is_full:
+            self._queue(pb.SyncMessage(early_ms=early_ms))
+
+    @property
+    def _is_full(self) -> bool:
+        return self._waiting_bytes > self._runtime.config.limits.peer_queue_bytes_max
+
+    def _queue(self, message: pb.SyncMessage) -> None:
         self._waiting.append(message)
         self._waiting_bytes += message.ByteSize()
         self._has_output.set()
-        self._runtime.sync_streams.announce(self.peer)
 
     async def run(self, read: Callable[[], Awaitable[Any]], write: Callable[[pb.SyncMessage], Awaitable[Any]]) -> None:
         """Exchange messages until one side ends the stream. Raises what `read` and `write` raise, and
@@ -113,7 +129,12 @@ class SyncStream:
         while (message := await read()) is not grpc.aio.EOF:
             ring = self._runtime.node.ring
             assert ring is not None, "the handshake requires a ring"
-            messages = decode_sync(ring.keyspace(self._keyspace), message)
+            keyspace = ring.keyspace(self._keyspace)
+            for number, early_ms in message.early_ms.items():
+                if keyspace.home is None or number >= len(keyspace.partitions):
+                    raise MalformedFrame(f"unexpected report of early commits for partition {number}")
+                self.pauses.on_early(self._runtime.loop.time(), keyspace.partitions[number].group, early_ms)
+            messages = decode_sync(keyspace, message)
             if self._admit is not None:
                 messages = await self._admit(messages)
             self._runtime.submit(OfflineLeaderMessages(self.peer, messages))
@@ -141,6 +162,11 @@ class SyncStreams:
     def send(self, peer: NodeId, messages: list[Addressed]) -> None:
         """Send messages to a connected leader."""
         self._streams[peer].send(messages)
+
+    def early_s(self, peers: Iterable[NodeId]) -> float:
+        """Return the seconds until these nodes accept the writes that they have dropped as early; 0 without any."""
+        now = self._runtime.loop.time()
+        return max([0.0, *(self._streams[peer].pauses.due_at - now for peer in peers if peer in self._streams)])
 
     def announce(self, peer: NodeId) -> None:
         """Notify the replicas again that a leader is connected, if it is: some of their links to it may be new."""

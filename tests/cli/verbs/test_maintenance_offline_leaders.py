@@ -19,6 +19,7 @@ def kvstore() -> CommandLine:
 def laptop(**changes: Any) -> dict[str, Any]:
     return {
         "name": "laptop", "keyspace": "notes", "prefix": "ada:", "connected": False, "lag": 7, "heard_ms": HEARD_MS,
+        "waiting": 2, "refused": False, "problem": "",
     } | changes  # fmt: skip
 
 
@@ -26,8 +27,8 @@ def test_status_shows_last_contact_and_lag_of_offline_leaders(kvstore: CommandLi
     never = laptop(lag=None, heard_ms=0)
     kvstore.client.store.reports = [report("n1", outside=[laptop()]), report("n2", outside=[never]), report("n3")]
     lines = kvstore("status", "-o", "table").text.splitlines()
-    assert lines[-2].split() == ["offline", "leader", "state", "keyspace", "prefix", "lag", "heard"]
-    assert lines[-1].split() == ["laptop", "away", "notes", "ada:", "7", *local_time(HEARD_MS).split()]
+    assert lines[-2].split() == ["offline", "leader", "state", "keyspace", "prefix", "lag", "heard", "waiting"]
+    assert lines[-1].split() == ["laptop", "away", "notes", "ada:", "7", *local_time(HEARD_MS).split(), "2"]
     [document] = json.loads(kvstore("status", "-o", "json").out)["offline_leaders"]
     assert document == laptop()
 
@@ -37,6 +38,11 @@ def test_a_leader_that_is_connected_to_any_node_counts_as_connected(kvstore: Com
     kvstore.client.store.reports = [report("n1", outside=[laptop(name="other")]), report("n2", outside=[there])]
     rows = [line.split()[:3] for line in kvstore("status", "-o", "table").text.splitlines() if "other" in line]
     assert rows == [["other", "connected", "notes"]]
+
+
+def test_a_refused_leader_is_not_shown_as_away(kvstore):
+    kvstore.client.store.reports = [report("n1", outside=[laptop()]), report("n2", outside=[laptop(refused=True)])]
+    assert ["laptop", "refused"] in [line.split()[:2] for line in kvstore("status", "-o", "table").text.splitlines()]
 
 
 def test_forget(kvstore: CommandLine) -> None:

@@ -104,6 +104,13 @@ async def test_each_start_names_the_previous_session_and_a_copy_cannot(cluster: 
     await greeted(cluster, hello(cluster, session=9, before=[8]))
 
 
+async def test_a_late_hello_of_a_first_join_does_not_undo_a_forget(cluster):
+    await greeted(cluster, hello(cluster))
+    await cluster.admin().ForgetLeader(admin_pb2.ForgetLeaderRequest(name="laptop"), timeout=DEADLINE_MS / 1000)
+    assert type(await refusal(cluster, pb.SyncMessage(hello=hello(cluster)))) is ForgottenLeader
+    await greeted(cluster, hello(cluster, session=8))  # another database may have the name
+
+
 async def test_a_leader_that_is_replaced_by_its_copy_loses_its_stream(cluster: InProcessCluster) -> None:
     first = await greeted(cluster, hello(cluster))
     await greeted(cluster, hello(cluster, session=8, before=[7]))

@@ -10,9 +10,9 @@ import pytest
 
 import kvstore
 from kvstore.client.cluster_view import combine_reports
+from kvstore.client.config import parse_url
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import (
-    ClockTooFarAhead,
     ClonedLeader,
     DeadlineExceeded,
     ForgottenLeader,
@@ -24,8 +24,7 @@ from kvstore.core.errors import (
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
-from kvstore.server.offline import sync_service
-from kvstore.server.process.clock import Clock
+from kvstore.server.offline import home_cluster, sync_service
 
 pytestmark = pytest.mark.cluster
 
@@ -124,8 +123,6 @@ def test_a_forgotten_leader_is_refused_and_rejoins_under_another_name(
         laptop.put("1", b"sent")
         laptop.sync(timeout=TIMEOUT_S)
         assert wait_until(lambda: outside(notes) == {"laptop": True}, TIMEOUT_S)
-        # A hello of the first join that is still on its way to a node would admit the leader again.
-        assert wait_until(lambda: sum(outside(laptop).values()) == 3, TIMEOUT_S)
         notes.forget_leader("laptop")
         assert wait_until(lambda: not any(outside(laptop).values()), TIMEOUT_S)
         with pytest.raises(ForgottenLeader, match="rejoin"):
@@ -243,15 +240,22 @@ def test_an_offline_leader_follows_replicas_that_move(cluster: ProcessCluster, t
         client.drop_keyspace("moving")
 
 
-def test_sync_names_a_write_with_a_clock_that_was_far_ahead(cluster, notes, tmp_path, monkeypatch):
+def test_another_cluster_at_one_address_does_not_end_the_sync(cluster, notes, tmp_path, monkeypatch):
     with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="notes") as laptop:
         laptop.sync(timeout=TIMEOUT_S)
-    wall = Clock.wall
-    with monkeypatch.context() as patch:
-        patch.setattr(Clock, "wall", lambda clock: wall(clock) + 3_600_000)
+    taken = parse_url(cluster.url).endpoints[0]
+    dial = home_cluster.open_channel
+    dialled = []
+    with ProcessCluster.create(Topology.plain(1, name="stranger"), folder=tmp_path / "stranger") as stranger:
+
+        def dial_stranger(address, *rest):
+            dialled.append(address)
+            return dial(parse_url(stranger.url).endpoints[0] if address == taken else address, *rest)
+
+        monkeypatch.setattr(home_cluster, "open_channel", dial_stranger)
         with kvstore.open(tmp_path / "laptop", keyspace="notes") as laptop:
+            assert wait_until(lambda: dialled.count(taken) > 1, TIMEOUT_S)
             laptop.put("key", b"value")
-    with kvstore.open(tmp_path / "laptop", keyspace="notes") as laptop:
-        with pytest.raises(ClockTooFarAhead, match="writes are kept"):
             laptop.sync(timeout=TIMEOUT_S)
-        assert laptop.get("key") == b"value"
+            assert laptop.sync_status().error is None
+    assert wait_until(lambda: notes.get("key") == b"value", TIMEOUT_S)

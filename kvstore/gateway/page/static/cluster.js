@@ -118,11 +118,12 @@ function offlineLeaders(cluster) {
   const row = (each) => [
     each.name,
     each.keyspace,
-    each.connected ? state("good", "connected") : state("idle", "offline"),
+    each.connected ? state("good", "connected") : each.refused ? state("bad", "refused") : state("idle", "offline"),
     time(each.heard_ms),
     number(each.lag),
+    number(each.waiting),
   ];
-  const columns = [["Name"], ["Keyspace"], ["State"], ["Last contact", "wide"], ["Lag", "number"]];
+  const columns = [["Name"], ["Keyspace"], ["State"], ["Last contact", "wide"], ["Lag", "number"], ["Waits", "number"]];
   return card("Offline leaders", "kvstore status", table("Offline leaders", columns, cluster.offline_leaders.map(row)));
 }
 

@@ -16,7 +16,17 @@ from kvstore.core.ids import NodeId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.metadata.commands.keyspaces import replace_keyspace
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, REJOIN, HomeCluster, OfflineLeader, with_session
+from kvstore.placement.nodes import (
+    JOIN_FROM_EMPTY_FOLDER,
+    OFFLINE_LEADERS_MAX,
+    REJOIN,
+    HomeCluster,
+    OfflineLeader,
+    with_session,
+)
+
+FORGOTTEN_SESSIONS_LEVEL = 4
+"""Below this format level, some nodes would admit a forgotten session, and their metadata would differ."""
 
 
 class AdmitLeader(msgspec.Struct, frozen=True, tag="admit"):
@@ -56,7 +66,9 @@ def with_leader(state: Metadata, change: AdmitLeader) -> Metadata:
     if change.leader.name in others:
         raise InvalidRequest(f"{change.leader.name} is an offline leader of another keyspace: choose another name")
     advice = JOIN_FROM_EMPTY_FOLDER if keyspace.settings.conflicts == "lww" else REJOIN
-    offline_leaders = with_session(keyspace.offline_leaders, change.leader, change.before, state.nodes, advice)
+    offline_leaders = with_session(
+        keyspace.offline_leaders, change.leader, change.before, state.nodes, advice, state.forgotten_sessions
+    )
     if offline_leaders == keyspace.offline_leaders:
         return state
     return replace_keyspace(state, replace(keyspace, offline_leaders=offline_leaders))
@@ -67,6 +79,9 @@ def without_leader(state: Metadata, name: NodeId) -> Metadata:
     for keyspace in keyspaces:
         rest = tuple(leader for leader in keyspace.offline_leaders if leader.name != name)
         if rest != keyspace.offline_leaders:
+            if state.level >= FORGOTTEN_SESSIONS_LEVEL:
+                session = next(leader.session for leader in keyspace.offline_leaders if leader.name == name)
+                state = replace(state, forgotten_sessions=(*state.forgotten_sessions, session)[-OFFLINE_LEADERS_MAX:])
             return replace_keyspace(state, replace(keyspace, offline_leaders=rest))
     known = format_names(leader.name for keyspace in keyspaces for leader in keyspace.offline_leaders)
     raise InvalidRequest(f"there is no offline leader {quoted(name)}; known: {known}", node=name)

@@ -1,0 +1,67 @@
+"""The offline leaders in the status of a node: what each lacks, how many of its writes wait, and why.
+
+An *offline leader* is an embedded database that synchronizes a multileader keyspace from time to time.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from kvstore.core.errors import KvError
+from kvstore.core.ids import NEVER, Millis, NodeId
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.status.document import OfflineLeaderStatus
+from kvstore.replication.multileader.log_shipping import Link
+from kvstore.replication.multileader.replica import MultileaderReplica
+
+
+class SyncProblem(NamedTuple):
+    """Why this node does not take the writes of an offline leader."""
+
+    why: str
+    until_ms: int = NEVER
+    refused_writes: int | None = None
+    """If the leader was refused: the number of waiting writes that it has named."""
+
+    @classmethod
+    def of_refusal(cls, error: KvError, waiting_writes: int) -> "SyncProblem":
+        return cls(f"it was refused: {error}", refused_writes=waiting_writes)
+
+    @classmethod
+    def of_early_writes(cls, due_ms: int) -> "SyncProblem":
+        return cls("it has written with a clock that was ahead, and those writes wait until their time", due_ms)
+
+
+def offline_leaders_status(
+    replicas: Replicas, problems: Mapping[NodeId, SyncProblem], wall: Millis
+) -> list[OfflineLeaderStatus]:
+    """Describe the offline leaders of all partitions on this node."""
+    links: dict[tuple[str, NodeId], list[tuple[MultileaderReplica, Link]]] = {}
+    for partition in replicas.multileader_partitions():
+        for link in partition.replica.links.values():
+            if link.offline_relation is not None:
+                links.setdefault((partition.keyspace.name, link.peer), []).append((partition.replica, link))
+    found = []
+    for (keyspace, peer), here in sorted(links.items()):
+        _, first_link = here[0]
+        relation = first_link.offline_relation
+        known = [(replica, link) for replica, link in here if link.ever_sent_vector]
+        waiting = sum(link.lead(replica) for replica, link in known) if known else None
+        problem = problems.get(peer, SyncProblem(""))
+        found.append(
+            OfflineLeaderStatus(
+                name=peer,
+                keyspace=keyspace,
+                prefix=relation.prefix.decode(errors="replace") if relation is not None else "",
+                connected=any(peer not in replica.down for replica, _ in here),
+                lag=sum(link.lag(replica) for replica, link in known) if known else None,
+                heard_ms=replicas.offline_leader_message_at.get(peer, 0),
+                waiting=waiting if problem.refused_writes is None else problem.refused_writes,
+                refused=problem.refused_writes is not None,
+                problem=problem.why if wall < problem.until_ms else "",
+            )
+        )
+    return found
+
+
+def offline_leader_warnings(leaders: Iterable[OfflineLeaderStatus]) -> list[str]:
+    return [f"offline leader {each.name}: {each.problem}" for each in leaders if each.problem]

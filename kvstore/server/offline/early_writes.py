@@ -1,0 +1,68 @@
+"""Writes that an offline leader has stamped with a clock that was far ahead. They wait there until their time.
+
+A node drops such commits, and reports how early they are. The offline leader then pauses the commits of that partition,
+and sends them again like lost ones. The stream stays open, so the writes of the cluster keep arriving.
+"""
+
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from kvstore.core.errors import ClockTooFarAhead
+from kvstore.core.ids import GroupId
+from kvstore.replication.multileader.change_sets import decode_commit
+from kvstore.replication.multileader.messages import Applied, Commits
+from kvstore.server.access.sync_rules import Messages, ms_until_due
+
+if TYPE_CHECKING:
+    from kvstore.server.runtime import NodeRuntime
+
+PAUSE_S_MAX: Final = 60.0
+"""After this time the commits are offered again: the first of them may be due before the last."""
+VECTOR_REQUEST_S: Final = 2.0
+"""During a pause, the interval of the requests for a node's vector. A replica repeats them until its commits arrive."""
+
+
+def without_early_commits(runtime: "NodeRuntime", messages: Messages) -> tuple[Messages, dict[GroupId, int]]:
+    """Return valid messages without the commits that are far ahead, and by partition their milliseconds until due."""
+    early_ms: dict[GroupId, int] = {}
+
+    def is_due(group: GroupId, data: bytes) -> bool:
+        try:
+            ms_until_due(runtime, group, [change.sibling for change in decode_commit(data).changes])
+        except ClockTooFarAhead as error:
+            early_ms[group] = int(error.facts["ahead_ms"])
+        return group not in early_ms
+
+    due: Messages = []
+    for group, message in messages:
+        if isinstance(message, Commits):
+            message = replace(message, commits=[data for data in message.commits if is_due(group, data)])
+        due.append((group, message))
+    return due, early_ms
+
+
+class CommitPauses:
+    """The partitions whose commits an offline leader does not send to a node. Times are those of the event loop."""
+
+    def __init__(self) -> None:
+        self.due_at = -inf
+        """When the latest write that the node has dropped is due."""
+        self._paused_until: dict[GroupId, float] = {}
+        self._requested_at: dict[GroupId, float] = {}
+
+    def on_early(self, now: float, group: GroupId, early_ms: int) -> None:
+        due_at = now + early_ms / 1000
+        self.due_at = max(self.due_at, due_at)
+        self._paused_until[group] = min(due_at, now + PAUSE_S_MAX)
+
+    def admits(self, now: float, group: GroupId, message: object) -> bool:
+        """Return whether a message is sent."""
+        if now >= self._paused_until.get(group, -inf):
+            return True
+        if isinstance(message, Applied) and message.wants_reply:
+            if now < self._requested_at.get(group, -inf) + VECTOR_REQUEST_S:
+                return False
+            self._requested_at[group] = now
+        return not isinstance(message, Commits)
