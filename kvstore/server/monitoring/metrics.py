@@ -81,6 +81,7 @@ _LEADERLESS_GAUGES: Final[_Rows[LeaderlessPartition]] = (
         "Highest number of siblings of a key so far.",
         lambda host: host.replica.sibling_counter.most_siblings,
     ),
+    ("log_bytes", "Log kept for watches and backups.", lambda host: host.log.size_bytes),
     ("unflushed_rows", "Records in memory and log only.", lambda host: host.state.dirty_rows),
 )
 
