@@ -145,6 +145,17 @@ def test_backups_work_in_both_directions_without_hash_tags(old, db, release, tmp
     assert all(dict(db.keyspace(name).scan()) == ROWS for name in names)
 
 
+@pytest.mark.parametrize("mode", MODES)
+def test_a_connected_client_sees_only_the_result_of_a_restore(old, db, tmp_path, mode):
+    name = f"replaced-{mode}"
+    fill(db, name, mode=mode, partitions=1)
+    db.backup(tmp_path, keyspaces=[name])
+    old.run(f"space = db.keyspace({name!r})", "space.put('later', b'1')")
+    hides = "assert '~' not in str([each.name for each in db.list_keyspaces()])"
+    db.restore(tmp_path, replace=True, progress=lambda _: old.run(hides, "assert space.get('later')"))
+    old.run(hides, "assert dict(space.scan()) == ROWS")
+
+
 def test_an_offline_leader_synchronizes_unless_the_keyspace_has_hash_tags(old, db, url, tmp_path):
     fill(db, "notes", mode="multileader", partitions=2)
     old.run(f"own = kvstore.open('{tmp_path}/a', join=url, keyspace='notes')", "own.put('a', b'old')", "own.sync()")

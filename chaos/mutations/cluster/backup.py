@@ -7,9 +7,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.client.backup import blocks, pages, retention, take
+from kvstore.client.backup import blocks, pages, restore, retention, take
 from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
+from kvstore.client.backup.in_place import InPlaceDestination
 from kvstore.client.backup.replay import LeaderlessReplay, LeaderReplay, MultileaderReplay
 from kvstore.core import causality
 from kvstore.core.hybrid_clock import STAMP_MAX
@@ -18,6 +19,7 @@ from kvstore.node.backup.causal_sources import LeaderlessSource
 from kvstore.node.backup.raft_source import ExecutedWrites
 from kvstore.node.backup.service import BackupService
 from kvstore.node.pending_writes import PendingWrites
+from kvstore.placement.keyspaces import Keyspace
 from kvstore.server.admin.backup import BackupApi
 
 Function = Callable[..., Any]
@@ -162,6 +164,16 @@ RULES = (
         "backup-blocks-are-checked",
         "A block of a backup is used only if it has its checksum.",
         replace_with(blocks, "crc32", lambda data: 0),
+    ),
+    Rule(
+        "restores-are-staged",
+        "The present keyspaces serve until the restored ones are complete.",
+        replace_with(restore, "StagedDestination", InPlaceDestination),
+    ),
+    Rule(
+        "switches-name-the-id",
+        "A restore replaces only the keyspace that it has examined.",
+        replace_with(Keyspace, "has_had_id", lambda self, number: True),
     ),
     Rule(
         "prune-keeps-ancestors",

@@ -137,7 +137,7 @@ def _explaining_interrupt() -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        what = "interrupted: the keyspaces that the restore has created or replaced are dropped or incomplete"
+        what = "interrupted: the restore may not have ended; `kvstore status` names any keyspaces that it has left"
         raise CommandRefused(what, "run it again with --replace", INTERRUPTED) from None
 
 
@@ -155,6 +155,7 @@ def restore(context: Context, parsed: Parsed) -> CliResult:
             rename=parsed.text("as") or "",
             replicas=parsed.number("replicas") or 0,
             replace=parsed.flag("replace"),
+            drop_first=parsed.flag("drop_first"),
             users=not parsed.flag("no_users"),
             progress=progress,
             **_timeout(context),
@@ -252,15 +253,16 @@ COMMANDS = (
             Option("at", metavar="WHEN", help="the state at a time, or that long ago; backup list shows the ranges"),
             Option("as", metavar="NAME", help="give the only keyspace another name"),
             Option("replicas", kind=ArgumentType.NUMBER, help="default: as before, or as many as there are nodes"),
-            Option("replace", kind=ArgumentType.FLAG, help="drop keyspaces of the same names even if they have keys"),
+            Option("replace", kind=ArgumentType.FLAG, help="replace keyspaces of the same names that have keys"),
+            Option("drop_first", kind=ArgumentType.FLAG, help="with --replace: delete those first, to make room"),
             Option("no_users", kind=ArgumentType.FLAG, help="do not add the users and roles of the backup"),
         ),
         examples=(
             Example("cluster restore /var/backups/kv"),
             Example('cluster restore /var/backups/kv users --as users-before --at "2027-01-31 08:00"'),
         ),
-        about="The cluster may have any number of nodes. Start its clients when the restore has ended. If it fails,\n"
-        "the keyspaces that it has created are dropped again; those that --replace has dropped do not come back.",
+        about="The cluster may have any number of nodes. The present keyspaces serve until the restored ones are\n"
+        "complete, and remain if the restore fails. Those that --drop-first has deleted do not come back.",
         advice={"KeyspaceExists": "--as NAME restores one keyspace beside the present one; --replace deletes its keys"},
     ),
     CliCommand(

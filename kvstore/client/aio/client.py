@@ -539,6 +539,7 @@ class AsyncClient(AsyncSpace[bytes]):
         rename: str = "",
         replicas: int = 0,
         replace: bool = False,
+        drop_first: bool = False,
         users: bool = True,
         progress: ProgressCallback | None = None,
         timeout: float | str = MAINTENANCE_TIMEOUT_S,
@@ -549,18 +550,23 @@ class AsyncClient(AsyncSpace[bytes]):
 
         The default is the newest complete `backup`. `at` is an instant that the backups cover, in any form of `as_of`.
         `rename` is a new name for the only keyspace. Keyspaces get as many `replicas` as before, if there are enough
-        nodes. An empty keyspace of the same name is dropped; one with keys only with `replace`, after the backup was
-        verified. `progress` and `timeout` are as in `backup`.
+        nodes. `progress` and `timeout` are as in `backup`.
+
+        The keyspaces stay hidden until they are complete, and then replace those of the same names in one step. If
+        those have keys, that needs `replace`. Where the disks have no room for both, `drop_first` verifies the backup
+        and deletes those keys beforehand.
 
         With `users`, a restore of all keyspaces also adds the users and roles whose names are free.
 
-        Raises BackupError, KeyspaceExists, UnknownKeyspace, InvalidRequest or Unavailable. The keyspaces that were
-        created are dropped again then.
+        Raises BackupError, KeyspaceExists, UnknownKeyspace, InvalidRequest, StorageFull or Unavailable. The message
+        says whether anything was changed.
         """
         from kvstore.client.backup.restore import RestoreOptions, restore_backup
 
         names, count = _check_names(keyspaces), check_count("replicas", replicas)
-        options = RestoreOptions(backup, names, at, rename, count, replace, seconds_of(timeout), progress, users)
+        options = RestoreOptions(
+            backup, names, at, rename, count, replace, seconds_of(timeout), progress, users, drop_first
+        )
         return await restore_backup(self._runtime, target, options)
 
     # --- cluster ------------------------------------------------------------------------------------------------------

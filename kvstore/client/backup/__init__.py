@@ -25,4 +25,5 @@ log does not reach back that far, it reads the pages again and stores the rows t
     access.py     users, roles and tokens        batches.py    one call for many partitions
     prune.py      removes old backups            retention.py  decides which ones
     markers.py    announces a running backup     schedule.py   sets the schedule, a value of `schedule_state.py`
+    room.py       disk space for a restore       destination.py  its hidden keyspaces; `in_place.py` for older clusters
 """

@@ -1,7 +1,7 @@
 """Restores a backup: creates its keyspaces, and writes their rows as they were at one instant.
 
-The keyspaces are created as incomplete, and accepted when all have their rows. So the cluster knows of a restore whose
-process was killed: status reports its keyspaces, and backups leave them out.
+`destination.py` keeps them hidden meanwhile. Only a restore that drops the present keyspaces first needs to verify the
+backup beforehand.
 """
 
 from asyncio import Lock, create_task, to_thread
@@ -13,11 +13,11 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from kvstore.client import codecs
-from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.backup.access import restore_access
 from kvstore.client.backup.calls import Calls, run_all
 from kvstore.client.backup.catalog import Catalog, Layer, verify_backups
+from kvstore.client.backup.destination import StagedDestination
+from kvstore.client.backup.in_place import InPlaceDestination
 from kvstore.client.backup.loaders import LOADERS
 from kvstore.client.backup.manifest import KeyspaceCopy, Manifest, Setting
 from kvstore.client.backup.pages import Row
@@ -30,20 +30,20 @@ from kvstore.client.backup.results import (
     format_stamp,
     time_of,
 )
+from kvstore.client.backup.room import wait_for_room
 from kvstore.client.backup.targets import open_target
-from kvstore.client.options import AsOf, Options, snapshot_time_of
-from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring, pin_drop
+from kvstore.client.options import AsOf, snapshot_time_of
+from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core import causality
 from kvstore.core.causality import Versions
 from kvstore.core.errors import (
     BackupError,
-    ChangeIncomplete,
-    ClientClosed,
     InvalidRequest,
     KeyspaceExists,
     KvError,
+    StorageFull,
     Unavailable,
     UnknownKeyspace,
 )
@@ -58,8 +58,6 @@ from kvstore.v1 import admin_pb2 as pb
 
 PARTITIONS_AT_ONCE: Final = 4
 ATTEMPTS_MAX: Final = 4
-CREATIONS_MAX: Final = 10
-CLEANUP_S: Final = 10.0
 CLOCKS_DIFFER_MAX: Final = stamp_at(Millis(AHEAD_MS_MAX // 2))
 """How far a backup may be ahead of the cluster's clocks without a warning."""
 SET_LAST: Final = ("ttl_ms", "quota_bytes")
@@ -78,6 +76,7 @@ class RestoreOptions(NamedTuple):
     patience_s: float
     progress: ProgressCallback | None
     users: bool = True
+    drop_first: bool = False
 
 
 class Selection(NamedTuple):
@@ -185,11 +184,14 @@ def _quorum_sum(settings: dict[str, Setting], replicas: int) -> int:
 
 async def restore_backup(runtime: ClientRuntime, location: Location, options: RestoreOptions) -> RestoreResult:
     """See `AsyncClient.restore`."""
+    if options.drop_first and not options.replace:
+        raise InvalidRequest("drop_first (--drop-first) deletes the present keys, so it needs replace (--replace)")
     catalog = await to_thread(lambda: Catalog(open_target(location)))
     selection = await to_thread(select, catalog, options)
     if options.rename and len(selection.keyspaces) != 1:
         raise InvalidRequest("a new name needs exactly one keyspace: choose it")
     await runtime.ready(runtime.clock() + options.patience_s, keeps_trying=False)
+    await fetch_ring(runtime, runtime.clock() + options.patience_s, latest=True)
     task = create_task(RestoreRun(runtime, catalog, selection, options).run(location))
     runtime.await_on_close(task)  # if it is cancelled, it still has to drop its keyspaces
     return await task
@@ -206,10 +208,10 @@ class RestoreRun:
         self._layers: dict[tuple[int, int], list[Layer]] = {}
         self._last_settings: dict[str, dict[str, Setting]] = {}
         self._altering = Lock()
-        self._created: dict[str, int | None] = {}
-        """The ids of the keyspaces that it has created, or is replacing; None until a creation is answered."""
-        self._marked: set[str] = set()
-        """Those that the cluster knows as incomplete. Older nodes, and those at format level 1, mark none."""
+        kind = StagedDestination if runtime.cluster_map.level >= Feature.STAGED_RESTORES.level else InPlaceDestination
+        self._destination = kind(runtime, options.patience_s, may_replace=options.replace)
+        self._beside: list[str] = []
+        """The keyspaces with keys that stay in service until the switch."""
         self._lost: set[int] = set()
         """The keyspaces that have to begin again, by their ids in the backup."""
         self._keys, self._done_bytes = Counter[int](), Counter[int]()
@@ -235,85 +237,74 @@ class RestoreRun:
                 f"the backup is of {format_stamp(instant)}, which is ahead of this cluster's clocks: later times of "
                 "writes were lowered, and values with a ttl live longer by the difference"
             )
-        await fetch_ring(self._runtime, self._deadline, latest=True)
         self._check_repetition()
-        requests = list(map(self._request_for, keyspaces))
-        if used := await self._check_existing():  # they are dropped next, so the backup must be usable
-            for info in await to_thread(verify_backups, location, manifest.name):
-                if info.problems:
-                    raise BackupError(f"{info.problems[0]}; nothing was changed")
-            await self._try_merge_functions(requests)
+        requests = {each.id: self._request_for(each) for each in keyspaces}
+        used = await self._check_existing()
+        drops_first = self._options.drop_first or isinstance(self._destination, InPlaceDestination)
+        self._beside = [] if drops_first else used
         try:
-            await self._create_and_fill(dict(zip(self._names, requests, strict=True)))
+            if used and drops_first:
+                await self._drop_first(used, location, list(requests.values()))
+            await self._create_and_fill(requests)
             for name, settings in self._last_settings.items():
-                self._own_route(name)  # another client may have replaced it since it was filled
-                if settings:
-                    await self._alter(name, settings)
-            for name in sorted(self._marked):
-                accept = pb.AcceptKeyspaceRequest(name=name, id=self._created[name])
-                await call_admin(self._runtime, accept, self._deadline, repeatable=True)
+                await self._destination.alter(name, settings)
+            await self._destination.publish()
             users = await self._restore_users()
         except BaseException as error:
-            outcome = await self._clean_up()
-            if replaced := [name for name in used if name in self._created]:
-                outcome += f". The earlier keys of {format_names(replaced)} are deleted: run the restore again"
+            outcome = await self._destination.clean_up()
             if isinstance(error, KvError):
-                raise type(error)(f"the restore failed: {error}; {outcome}", **error.facts) from error
+                message = f"the restore failed: {error}; {outcome}{self._remedy(error)}"
+                raise type(error)(message, **error.facts) from error
             raise
         names, warnings = tuple(self._names.values()), tuple(dict.fromkeys(self._warnings))
         keys, size = self._keys.total(), self._done_bytes.total()
         return RestoreResult(manifest.name, time_of(instant), names, keys, size, warnings, users)
+
+    async def _drop_first(self, names: list[str], location: Location, requests: list[pb.CreateKeyspaceRequest]) -> None:
+        """Drop the present keyspaces, if the backup is intact and the cluster has its merge functions."""
+        for info in await to_thread(verify_backups, location, self._selection.manifest.name):
+            if info.problems:
+                raise BackupError(info.problems[0])
+        await self._try_merge_functions(requests)
+        for name in names:
+            await self._destination.drop_present(name)
+
+    def _remedy(self, error: KvError) -> str:
+        """Return the last sentence of an error, if there is more to say."""
+        if deleted := sorted(self._destination.deleted):
+            return f". The earlier keys of {format_names(deleted)} are deleted: run the restore again"
+        if self._beside and isinstance(error, StorageFull):
+            return (
+                f". Make room for both, or let drop_first (--drop-first) delete {format_names(self._beside)} "
+                "beforehand; those keys are then lost even if the restore fails"
+            )
+        return ""
 
     async def _create_and_fill(self, requests: dict[int, pb.CreateKeyspaceRequest]) -> None:
         """Write all keyspaces. A multileader keyspace begins again if a leader is lost that it was written to."""
         remaining = self._selection.keyspaces
         while remaining:
             self._attempts, self._lost = self._attempts + 1, set()
+            await self._destination.create([requests[keyspace.id] for keyspace in remaining])
+            await self._check_room(remaining)
             for keyspace in remaining:
-                await self._create(requests[keyspace.id])
                 self._keys[keyspace.id] = self._done_bytes[keyspace.id] = 0
             partitions = [(each, number) for each in remaining for number in range(len(each.partitions))]
             await run_all(self._fill, partitions, PARTITIONS_AT_ONCE)
             remaining = [each for each in remaining if each.id in self._lost]
 
-    async def _create(self, request: pb.CreateKeyspaceRequest) -> None:
-        """Create a keyspace in place of any of that name. A client may create one in between, with other settings."""
-        cluster_map, name = self._runtime.cluster_map, request.name
-        for _ in range(CREATIONS_MAX):
-            present = cluster_map.id_of(name)
-            exists, is_own = present is not None, present == self._created.get(name)
-            if exists and not (self._options.replace or is_own) and await self._has_keys(name):
-                break
-            self._created[name] = present
-            try:
-                if exists:
-                    await self._drop(name, self._deadline)
-            except KvError as error:
-                if not is_own and (error.definite or isinstance(error, ChangeIncomplete)):
-                    del self._created[name]  # it still has its keys, so the clean-up must not drop it
+    async def _check_room(self, keyspaces: Sequence[KeyspaceCopy]) -> None:
+        """Estimate the rows by their last whole copy. Later writes may only have replaced them."""
+        sizes: dict[int, int] = {
+            group: sum(block.size for block in self._layers[keyspace.id, number][-1].copy.pages)
+            for keyspace in keyspaces
+            for number, group in enumerate(self._destination.route(self._names[keyspace.id]).groups)
+        }
+        try:
+            await wait_for_room(self._runtime, sizes, self._options.patience_s)
+        except StorageFull:
+            if self._beside:  # otherwise there is no other way, and the estimate may be too high
                 raise
-            self._created[name] = None
-            with suppress(KeyspaceExists):
-                created = await call_admin(self._runtime, request, self._deadline, repeatable=True)
-                self._created[name] = created.id
-                if created.is_incomplete:
-                    self._marked.add(name)
-                cluster_map.add_keyspace(created)
-                return
-            del self._created[name]
-            await fetch_ring(self._runtime, self._deadline, latest=True)
-        raise _name_taken_error(name)
-
-    def _own_route(self, name: str) -> Route:
-        """Return the route of a keyspace that it has created. Raises UnknownKeyspace or KeyspaceExists."""
-        if self._runtime.cluster_map.id_of(name) not in (self._created[name], None):
-            raise _name_taken_error(name)
-        return self._runtime.cluster_map.route(name)
-
-    async def _has_keys(self, name: str, timeout_s: float = 0) -> bool:
-        options = Options(timeout_s=timeout_s or self._options.patience_s)
-        space = AsyncSpace(self._runtime, name, b"", codecs.stored, options)
-        return bool([record async for record in space.scan_records(limit=1)])
 
     async def _restore_users(self) -> tuple[str, ...]:
         """Restore users and roles, unless keyspaces were chosen. Return the new users."""
@@ -344,11 +335,20 @@ class RestoreRun:
                 self._options.replicas and setting == "replicas"
             ):
                 self._warnings.append(f"{name}: {setting} is {settings[setting]!r}, not {keyspace.settings[setting]!r}")
+        self._warn_of_fewer_replicas(name, int(settings["replicas"]))
         self._last_settings[name] = {each: value for each in SET_LAST if (value := settings.pop(each, 0))}
         try:
             return pb.CreateKeyspaceRequest(name=name, is_incomplete=True, **settings)  # type: ignore[arg-type]
         except ValueError as error:
             raise BackupError(f"{keyspace.name} has a setting of a newer version of kvstore: {error}") from error
+
+    def _warn_of_fewer_replicas(self, name: str, replicas: int) -> None:
+        cluster_map = self._runtime.cluster_map
+        if cluster_map.id_of(name) is not None and replicas < (before := cluster_map.route(name).info.replicas):
+            self._warnings.append(
+                f"{name}: the restore has lowered its replicas from {before} to {replicas}; "
+                f"`kvstore keyspace alter {name} -n {before}` raises them again"
+            )
 
     def _check_hash_tags(self, keyspace: KeyspaceCopy, name: str) -> None:
         """Rows return to the partitions that they came from, so the keyspace must get the setting of the backup."""
@@ -373,7 +373,7 @@ class RestoreRun:
     async def _check_existing(self) -> list[str]:
         """Return the keyspaces of the same names that have keys. Raises KeyspaceExists unless they may be replaced."""
         existing = sorted(set(self._names.values()) & set(self._runtime.cluster_map.names))
-        used = [name for name in existing if await self._has_keys(name)]
+        used = [name for name in existing if await self._destination.has_keys(name)]
         if used and not self._options.replace:
             raise KeyspaceExists(
                 f"the cluster has keys in {format_names(used)}; nothing was changed. Restore into a new cluster or "
@@ -388,55 +388,14 @@ class RestoreRun:
                 name = f"restore-trial-{self._runtime.rng.getrandbits(64):x}"
                 trial = pb.CreateKeyspaceRequest(name=name, mode=request.mode, conflicts=conflicts, if_absent=True)
                 await call_admin(self._runtime, trial, self._deadline, repeatable=True)
-                await self._drop(name, self._deadline)
-
-    async def _alter(self, name: str, settings: dict[str, Setting]) -> None:
-        request = pb.AlterKeyspaceRequest(name=name, id=self._created[name], **settings)  # type: ignore[arg-type]
-        await call_admin(self._runtime, request, self._deadline, repeatable=True)
+                await self._destination.drop(pb.DropKeyspaceRequest(name=name))
 
     async def _lift_value_limit(self, name: str, limit: Setting) -> None:
         """Allow the values that were written before the limit of their keyspace was lowered."""
         async with self._altering:
             if "value_bytes_max" not in self._last_settings[name]:
-                await self._alter(name, {"value_bytes_max": VALUE_BYTES_MAX})
+                await self._destination.alter(name, {"value_bytes_max": VALUE_BYTES_MAX})
                 self._last_settings[name]["value_bytes_max"] = limit
-
-    async def _drop(self, name: str, deadline: float) -> bool:
-        """Drop the keyspace whose id is in `_created`; without an id, the one that has the name now. Return whether it
-        still existed.
-        """
-        request, existed = pb.DropKeyspaceRequest(name=name, id=self._created.get(name)), False
-        with suppress(UnknownKeyspace):
-            if not self._runtime.closed:  # it may be closed during this call
-                await pin_drop(self._runtime, request, deadline)
-            if self._runtime.closed:  # its connections stay open for a moment, but it retries nothing
-                await call_node(self._runtime, "", request, deadline)
-            else:
-                await call_admin(self._runtime, request, deadline, repeatable=True)
-            existed = True
-        if request.HasField("id") and self._runtime.cluster_map.id_of(name) != request.id:
-            return existed  # a newer keyspace of that name keeps its route
-        route = self._runtime.cluster_map.remove_keyspace(name)
-        if route is not None:
-            route.invalidate()
-        return existed
-
-    async def _clean_up(self) -> str:
-        """Drop the keyspaces of a failed restore, so that a part is not taken for the whole. Return the outcome."""
-        existed: dict[str, bool] = {}
-        with suppress(KvError):
-            for name, keyspace_id in self._created.items():
-                with suppress(UnknownKeyspace, ClientClosed):
-                    if keyspace_id is None and await self._has_keys(name, CLEANUP_S):
-                        raise _name_taken_error(name)  # the restore has not written them
-                existed[name] = await self._drop(name, self._runtime.clock() + CLEANUP_S)
-        outcomes = {
-            "its keyspaces were dropped again": [name for name in existed if existed[name]],
-            "these were gone already (any newer ones stay)": [name for name in existed if not existed[name]],
-            "these keyspaces may be incomplete, so replace or drop them": list(self._created)[len(existed) :],
-        }
-        parts = [f"{outcome}: {format_names(names)}" for outcome, names in outcomes.items() if names]
-        return "; ".join(parts) or "no keyspace was created"
 
     async def _fill(self, partition: tuple[KeyspaceCopy, int]) -> None:
         keyspace, number = partition
@@ -448,7 +407,9 @@ class RestoreRun:
             self._lost.add(keyspace.id)
 
     async def _write_partition(self, keyspace: KeyspaceCopy, number: int) -> None:
-        route, layers = self._own_route(self._names[keyspace.id]), self._layers[keyspace.id, number]
+        name = self._names[keyspace.id]
+        route = self._destination.route(name)
+        layers = self._layers[keyspace.id, number]
         loader = LOADERS[route.info.mode](self._calls, route, route.groups[number], self._wall_offset_ms)
         chunks = rows_at(self._catalog.target, keyspace, layers, self._selection.instant)
         size, pages = _size_of(layers), next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
@@ -457,8 +418,8 @@ class RestoreRun:
             if self._selection.instant > self._began:
                 rows = _fitted_to_clock(rows, route, self._selection.instant, self._began)
             if rows and not route.is_causal and max([len(row[2]) for row in rows]) > route.info.value_bytes_max:
-                await self._lift_value_limit(route.info.name, keyspace.settings["value_bytes_max"])
-            for part in _in_requests(rows, route.info.name, self._warnings) if route.is_causal else [rows]:
+                await self._lift_value_limit(name, keyspace.settings["value_bytes_max"])
+            for part in _in_requests(rows, name, self._warnings) if route.is_causal else [rows]:
                 written = await loader.write(part) if part else 0
                 self._keys[keyspace.id] += written
             if completes_page:
@@ -470,10 +431,6 @@ class RestoreRun:
                 self._options.progress(BackupProgress(done_bytes, self._total_bytes, done_bytes))
         if keyspace.id not in self._lost:
             await loader.finish()
-
-
-def _name_taken_error(name: str) -> KvError:
-    return KeyspaceExists(f"another client has created the keyspace {name} meanwhile: stop the clients first")
 
 
 def _fitted_to_clock(rows: list[Row], route: Route, instant: int, stamp_max: int) -> list[Row]:

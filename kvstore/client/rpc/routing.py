@@ -22,6 +22,7 @@ from kvstore.core.errors import NotConnected, PermissionDenied, UnknownKeyspace,
 from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.ranges import range_after
+from kvstore.core.staged_names import is_staged
 from kvstore.core.text_format import format_names, quoted
 from kvstore.core.vector_clocks import NO_NAMES, ActorNames
 from kvstore.placement.hashing import (
@@ -314,7 +315,7 @@ class ClusterMap:
         led_anew = self._update_raft_groups(ring)
         if ring.epoch > self.epoch or (is_latest and not self._has_keyspaces_of(ring)):
             self._update_keyspaces(ring, change)
-        for keyspace in () if ring.raft_groups else ring.keyspaces:
+        for keyspace in () if ring.raft_groups else (*ring.keyspaces, *ring.staged):
             change.new_leaders += self._take_leaders(keyspace)
         undecided = set()
         for number in self._groups if led_anew else self._hinted & self._groups.keys():
@@ -355,9 +356,11 @@ class ClusterMap:
         for keyspace in ring.keyspaces:
             if keyspace.ancestors:
                 self._follow_split(keyspace)
-        dropped = ring.dropped if ring.base_epoch else self._names.keys() - {each.id for each in ring.keyspaces}
+        keyspaces = [*ring.keyspaces, *ring.staged]
+        dropped = list(ring.dropped if ring.base_epoch else self._names.keys() - {each.id for each in keyspaces})
+        dropped += [each.id for each in ring.keyspaces if is_staged(self._names.get(each.id, ""))]  # they are renamed
         gone = [self.remove_keyspace(self._names[each]) for each in dropped if each in self._names]
-        gone += map(self._put_keyspace, ring.keyspaces)
+        gone += map(self._put_keyspace, keyspaces)
         change.dropped += filter(None, gone)
         self._mirrors_ring = mirrors_ring
 
@@ -464,7 +467,7 @@ class ClusterMap:
         """Return the route of a keyspace. Raises UnknownKeyspace, which lists existing ones."""
         found = self.used_routes.get(name)
         if found is None and name not in self._unused:
-            raise UnknownKeyspace(f"there is no keyspace {name!r}; known: {format_names(self._ids)}", name=name)
+            raise UnknownKeyspace(f"there is no keyspace {name!r}; known: {format_names(self.names)}", name=name)
         return found or self._use(ring_pb2.RingKeyspace.FromString(self._unused[name]))
 
     def denial(self, name: str) -> PermissionDenied | None:
@@ -476,12 +479,18 @@ class ClusterMap:
 
     @property
     def names(self) -> list[str]:
-        return sorted(self._ids)
+        return sorted(name for name in self._ids if not is_staged(name))
+
+    @property
+    def staged_names(self) -> list[str]:
+        """The keyspaces that restores are filling. They have routes, but `names` and `keyspaces` leave them out."""
+        return sorted(filter(is_staged, self._ids))
 
     def keyspaces(self) -> list[KeyspaceInfo]:
         """Return the settings of all keyspaces, sorted by name."""
         unused = (KeyspaceInfo.of(ring_pb2.RingKeyspace.FromString(each)) for each in self._unused.values())
-        return sorted([*unused, *(route.info for route in self.used_routes.values())], key=lambda info: info.name)
+        infos = [*unused, *(route.info for route in self.used_routes.values())]
+        return sorted((info for info in infos if not is_staged(info.name)), key=lambda info: info.name)
 
     def set_leader(self, group: int, node: str) -> bool:
         """Record the leader of a group. Returns whether it has changed."""

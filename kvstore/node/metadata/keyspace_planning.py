@@ -13,6 +13,7 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.staged_names import final_name, is_staged
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.keyspaces import CreateInGroups, new_groups
 from kvstore.node.metadata.state import Metadata
@@ -69,7 +70,16 @@ def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsCo
                 limit=SHARED_PARTITIONS_MAX,
             )
     else:
-        check_own_partitions(wanted, state, limits)
+        check_own_partitions(wanted, state, limits, replaced=_replaced_by_restores(settings, state))
+
+
+def _replaced_by_restores(settings: Settings, state: Metadata) -> int:
+    """Return the partitions that a staged keyspace need not count, so that a cluster at its limit can be restored."""
+    if not is_staged(settings.name):
+        return 0
+    names = {final_name(settings.name)}
+    names.update(final_name(each.name) for each in state.keyspaces.marked if is_staged(each.name))
+    return sum(len(each.partitions) for each in state.keyspaces.with_own_replicas if each.name in names)
 
 
 def check_own_partitions(wanted: int, state: Metadata, limits: LimitsConfig, *, replaced: int = 0) -> None:

@@ -75,10 +75,11 @@ def test_a_damaged_file_is_named_with_the_cause(db, target, damage):
     assert str(path) in str(refusal.value) and "restored" not in [each.name for each in db.list_keyspaces()]
 
 
-def test_a_damaged_backup_replaces_nothing(db, target):
+@pytest.mark.parametrize("drop_first", [False, True])
+def test_a_damaged_backup_replaces_nothing(db, target, drop_first):
     (min(target.iterdir()) / FIRST).unlink()
     with pytest.raises(errors.BackupError, match="is missing; nothing was changed"):
-        db.restore(target, replace=True)
+        db.restore(target, replace=True, drop_first=drop_first)
     assert db.get("later") == b"value"
 
 
@@ -153,7 +154,9 @@ def test_the_verbs(db, target):
     assert [row[1:] for row in rows] == [["complete", "full"], *2 * [["complete", "incremental"]]]
     run = line("cluster", "restore", folder, "default", "--as", "copy", "--backup", rows[0][0], is_terminal=True)
     assert run.code == 0 and "restored 100 keys in copy as of" in run.text
-    run = line("cluster", "restore", folder, "--as", "copy", "--at", taken["instant"], "--replace", "--yes")
+    run = line(
+        "cluster", "restore", folder, "--as", "copy", "--at", taken["instant"], "--replace", "--drop-first", "--yes"
+    )
     assert run.code == 0 and db.keyspace("copy").get("later") == b"value"
     assert line("cluster", "restore", folder).code == 2
     assert line("backup", "verify", folder).code == 0

@@ -1,9 +1,11 @@
-"""The cluster knows of a restore that has ended without its clean-up."""
+"""Below format level 4, the cluster knows of a restore that has ended without its clean-up."""
 
 import pytest
 from kvstore.errors import BackupError
 
+from kvstore.client.backup.in_place import InPlaceDestination
 from kvstore.client.backup.restore import RestoreRun
+from kvstore.core import format_levels
 from kvstore.testing import SimCluster
 
 ORDERS = {b"%d" % number: b"paid" for number in range(100)}
@@ -30,13 +32,14 @@ def kill_a_restore(db, target, mode="leader", keyspaces=("orders",)):
     db.backup(target)
     with pytest.MonkeyPatch.context() as patch, pytest.raises(Killed):
         patch.setattr(RestoreRun, "_write_partition", write_one)
-        patch.setattr(RestoreRun, "_clean_up", skip)
+        patch.setattr(InPlaceDestination, "clean_up", skip)
         db.restore(target, keyspaces=keyspaces, replace=True)
     assert 0 < len(list(db.keyspace("orders").scan())) < len(ORDERS)
 
 
 @pytest.fixture
-def cluster():
+def cluster(monkeypatch):
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 3)
     with SimCluster(1) as cluster:
         yield cluster
 

@@ -5,9 +5,11 @@ import asyncio
 import pytest
 
 from kvstore import codecs, errors, list_backups
-from kvstore.client.backup import restore
+from kvstore.client.backup import destination, restore
+from kvstore.client.backup.destination import Destination
 from kvstore.client.backup.manifest import KeyspaceCopy
 from kvstore.client.backup.restore import RestoreRun, _in_requests, fitted_settings
+from kvstore.core import format_levels
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.merge_functions.functions import BUILT_IN, merge_function
 from kvstore.sim.faults import ClockJump
@@ -177,7 +179,8 @@ def test_a_record_that_exceeds_a_request_keeps_its_newest_siblings():
     assert len(warnings) == 1 and "b'b'" in warnings[0]
 
 
-def test_a_keyspace_is_not_replaced_by_one_whose_merge_function_is_missing(tmp_path):
+@pytest.mark.parametrize("drop_first", [False, True])
+def test_a_keyspace_is_not_replaced_by_one_whose_merge_function_is_missing(tmp_path, drop_first):
     longest = merge_function("ours")(lambda one, other: max(one, other, key=lambda value: (len(value), value)))
     with SimCluster(1, merge_functions=[longest]) as cluster:
         cluster.client().create_keyspace("words", mode="leaderless", conflicts="merge:ours@1")
@@ -186,31 +189,37 @@ def test_a_keyspace_is_not_replaced_by_one_whose_merge_function_is_missing(tmp_p
         db = cluster.client()
         db.put("present", b"value")
         with pytest.raises(errors.UnknownMergeFunction):
-            db.restore(tmp_path, replace=True)
+            db.restore(tmp_path, replace=True, drop_first=drop_first)
         assert db.get("present") == b"value"
     with SimCluster(1, merge_functions=[longest]) as cluster:
         db = cluster.client()
         db.put("present", b"value")
-        db.restore(tmp_path, replace=True)
+        db.restore(tmp_path, replace=True, drop_first=drop_first)
         assert sorted(each.name for each in db.list_keyspaces()) == ["default", "words"]
 
 
 def test_a_keyspace_stays_if_its_drop_is_refused(tmp_path, monkeypatch):
-    drop, refusals = RestoreRun._drop, [errors.Overloaded()]
+    drop, refusals = Destination.drop, [errors.Overloaded()]
 
-    async def refuse_once(self, name, deadline):
+    async def refuse_once(self, request, *timeout):
         if refusals:
             raise refusals.pop()
-        await drop(self, name, deadline)
+        await drop(self, request, *timeout)
 
-    monkeypatch.setattr(RestoreRun, "_drop", refuse_once)
+    monkeypatch.setattr(Destination, "drop", refuse_once)
     with SimCluster(1, partitions=1) as cluster:
         db = cluster.client()
         db.put("present", b"value")
         db.backup(tmp_path)
-        with pytest.raises(errors.Overloaded, match="no keyspace was created"):
-            db.restore(tmp_path, replace=True)
+        with pytest.raises(errors.Overloaded, match=r"nothing was changed$"):
+            db.restore(tmp_path, replace=True, drop_first=True)
         assert db.get("present") == b"value"
+
+
+@pytest.fixture
+def in_place(monkeypatch):
+    """Below format level 4, other clients see the keyspaces that a restore fills."""
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 3)
 
 
 @pytest.fixture(scope="module")
@@ -256,21 +265,22 @@ def test_a_failed_restore_names_the_keyspaces_whose_keys_it_has_deleted(counters
     with SimCluster(1, partitions=1) as cluster:
         cluster.client().put("key", b"value")
         with pytest.raises(errors.BackupError, match="The earlier keys of default are deleted"):
-            cluster.client().restore(counters, replace=True, progress=fail)
+            cluster.client().restore(counters, replace=True, drop_first=True, progress=fail)
 
 
 @pytest.mark.parametrize("writes", [False, True])
+@pytest.mark.usefixtures("in_place")
 def test_a_keyspace_that_another_client_creates_meanwhile_is_replaced_only_if_empty(counters, monkeypatch, writes):
     with SimCluster(1, partitions=1) as cluster:
-        drop, rivals = RestoreRun._drop, [cluster.async_client]
+        drop, rivals = Destination.drop, [cluster.async_client]
 
-        async def drop_and_create(self, name, deadline):
-            await drop(self, name, deadline)
+        async def drop_and_create(self, request, *timeout):
+            await drop(self, request, *timeout)
             if rivals:
-                await (rival := rivals.pop()()).create_keyspace(name, ttl=500)
+                await (rival := rivals.pop()()).create_keyspace(request.name, ttl=500)
                 await rival.put_many({"theirs": b"1"} if writes else {})
 
-        monkeypatch.setattr(RestoreRun, "_drop", drop_and_create)
+        monkeypatch.setattr(Destination, "drop", drop_and_create)
         db = cluster.client()
         if writes:
             with pytest.raises(errors.KeyspaceExists, match="another client"):
@@ -289,6 +299,7 @@ async def take_name(rival):
 
 
 @pytest.mark.parametrize("error", [errors.BackupError, errors.Unavailable, None], ids=["fails", "repeats", "continues"])
+@pytest.mark.usefixtures("in_place")
 def test_a_restore_spares_a_keyspace_that_has_replaced_its_own(counters, monkeypatch, error):
     write_partition = RestoreRun._write_partition
 
@@ -309,6 +320,7 @@ def test_a_restore_spares_a_keyspace_that_has_replaced_its_own(counters, monkeyp
 
 
 @pytest.mark.parametrize("settings", [{}, {"ttl": 500}])
+@pytest.mark.usefixtures("in_place")
 def test_a_restore_fails_and_alters_nothing_if_its_filled_keyspace_is_replaced(tmp_path, monkeypatch, settings):
     fill = RestoreRun._create_and_fill
 
@@ -329,8 +341,9 @@ def test_a_restore_fails_and_alters_nothing_if_its_filled_keyspace_is_replaced(t
 
 
 @pytest.mark.parametrize("settings", [{"ttl": 500}, {"value_bytes_max": 1_000}], ids=["last", "lifted"])
+@pytest.mark.usefixtures("in_place")
 def test_a_late_change_of_settings_spares_a_newer_keyspace(tmp_path, monkeypatch, settings):
-    call_admin, theirs = restore.call_admin, []
+    call_admin, theirs = destination.call_admin, []
 
     async def alter_after_rival(runtime, request, deadline, repeatable):
         if isinstance(request, restore.pb.AlterKeyspaceRequest):
@@ -339,7 +352,7 @@ def test_a_late_change_of_settings_spares_a_newer_keyspace(tmp_path, monkeypatch
             theirs.append(await rival.describe_keyspace("default"))
         return await call_admin(runtime, request, deadline, repeatable=repeatable)
 
-    monkeypatch.setattr(restore, "call_admin", alter_after_rival)
+    monkeypatch.setattr(destination, "call_admin", alter_after_rival)
     with SimCluster(1, seed=1, partitions=1) as cluster:
         db = cluster.client()
         db.put("key", bytes(2_000))
@@ -351,8 +364,9 @@ def test_a_late_change_of_settings_spares_a_newer_keyspace(tmp_path, monkeypatch
 
 
 @pytest.mark.parametrize("drop_fails", [False, True])
+@pytest.mark.usefixtures("in_place")
 def test_the_error_of_a_restore_has_the_outcome_of_each_keyspace(tmp_path, monkeypatch, drop_fails):
-    pin_drop = restore.pin_drop
+    pin_drop = destination.pin_drop
 
     async def pin_before_rival(runtime, request, deadline):
         await pin_drop(runtime, request, deadline)
@@ -363,7 +377,7 @@ def test_the_error_of_a_restore_has_the_outcome_of_each_keyspace(tmp_path, monke
             raise errors.NoLeader("injected")
 
     async def fail(*_):
-        monkeypatch.setattr(restore, "pin_drop", pin_before_rival)
+        monkeypatch.setattr(destination, "pin_drop", pin_before_rival)
         raise errors.BackupError("injected")
 
     monkeypatch.setattr(RestoreRun, "_restore_users", fail)
@@ -380,8 +394,9 @@ def test_the_error_of_a_restore_has_the_outcome_of_each_keyspace(tmp_path, monke
 
 
 @pytest.mark.parametrize("is_own", [False, True])
+@pytest.mark.usefixtures("in_place")
 def test_after_a_creation_without_an_answer_only_an_empty_keyspace_is_dropped(counters, monkeypatch, is_own):
-    call_admin = restore.call_admin
+    call_admin = destination.call_admin
 
     async def lose_answer(runtime, request, deadline, repeatable):
         if not isinstance(request, restore.pb.CreateKeyspaceRequest):
@@ -389,7 +404,7 @@ def test_after_a_creation_without_an_answer_only_an_empty_keyspace_is_dropped(co
         await (call_admin(runtime, request, deadline, repeatable=True) if is_own else take_name(cluster.async_client()))
         raise errors.OutcomeUnknown("injected")
 
-    monkeypatch.setattr(restore, "call_admin", lose_answer)
+    monkeypatch.setattr("kvstore.client.backup.in_place.call_admin", lose_answer)
     with SimCluster(1, seed=1, partitions=1) as cluster:
         db = cluster.client()
         with pytest.raises(errors.OutcomeUnknown, match="dropped again" if is_own else "may be incomplete"):

@@ -367,7 +367,7 @@ def test_a_cancelled_restore_drops_its_keyspaces(tmp_path, turns):
             await db.close()
 
         cluster.run(main())
-        assert [each.name for each in cluster.client().list_keyspaces()] == ["default"]
+        assert cluster.client().status().nodes[0]["keyspaces"] == 1
 
 
 def test_format_level_1_has_no_backups(tmp_path, monkeypatch):

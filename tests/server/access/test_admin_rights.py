@@ -128,6 +128,33 @@ async def test_a_backup_of_one_keyspace_contains_nothing_of_another_in_its_group
 
 
 @pytest.mark.detects("rings-hide-keyspaces")
+async def test_the_right_for_prometheus_shows_all_metrics_and_no_value(cluster):
+    user = await add_user(cluster, *may("r", "kvstore-metrics"))
+    assert SECRET.encode() in views.metrics_for(await user.caller(), cluster.one.metrics)
+    async with denied():
+        await user.kv.Get(kv_pb2.GetRequest(keyspace=SECRET, key=b"theirs:key"))
+
+
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+async def test_the_administrator_of_a_keyspace_restores_it_unless_it_has_a_quota(cluster, tmp_path, mode):
+    name = f"restored-{mode}"
+    user = await add_user(cluster, *may("a", name))
+    db = await user.client()
+    await db.create_keyspace(name, mode=mode, partitions=1)
+    await db.keyspace(name).put("key", b"saved")
+    await db.backup(tmp_path, keyspaces=[name])
+    await db.restore(tmp_path, replace=True)
+    assert await db.keyspace(name).get("key") == b"saved"
+    await cluster.root.alter_keyspace(name, quota_bytes=1 << 20)
+    with pytest.raises(PermissionDenied, match="admin on the cluster"):
+        await db.restore(tmp_path, replace=True)
+    async with denied():
+        await user.admin.SwitchKeyspaces(pb.SwitchKeyspacesRequest(switches=[{"name": SECRET}]))
+    writer = await (await add_user(cluster, *may("rw", name))).caller()
+    assert not writer.sees(f"{name}~00000000")
+    await cluster.root.drop_keyspace(name)
+
+
 async def test_the_ring_the_status_and_the_metrics_name_only_keyspaces_with_rights(cluster):
     user = await add_user(cluster, *may("w", prefix=b"mine:"))
     session = await user.session()

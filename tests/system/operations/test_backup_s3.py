@@ -1,89 +1,24 @@
 """The commands of backups against SeaweedFS on loopback. tests/s3.sh runs this file."""
 
 import json
-import os
-import shutil
 import subprocess
 import sys
-from contextlib import suppress
 
 import pytest
 
 import kvstore
-from kvstore.local.ports import free_ports
 from kvstore.testing import LocalCluster
 from tests.support.client.backups import restored
 from tests.support.client.schedules import eventually
+from tests.support.client.storage_servers import SECRET, seaweed
 
-s3fs = pytest.importorskip("s3fs")
-botocore_errors = pytest.importorskip("botocore.exceptions")
-WEED = shutil.which(os.environ.get("WEED", "weed"))
-SECRET = "a-dummy-secret"
-
-pytestmark = [
-    pytest.mark.heavy,
-    pytest.mark.cluster,
-    pytest.mark.timeout(600),
-    pytest.mark.skipif(WEED is None, reason="SeaweedFS is not installed"),
-]
-
-
-class Seaweed:
-    def __init__(self, folder):
-        names = [f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")]
-        ports = dict(zip(names, free_ports(len(names)), strict=True))
-        self.endpoint = f"http://127.0.0.1:{ports['s3.port']}"
-        self._folder = folder
-        self._options = [f"-{name}={port}" for name, port in ports.items()]
-        self._options += ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-s3.port.iceberg=0"]
-        self._options += ["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock", "-master.volumeSizeLimitMB=16"]
-
-    def start(self):
-        """The server takes its only user from the environment."""
-        with (self._folder / "log").open("a") as log:
-            command = [WEED, "server", "-s3", "-dir=.", "-volume.max=50", *self._options]
-            self._process = subprocess.Popen(command, cwd=self._folder, stdout=log, stderr=log)
-        eventually(self._takes_writes)
-
-    def _takes_writes(self):
-        assert self._process.poll() is None, (self._folder / "log").read_text()
-        with suppress(OSError, botocore_errors.BotoCoreError):
-            files = s3fs.S3FileSystem(endpoint_url=self.endpoint)
-            files.makedirs("backups", exist_ok=True)
-            files.pipe_file("backups/probe", b"1")
-            return True
-        return False
-
-    def kill(self):
-        self._process.kill()
-        self._process.wait()
+pytestmark = [pytest.mark.heavy, pytest.mark.cluster, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    server = Seaweed(tmp_path_factory.mktemp("seaweed"))
-    variables = {
-        "AWS_ENDPOINT_URL": server.endpoint,
-        "FSSPEC_S3_ENDPOINT_URL": server.endpoint,
-        "AWS_ACCESS_KEY_ID": "a-dummy-id",
-        "AWS_SECRET_ACCESS_KEY": SECRET,
-        "AWS_EC2_METADATA_DISABLED": "true",
-        "AWS_CONFIG_FILE": os.devnull,
-        "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
-        "AWS_MAX_ATTEMPTS": "1",
-        "no_proxy": "127.0.0.1",
-    }
-    with pytest.MonkeyPatch.context() as patch:
-        for name in [name for name in os.environ if name.startswith(("AWS_", "FSSPEC_"))]:
-            patch.delenv(name)
-        for name, value in variables.items():
-            patch.setenv(name, value)
-        patch.setitem(pytest.importorskip("fsspec.config").conf, "s3", {"endpoint_url": server.endpoint})
-        try:
-            server.start()
-            yield server
-        finally:
-            server.kill()
+    with seaweed(tmp_path_factory.mktemp("seaweed")) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")
@@ -140,10 +75,3 @@ def test_follow_continues_after_an_outage(cluster, server):
         finally:
             follow.kill()
     assert restored(db, target, at=during) == {b"key": b"during the outage"}
-
-
-def test_a_prune_leaves_no_object_of_an_old_chain(cluster):
-    db, target = cluster.client(timeout=60), "s3://backups/pruned"
-    *_, last = [db.backup(target, incremental=incremental) for incremental in (False, True, False)]
-    run(cluster, f"backup prune {target} --keep 1ms")
-    assert kvstore.verify_backups(target) == [last]

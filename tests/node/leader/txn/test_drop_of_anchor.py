@@ -62,8 +62,8 @@ def test_a_drop_is_refused_while_a_participant_is_down(tmp_path):
         cluster.heal()
         with pytest.raises(ChangeIncomplete, match="nothing was dropped"):
             db.drop_keyspace("a")
-        with pytest.raises(ChangeIncomplete, match=r"no keyspace was created$"):
-            db.restore(tmp_path, replace=True)
+        with pytest.raises(ChangeIncomplete, match=r"nothing was changed$"):
+            db.restore(tmp_path, replace=True, timeout=10)
         cluster.start(participant)
         cluster.sleep(3)
         with db.transaction() as transaction:  # the refused drops have removed their marks
