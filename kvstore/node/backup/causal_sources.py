@@ -71,6 +71,7 @@ class MultileaderSource(Source):
         index = log.find_position(vector, lacking, log.last) if lacking else log.last
         if index is None:
             raise FeedCompacted(f"the log of {self._me} does not reach back to the position of the backup")
+        self._partition.reader_hold.on_read(index)
         commits: list[bytes] = []
         size = 0
         count = 0

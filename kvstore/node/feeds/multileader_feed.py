@@ -48,7 +48,9 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
 
     @property
     def end_position(self) -> Context:
-        """The position after all entries on disk."""
+        """The position after all entries on disk. A watch that gets it will request the next ones."""
+        if not self._is_copy:
+            self.partition.reader_hold.on_read(self.end)
         return self._position(self.end, self.partition.replica.log.at(Index(self.end)).vector)
 
     def _position(self, index: int, vector: Context) -> Context:
@@ -106,6 +108,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
     def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
         log = self.partition.replica.log
         end = self.end
+        self.partition.reader_hold.on_read(index)
         vector = log.at(Index(index)).vector
         while index < end:
             for number, step in log.after(Index(index), min(ENTRIES_AT_ONCE, end - index)):

@@ -40,6 +40,7 @@ from kvstore.core.session_token import BRIEF_WAIT, decode_position
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.causal.causal_partition import CausalPartition, PartitionServices
 from kvstore.node.causal.reader_view import page_limits
+from kvstore.node.feeds.reader_hold import HELD_FACTOR, ReaderHold
 from kvstore.node.leader.serving.read_results import PlainRead
 from kvstore.node.multileader import late_joiners, offline_leaders
 from kvstore.node.multileader.consistency import check_read_level, required_disks
@@ -148,6 +149,8 @@ class MultileaderPartition(CausalPartition):
         self.replica.down.update(filter(self._liveness.is_down, self.replica.links))
         self.home_clock = HomeClock()
         self._opened_at = now
+        self.reader_hold = ReaderHold(self.replica.log.start_index)
+        self._is_log_held = False
         self._on_opened(now)
         self._kept_log = KeptLogReader(self._engine, partition_id, self.replica)
         self.session_waits = SessionWaits()
@@ -464,12 +467,21 @@ class MultileaderPartition(CausalPartition):
             self._store_confirmed_writes(out)
             self._shorten_log(out)
 
+    def reclaim_log(self, out: StepOutput, *, full: bool) -> bool:
+        """Delete the entries that readers no longer hold. Return False, because one call deletes all of them."""
+        if full:
+            self.reader_hold = ReaderHold(self.replica.log.last)
+        if self._is_log_held:
+            self._shorten_log(out)
+        return False
+
     def _shorten_log(self, out: StepOutput) -> None:
         """Drop entries that neither leaders nor change feeds need. Of the first one that stays, only the vector is
         needed.
         """
         replica = self.replica
         flushed = Index(self.state.flushed.index)
+        self.reader_hold.advance(out.now.monotonic, replica.log.last)
         try:
             first_kept = min(log_needed_from(replica, flushed), self._feed_log_start(flushed))
         except Corruption as error:
@@ -486,8 +498,17 @@ class MultileaderPartition(CausalPartition):
     def _feed_log_start(self, flushed: Index) -> Index:
         """Return the first entry that is kept for change feeds. Clients that were away for longer cannot continue."""
         log = self.replica.log
-        kept = self.replica.settings.log_bytes_max // FEED_LOG_DIVISOR
-        return log.start_index if log.bytes_kept <= kept else log.position_of_last(kept, flushed)
+        limit = self.replica.settings.log_bytes_max
+        kept = limit // FEED_LOG_DIVISOR
+        self._is_log_held = False
+        start = log.start_index if log.bytes_kept <= kept else log.position_of_last(kept, flushed)
+        held = Index(max(self.reader_hold.index, log.start_index))
+        if self.reader_hold.is_idle or held >= start:
+            return start
+        self._is_log_held = True
+        if log.bytes_kept <= HELD_FACTOR * limit:
+            return held
+        return max(held, log.position_of_last(HELD_FACTOR * limit, flushed))
 
     def restore_kept_log(self, out: StepOutput, kept: GroupId, begins_after: Index) -> bool:
         """Apply some more of the log that was put aside because the disk was an older one. Return False at its end."""

@@ -7,7 +7,6 @@ time. That time never goes back, so it is taken only from a clock that peers con
 
 from kvstore.core.ids import GroupId
 from kvstore.node.leader.group.partition_group import PartitionGroup
-from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.step_output import StepOutput
 
@@ -42,7 +41,8 @@ class SpaceReclaimer:
         """Shorten logs that were kept for readers. A partition keeps its turn while it has more to delete."""
         if full or not self._logs_due:
             self._logs_due = [each.group for each in self._replicas.leaderless_partitions()]
+            self._logs_due += [each.group for each in self._replicas.multileader_partitions()]
         for _ in range(len(self._logs_due) if full else min(1, len(self._logs_due))):
             partition = self._replicas.causal_partition(self._logs_due.pop())
-            if isinstance(partition, LeaderlessPartition) and partition.reclaim_log(out, full=full) and not full:
+            if partition is not None and partition.reclaim_log(out, full=full) and not full:
                 self._logs_due.append(partition.group)
