@@ -25,9 +25,12 @@ from kvstore.sim.faults import MemberFault, MoveReplicas, SplitKeyspace
 SEARCH_TIMEOUT_S: Final = 60.0
 """Limit in real time, for all searches of a run together."""
 REPLICAS_MAX: Final = 3
-SETTINGS: Final = {"leaderless": {"exchange_interval_ms": 2_000, "collect_after_ms": 3_000}}
+SETTINGS: Final = {
+    "leaderless": {"exchange_interval_ms": 2_000, "collect_after_ms": 3_000},
+    "multileader": {"log_bytes_max": 64 << 20},
+}
 """Settings of clusters that are started for a run. They make periodic work with a default interval of half a minute
-happen during the run.
+happen during the run, and give multileader feeds the size of the others, which holds all bulk writes of a run.
 """
 SMALL_LIMITS: Final = {
     "raft": {"log_entries_max": 50, "snapshot_chunk_bytes": 4 << 10},
@@ -112,7 +115,10 @@ class RunPlan:
     @property
     def settings(self) -> dict[str, dict[str, Any]]:
         """The settings of a cluster that is started for the run."""
-        return SETTINGS | SMALL_LIMITS if self._has("small-limits") else SETTINGS
+        if not self._has("small-limits"):
+            return SETTINGS
+        known_to_releases = {"leaderless": SETTINGS["leaderless"]} if self.previous else {}
+        return SETTINGS | SMALL_LIMITS | known_to_releases
 
     @property
     def injects_pairs(self) -> bool:
@@ -152,7 +158,11 @@ class RunPlan:
         if names & {"wipe", "full-disk"} or self._has("members") or self.schedule is not None or self.previous:
             return True
         may_restart = not names <= {"pause", *PARTITIONS, *NETWORK_FAULTS}
-        return may_restart and (self._has("move") or self.splits or self._has("small-limits"))
+        return may_restart and self._has_short_feeds
+
+    @property
+    def _has_short_feeds(self) -> bool:
+        return self._has("move") or self.splits or self._has("small-limits")
 
     def workload_on(self, testbed: Testbed) -> Workload:
         replicas = min(REPLICAS_MAX, len(testbed.nodes))
@@ -161,6 +171,7 @@ class RunPlan:
             replicas,
             Random(f"{self.seed} workload"),
             may_lose_feeds=self._may_lose_feeds,
+            writes_in_bulk=not self._has_short_feeds,
             has_short_logs=self._has("small-limits"),
             has_older_nodes=bool(self.previous),
             partitions=1 if self.splits else USUAL_PARTITIONS,

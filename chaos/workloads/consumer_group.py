@@ -10,6 +10,7 @@ seconds. They are slower, so that they leave most of these events unhandled.
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from math import inf
 from typing import Final
 
@@ -60,11 +61,9 @@ class ConsumerGroups(Watches):
     async def _visit(self, me: RecordingClient) -> None:
         """Leave after an event, or by a cancellation at any point, whichever is due first."""
         leaves_at = me.calls.now() + me.rng.uniform(*VISIT_S)
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(me.rng.uniform(*VISIT_S)):
                 await self._consume(me, lambda: None, VISITOR_HANDLER_S_MAX, leaves_at)
-        except TimeoutError:
-            return
 
     async def _consume(
         self, me: RecordingClient, on_joined: Callable[[], None], handler_s_max: float, leaves_at: float

@@ -60,8 +60,7 @@ class Watches(Workload):
 
     async def turn(self, me: RecordingClient) -> None:
         self._turns += 1
-        has_usual_limits = self.config.keyspace is None and not self.config.has_short_logs
-        if self._turns in BULK_TURNS and has_usual_limits:
+        if self._turns in BULK_TURNS and self.config.writes_in_bulk:
             await self._write_bulk(me)
             return
         value = self._next_value(me)

@@ -71,6 +71,8 @@ class WorkloadConfig:
     """How many more replicas a partition may have at times."""
     may_lose_feeds: bool = True
     """Whether faults may take a replica's change feed: its disk, or the history that a new one has only in memory."""
+    writes_in_bulk: bool = False
+    """Whether the logs can take megabytes that a reader has not fetched. Histories of moves and splits cannot."""
     has_short_logs: bool = False
     """Whether nodes keep so little of their logs that a slow reader loses its position."""
     alters_quorums: bool = False
