@@ -2,7 +2,7 @@
 
 One process writes at a steady rate, however long the responses take, and watches its own writes: the delay is from the
 call of `put` to the event. The nodes' CPU is measured without other watchers, and again while many watch keys that are
-never written; both with and without writes.
+never written; both with and without writes. The first line has the writes before any watch, when no feed is retained.
 """
 
 import asyncio
@@ -11,12 +11,13 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from time import perf_counter, perf_counter_ns
+from typing import Any
 
 import click
 
 from bench.harness.histogram import Latencies
 from bench.harness.processes import cpu_seconds
-from bench.load import folder_option, output_option, partitions_option, print_figures
+from bench.load import folder_option, mode_option, output_option, partitions_option, print_figures
 from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.kvstore_load import KEYSPACE
 from kvstore.client.aio.client import AsyncClient
@@ -80,6 +81,14 @@ async def _idle_watchers(url: str, count: int) -> AsyncIterator[None]:
             await asyncio.gather(*tasks, return_exceptions=True)
 
 
+async def _node_cores(db: Keys, pids: Sequence[int], per_s: int, seconds: float) -> float:
+    """Write at this rate, and return the average number of cores that the nodes use meanwhile."""
+    spent = cpu_seconds(pids)
+    since = perf_counter()
+    await (_write(db, per_s, seconds) if per_s else asyncio.sleep(seconds))
+    return round((cpu_seconds(pids) - spent) / (perf_counter() - since), 3)
+
+
 async def measure(url: str, pids: Sequence[int], per_s: int, idle: int, seconds: float) -> WatchResult:
     """Measure one line of the table."""
     delays, begun = Latencies(), asyncio.Event()
@@ -87,25 +96,32 @@ async def measure(url: str, pids: Sequence[int], per_s: int, idle: int, seconds:
         db = client.keyspace(KEYSPACE)
         listening = asyncio.ensure_future(_listen(db, delays, begun))
         await begun.wait()
-        spent, since = cpu_seconds(pids), perf_counter()
-        await (_write(db, per_s, seconds) if per_s else asyncio.sleep(seconds))
-        cores = (cpu_seconds(pids) - spent) / (perf_counter() - since)
+        cores = await _node_cores(db, pids, per_s, seconds)
         await asyncio.sleep(TICK_S * 20)
         listening.cancel()
         await asyncio.gather(listening, return_exceptions=True)
     p50, p99 = (delays.percentile(share) / 1_000 for share in (0.5, 0.99))
     return WatchResult(
-        writes_per_s=per_s, idle_watchers=idle, events=len(delays), p50_ms=p50, p99_ms=p99, node_cpu=round(cores, 3)
+        writes_per_s=per_s, idle_watchers=idle, events=len(delays), p50_ms=p50, p99_ms=p99, node_cpu=cores
     )
 
 
+async def _measure_unwatched(db: Keys, pids: Sequence[int], per_s: int, seconds: float) -> WatchResult:
+    await db.put_many({f"w{number}": b"0" for number in range(KEYS)})
+    cores = await _node_cores(db, pids, per_s, seconds)
+    return WatchResult(writes_per_s=per_s, idle_watchers=0, events=0, p50_ms=0, p99_ms=0, node_cpu=cores)
+
+
 async def _measure_all(
-    cluster: KvstoreCluster, partitions: int, per_s: int, idle: int, seconds: float
+    cluster: KvstoreCluster, mode: str, partitions: int, per_s: int, idle: int, seconds: float
 ) -> list[WatchResult]:
     url = cluster.running().url
+    settings: dict[str, Any] = {} if mode == "leader" else {"mode": mode, "conflicts": "lww"}
     async with AsyncClient(url) as client:
-        await client.create_keyspace(KEYSPACE, partitions=partitions)
-    return [await measure(url, cluster.pids, rate, count, seconds) for rate in (0, per_s) for count in (0, idle)]
+        await client.create_keyspace(KEYSPACE, partitions=partitions, **settings)
+        unwatched = await _measure_unwatched(client.keyspace(KEYSPACE), cluster.pids, per_s, seconds)
+    lines = [(rate, count) for rate in (0, per_s) for count in sorted({0, idle})]
+    return [unwatched, *[await measure(url, cluster.pids, rate, count, seconds) for rate, count in lines]]
 
 
 def cells_of(figure: WatchResult) -> list[str]:
@@ -116,7 +132,8 @@ def cells_of(figure: WatchResult) -> list[str]:
 
 @click.command("watch")
 @click.option("--rate", type=click.IntRange(1), default=5_000, show_default=True, help="Writes a second.")
-@click.option("--idle", type=click.IntRange(1), default=1_000, show_default=True, help="Idle watchers, of other keys.")
+@click.option("--idle", type=click.IntRange(0), default=1_000, show_default=True, help="Idle watchers, of other keys.")
+@mode_option
 @partitions_option
 @click.option(
     "--seconds", type=click.FloatRange(0.1), default=10.0, show_default=True, help="Duration of each measurement."
@@ -125,7 +142,7 @@ def cells_of(figure: WatchResult) -> list[str]:
 @folder_option
 @output_option
 def command(
-    rate: int, idle: int, partitions: int, seconds: float, nodes: int, folder: Path | None, output: str
+    rate: int, idle: int, mode: str, partitions: int, seconds: float, nodes: int, folder: Path | None, output: str
 ) -> None:
     """Measure the delay from a write to its watchers, and the cost of idle watchers.
 
@@ -133,6 +150,6 @@ def command(
     together.
     """
     with KvstoreCluster(nodes, folder) as cluster:
-        figures = asyncio.run(_measure_all(cluster, partitions, rate, idle, seconds))
+        figures = asyncio.run(_measure_all(cluster, mode, partitions, rate, idle, seconds))
     head = ["writes/s", "idle watchers", "events", "p50 ms", "p99 ms", "node cores"]
     print_figures(figures, head, cells_of, folder, output)
