@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING
 import hypothesis
 import pytest
 
-from kvstore.tls.fork_handlers import has_fork_handlers
-
 if TYPE_CHECKING:
     from xdist.remote import Producer
     from xdist.scheduler import Scheduling
@@ -46,7 +44,6 @@ def pytest_configure() -> None:
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    has_fork_handlers()  # cached, so tests that use grpcio directly do not change the channels of later tests
     gc.collect()
     gc.freeze()  # otherwise each full collection visits all modules and tests again
     gc.set_threshold(20_000, 10, 10)

@@ -22,7 +22,8 @@ while an event loop runs on another thread.
 import shutil
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -32,9 +33,9 @@ import grpc
 from kvstore.core.errors import InvalidRequest, NotConnected, Unavailable
 from kvstore.core.ids import GroupId
 from kvstore.local import member_changes
+from kvstore.local.blocking_channel import BlockingChannel
 from kvstore.local.cluster_files import NodeRecord
 from kvstore.local.injected_faults import InjectedFaults
-from kvstore.local.member_changes import channel_to
 from kvstore.placement.cluster_plan import Leave, Replace
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, locked
 from kvstore.sim import faults as sim_faults
@@ -47,6 +48,7 @@ from kvstore.v1 import testing_pb2 as pb
 _ANSWER_S_MAX = 30.0
 """Seconds for a node to answer. It may have just been started, or sleep at a failpoint."""
 _ATTEMPT_S_MAX = 1.0
+_RETRY_S = 0.05
 _RETRYABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 
 R = TypeVar("R")
@@ -63,18 +65,17 @@ def set_faults(
     Nodes whose process has ended meanwhile are left out. Raises InvalidRequest or NotConnected, after the other nodes
     have received their faults.
     """
-    with ExitStack() as stack:
-        stubs = {node.id: testing_pb2_grpc.TestingStub(stack.enter_context(channel_to(node, login))) for node in nodes}
+    with ThreadPoolExecutor(max(1, len(nodes))) as threads:
 
-        def call(node: NodeRecord) -> "grpc.Future[pb.FaultsSet]":
-            set_faults: Any = stubs[node.id].SetFaults
-            return set_faults.future(faults[node.id], timeout=_ATTEMPT_S_MAX, wait_for_ready=True)  # type: ignore[no-any-return]
+        def call(node: NodeRecord) -> Future[pb.FaultsSet]:
+            stub = testing_pb2_grpc.TestingStub(BlockingChannel(node, login))
+            return threads.submit(stub.SetFaults, faults[node.id], timeout=_ATTEMPT_S_MAX)
 
         return _collect_answers(call, list(nodes), timeout_s)
 
 
 def _collect_answers(
-    call: Callable[[NodeRecord], "grpc.Future[R]"], waiting: list[NodeRecord], timeout_s: float
+    call: Callable[[NodeRecord], Future[R]], waiting: list[NodeRecord], timeout_s: float
 ) -> dict[str, R]:
     answers: dict[str, R] = {}
     refusals: list[InvalidRequest] = []
@@ -94,6 +95,8 @@ def _collect_answers(
                 if time.monotonic() > give_up_at:
                     raise NotConnected(f"{node.id} has not answered for {timeout_s:g} s: {error.details()}") from error
                 waiting.append(node)
+        if waiting:
+            time.sleep(_RETRY_S)
     if refusals:
         raise refusals[0]
     return answers
@@ -113,12 +116,11 @@ def transfer_leader(nodes: Sequence[NodeRecord], group: GroupId, to: str) -> Non
     request = admin_pb2.TransferLeaderRequest(group=group, to=to)
     refusals = []
     for node in nodes:
-        with channel_to(node) as channel:
-            try:
-                admin_pb2_grpc.AdminStub(channel).TransferLeader(request, timeout=_ATTEMPT_S_MAX)
-                return
-            except grpc.RpcError as error:
-                refusals.append(f"{node.id}: {error.details()}")
+        try:
+            admin_pb2_grpc.AdminStub(BlockingChannel(node)).TransferLeader(request, timeout=_ATTEMPT_S_MAX)
+            return
+        except grpc.RpcError as error:
+            refusals.append(f"{node.id}: {error.details()}")
     raise Unavailable(
         f"the leadership of group {group} was not transferred: {'; '.join(refusals) or 'no node is running'}"
     )

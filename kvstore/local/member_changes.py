@@ -2,45 +2,19 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
 
 import grpc
 import msgspec
 
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.local.blocking_channel import BlockingChannel
 from kvstore.local.cluster_files import NodeRecord
 from kvstore.placement.cluster_plan import ClusterPlan, Leave, Replace
 from kvstore.placement.split import SplitView
-from kvstore.tls.certificates import TlsFiles
-from kvstore.tls.channels import credentials_of
-from kvstore.tls.credentials import CallMetadata
-from kvstore.tls.fork_handlers import without_fork_handlers
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1.admin_pb2_grpc import AdminStub
 
 TIMEOUT_S = 1.0
-CHANNEL_OPTIONS = [("grpc.enable_http_proxy", 0)]
-"""Without this option gRPC sends even loopback calls through the proxy that `http_proxy` names."""
-
-
-class _LoginInterceptor(grpc.UnaryUnaryClientInterceptor):
-    """Adds credentials to every call of a channel."""
-
-    def __init__(self, login: CallMetadata) -> None:
-        self._login = login
-
-    def intercept_unary_unary(self, continuation: Any, client_call_details: Any, request: Any) -> Any:
-        return continuation(client_call_details._replace(metadata=self._login), request)
-
-
-@without_fork_handlers()
-def channel_to(node: NodeRecord, login: CallMetadata = ()) -> grpc.Channel:
-    login = login or node.login()
-    if node.ca:
-        channel = grpc.secure_channel(node.client, credentials_of(TlsFiles(node.ca).load()), CHANNEL_OPTIONS)
-    else:
-        channel = grpc.insecure_channel(node.client, CHANNEL_OPTIONS)
-    return grpc.intercept_channel(channel, _LoginInterceptor(login)) if login else channel
 
 
 def move_replicas(nodes: Sequence[NodeRecord], group: GroupId, replicas: Sequence[NodeId]) -> None:
@@ -94,6 +68,6 @@ def _at_any_node(nodes: Sequence[NodeRecord], calls: Callable[[AdminStub], objec
     """Make the calls at one running node after the other, until all of them succeed."""
     for node in nodes:
         if node.listens:
-            with channel_to(node) as channel, suppress(grpc.RpcError):
-                calls(AdminStub(channel))
+            with suppress(grpc.RpcError):
+                calls(AdminStub(BlockingChannel(node)))
                 return

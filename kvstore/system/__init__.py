@@ -2,6 +2,7 @@
 
     files.py        durable writes, allocation of blocks, files in memory, private folders
     sockets.py      options of TCP, and names of Unix domain sockets
+    host_names.py   lookups that survive a slow name server, and connections to a host with several addresses
     processes.py    state and identity of processes, forks, the limit of open files
     clock.py        the monotonic clock that continues while the machine is suspended
     supervisor.py   the parent process of a user's command, which ends the command with kvstore

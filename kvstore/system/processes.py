@@ -115,15 +115,6 @@ def wait_until(holds: Callable[[], bool], seconds: float) -> bool:
     return True
 
 
-def thread_names() -> set[str]:
-    """Return the kernel's names for the threads of this process, also those of C libraries; none without /proc."""
-    names = set()
-    for thread in Path("/proc/self/task").glob("*"):
-        with suppress(OSError):  # it has ended
-            names.add((thread / "comm").read_text(encoding="utf-8", errors="replace").strip())
-    return names
-
-
 def call_in_forked_child(function: Callable[[], object]) -> None:
     """Call a function in the child after each fork. Windows has no forks."""
     if IS_POSIX:

@@ -5,15 +5,16 @@ import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import grpc
 
 from kvstore.core.errors import TlsError
+from kvstore.system.host_names import connect, host_of
 from kvstore.system.sockets import REFUSED
 from kvstore.tls.certificates import HTTP2, Certificates
 from kvstore.tls.failures import explain, explain_grpc, is_plain_port
-from kvstore.tls.fork_handlers import without_fork_handlers
+from kvstore.tls.python_channel import PythonChannel
 
 PROBE_S_MAX: Final = 2.0
 _NOT_ABOUT_TLS: Final = (
@@ -21,17 +22,22 @@ _NOT_ABOUT_TLS: Final = (
     REFUSED,
     "DNS resolution failed",
     "Domain name not found",
+    "name server",
     "timed out",
     "No route to host",
 )
 _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
 
 
-@without_fork_handlers()
-def open_channel(
+def open_channel(address: str, certificates: Certificates | None, options: Sequence[tuple[str, Any]]) -> PythonChannel:
+    """Return a channel. It has TLS unless `certificates` is None."""
+    return PythonChannel(address, dict(options), certificates.client_context(HTTP2) if certificates else None)
+
+
+def open_grpcio_channel(
     address: str, certificates: Certificates | None, options: Sequence[tuple[str, Any]]
 ) -> grpc.aio.Channel:
-    """Return a channel. It has TLS unless `certificates` is None."""
+    """Return a channel of grpcio, whose core then runs in this process."""
     if certificates is None:
         return grpc.aio.insecure_channel(address, options=options)
     return grpc.aio.secure_channel(address, credentials_of(certificates), options=options)
@@ -75,10 +81,30 @@ async def find_tls_error(
 
 async def _probe(address: str, certificates: Certificates) -> None:
     """Connect, and read a byte: in TLS 1.3 the refusal of a client's certificate follows the handshake."""
-    host, _, port = address.rpartition(":")
-    reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=certificates.client_context(HTTP2))
+    port = int(address.rpartition(":")[2])
+    probe = await connect(_Probe, host_of(address), port, certificates.client_context(HTTP2))
     try:
-        writer.write(_HTTP2_PREFACE)
-        await reader.read(1)
+        await probe.answered.wait()
     finally:
-        writer.transport.abort()
+        probe.transport.abort()
+    if probe.error is not None:
+        raise probe.error
+
+
+class _Probe(asyncio.Protocol):
+    transport: asyncio.Transport
+
+    def __init__(self) -> None:
+        self.answered = asyncio.Event()
+        self.error: Exception | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self.transport.write(_HTTP2_PREFACE)
+
+    def data_received(self, data: bytes) -> None:
+        self.answered.set()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.error = exc
+        self.answered.set()

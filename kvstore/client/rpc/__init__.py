@@ -8,5 +8,4 @@ decisions     `routing`, `proximity`, `retry_policy`, `request_timeouts`, `write
 transports    `transport` (the interface), `grpc_transport`, `framed_transport`
 other calls   `bulk`, `scan`, `long_polls`, `replica_reads`, `status_reports`
 sessions      `session_state`; `seen_positions` for clients without one
-after a fork  `pure_python_channel`
 """

@@ -30,6 +30,7 @@ from kvstore.core.errors import (
     WrongTimeline,
 )
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.system.host_names import awaits_name_server
 from kvstore.v1 import admin_pb2, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
 
@@ -326,7 +327,7 @@ class ConnectionPool:
             return errors[0]
         reasons = "; ".join(with_address(one.address, one.error) for one in down if one.error is not None)
         dialled = [one for one in self._by_address.values() if one.state is ConnectionState.CONNECTING]
-        reasons = reasons or "; ".join(f"{one.address}: no response yet" for one in dialled)
+        reasons = reasons or "; ".join(f"{one.address}: {_wait_of(one.address)}" for one in dialled)
         remedy = "" if self._cluster_map.is_known else f". {FIRST_STEPS}"
         return NotConnected(f"no node could be reached ({reasons or 'none is known'}); nothing was sent{remedy}")
 
@@ -347,6 +348,10 @@ class ConnectionPool:
             self._reconnect_timer.cancel()
         for connection in self._by_address.values():
             await connection.close()
+
+
+def _wait_of(address: str) -> str:
+    return "the name server has not responded yet" if awaits_name_server(address) else "no response yet"
 
 
 # ── rings ─────────────────────────────────────────────────────────────────────────────────────────────────────────────

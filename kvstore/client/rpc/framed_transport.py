@@ -7,15 +7,14 @@ kv.proto has the protocol.
 
 import asyncio
 import logging
-import socket
 from functools import partial
-from ssl import SSLContext
 from typing import Final, cast
 
 from kvstore.client.rpc.direct_channel import CONNECT_S_MAX, STALLED_S, DirectEndpoint, SocketChannel
 from kvstore.client.rpc.grpc_transport import GrpcTransport
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import KvError, NotConnected
+from kvstore.system.host_names import connect
 from kvstore.system.sockets import set_tcp_options, unacknowledged_bytes
 from kvstore.tls.certificates import Certificates
 from kvstore.v1 import kv_pb2 as pb
@@ -104,17 +103,16 @@ class FramedTransport(GrpcTransport):
         if offer.tls != (tls is not None):
             log.debug("only one of %s and this client uses TLS: the session stays with gRPC", self.address)
             return
-        connection = _FramedConnection(self)
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                await _open(connection, host.strip("[]"), offer.port, tls)
+                connection = await connect(partial(_FramedConnection, self), host.strip("[]"), offer.port, tls)
                 try:
                     if await connection.greeting != offer.greeting:
                         raise ConnectionError("it belongs to another process")
                 except BaseException:
                     connection.transport.abort()
                     raise
-        except (OSError, OverflowError, RuntimeError) as error:  # RuntimeError: no new threads during the exit
+        except (OSError, OverflowError) as error:
             log.debug("port %d of %s: %r; the session stays with gRPC", offer.port, host, error)
             return
         self._connection, self._ticket = connection, offer.ticket
@@ -165,29 +163,6 @@ class FramedTransport(GrpcTransport):
     def __repr__(self) -> str:
         state = " (closed)" if self._client is None else "" if self.is_framed else " (gRPC)"
         return f"<FramedTransport {self.address}{state}>"
-
-
-async def _open(connection: asyncio.Protocol, host: str, port: int, tls: SSLContext | None) -> None:
-    """Connect to the first address of a host that accepts. Raises OSError.
-
-    uvloop must not resolve the name: libuv would start a pool of threads, and forked children would crash at their exit
-    when it joins these.
-    """
-    resolve = partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
-    try:
-        resolve(flags=socket.AI_NUMERICHOST)
-        addresses = [host]
-    except socket.gaierror:
-        addresses = list(dict.fromkeys(str(found[4][0]) for found in await asyncio.to_thread(resolve)))
-    for address in addresses:
-        try:
-            await asyncio.get_running_loop().create_connection(
-                lambda: connection, address, port, ssl=tls, server_hostname=host if tls else None
-            )
-            return
-        except OSError:
-            if address == addresses[-1]:
-                raise
 
 
 class _FramedConnection(asyncio.Protocol):

@@ -1,9 +1,7 @@
 """gRPC transport: a Session stream and the Admin calls over one channel."""
 
-import gc
 import logging
-import threading
-from asyncio import AbstractEventLoop, CancelledError, Future, Task, current_task, gather, get_running_loop, timeout
+from asyncio import CancelledError, Future, Task, current_task, gather, get_running_loop, timeout
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
@@ -11,7 +9,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
-from kvstore.client.rpc.runtime import core_is_unusable
+from kvstore.client.rpc.runtime import uses_grpcio
 from kvstore.client.rpc.transport import Listener, decode_error
 from kvstore.core.errors import (
     DeadlineExceeded,
@@ -21,10 +19,12 @@ from kvstore.core.errors import (
     OutcomeUnknown,
     RequestTooLarge,
 )
+from kvstore.system.host_names import awaits_name_server
 from kvstore.system.sockets import REFUSED
-from kvstore.tls.certificates import HTTP2, Certificates
-from kvstore.tls.channels import find_tls_error, open_channel
+from kvstore.tls.certificates import Certificates
+from kvstore.tls.channels import find_tls_error, open_channel, open_grpcio_channel
 from kvstore.tls.credentials import CallMetadata
+from kvstore.tls.python_channel import NOT_SENT_MESSAGE
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2_grpc, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
@@ -56,13 +56,11 @@ OPTIONS: Final[list[tuple[str, Any]]] = [
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.enable_http_proxy", 0),  # nodes are addressed directly
 ]
-NOT_SENT_MESSAGE: Final = "failed to connect to all addresses"
-"""gRPC's message if there was no connection to send anything on; it has no status code for this case."""
 FAILURE_KEY: Final = "kvstore-failure-bin"
 
 REASONS: Final = {
     "Connection refused": "connection refused",
-    REFUSED: "connection refused",  # of the pure Python channel
+    REFUSED: "connection refused",  # of the Python channel
     "HTTP/2": "this is not the client port of a node",
     "Socket closed": "the connection was closed",
     "reset by peer": "the connection was closed",
@@ -141,7 +139,8 @@ class GrpcTransport:
                 reply = await stream.read()
             error: KvError = NotConnected(f"{self.address} ended the session")
         except TimeoutError:
-            error = NotConnected(f"{self.address} did not respond within {self._welcome_timeout_s:g} s", timed_out=1)
+            silent = f"{self.address}: the name server" if awaits_name_server(self.address) else self.address
+            error = NotConnected(f"{silent} did not respond within {self._welcome_timeout_s:g} s", timed_out=1)
         except grpc.aio.AioRpcError as broken:
             cause = await find_tls_error(broken, self.address, self._certificates) if reply is None else None
             error = cause or session_error(broken, self.address)
@@ -211,30 +210,7 @@ class GrpcTransport:
 
 
 def _channel_to(address: str, certificates: Certificates | None) -> Any:
-    """Return a grpc.aio.Channel, or the replacement for processes in which gRPC's core cannot be used."""
-    if core_is_unusable():
-        from kvstore.client.rpc.pure_python_channel import PlainChannel
-
-        return PlainChannel(address, dict(OPTIONS), certificates.client_context(HTTP2) if certificates else None)
-    channel = open_channel(address, certificates, OPTIONS)
-    _release_closed_loops()
-    return channel
-
-
-def _release_closed_loops() -> None:
-    """Remove closed event loops from gRPC's poller, which keeps each loop that had a channel while any channel exists.
-
-    Every synchronous client has a loop of its own, of 250 KB. gRPC has no call for this, so its table is found by way
-    of the poller's thread. A channel must exist meanwhile: gRPC iterates over the table when the last one is freed.
-    """
-    for thread in threading.enumerate():
-        poller = getattr(getattr(thread, "_target", None), "__self__", None)
-        if type(poller).__name__ != "PollerCompletionQueue":
-            continue
-        for table in filter(lambda each: type(each) is dict, gc.get_referents(poller)):
-            for loop in list(table):
-                if isinstance(loop, AbstractEventLoop) and loop.is_closed():
-                    table.pop(loop, None)
+    return (open_grpcio_channel if uses_grpcio() else open_channel)(address, certificates, OPTIONS)
 
 
 def error_in_trailers(error: grpc.aio.AioRpcError) -> KvError | None:

@@ -8,13 +8,8 @@
 These components need an event loop, so the first call creates them, and again the first call in a forked process.
 
 Only the thread that forks continues in the child. The event loops of other threads stop there, but share their sockets
-and epoll with the parent. gRPC's threads are gone, and its locks stay in the state of that moment. So the child uses
-none of these objects. It keeps them until the process ends, and each client connects anew on its next use.
-
-gRPC's core cannot be restarted. Its fork support excludes the asyncio API: its fork handlers abort some children, and
-with GRPC_ENABLE_FORK_SUPPORT=1 they end every child whose parent has such a channel open. So the core is started
-without these handlers, and children use another channel (`pure_python_channel`). A process with that setting uses it,
-too, because it is expected to fork. So does a program that has started the core with the handlers.
+and epoll with the parent. So the child uses none of these objects. It keeps them until the process ends, and each
+client connects anew on its next use.
 """
 
 import ctypes
@@ -49,7 +44,6 @@ from kvstore.client.rpc.write_requests import OperationIdAllocator
 from kvstore.core.errors import ClientClosed, InvalidRequest
 from kvstore.core.ids import ClientId
 from kvstore.system.processes import call_in_forked_child
-from kvstore.tls.fork_handlers import SETTING, has_fork_handlers
 
 
 class ForkAware(Protocol):
@@ -74,12 +68,9 @@ def never_finalize(value: object) -> None:
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(value))
 
 
-def core_is_unusable() -> bool:
-    """Return whether gRPC's core may have been started by the parent, runs with its fork handlers, or must not be
-    started because this process will fork or has green threads.
-    """
-    will_fork = os.environ.get(SETTING, "").lower() in ("1", "true", "yes")
-    return _inherited_grpc or will_fork or has_fork_handlers() or green_library() is not None
+def uses_grpcio() -> bool:
+    """Return whether the user has chosen grpcio's channel, and it can work: not after a fork, or with green threads."""
+    return os.environ.get("KVSTORE_GRPC") == "grpcio" and not _inherited_grpc and green_library() is None
 
 
 def _in_child() -> None:

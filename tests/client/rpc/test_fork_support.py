@@ -9,14 +9,11 @@ from textwrap import dedent
 import pytest
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.tls.channels import open_channel
-from kvstore.tls.fork_handlers import SETTING
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.fake_feeds import FeedCluster
 from tests.support.client.real_node import served
 from tests.support.client.virtual_client import play
 
-pytest.importorskip("grpclib")
 ROOT = Path(__file__).parents[3]
 FORKING = """
     import os, sys, kvstore
@@ -27,8 +24,7 @@ FORKING = """
         sys.stdout.flush()
         child = os.fork()
         if child:
-            status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-            return 0 if status == -11 else status  # in rare cases, the destructors of gRPC's core crash at exit
+            return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
         try:
             print(work(), flush=True)
         except KvError as error:
@@ -94,10 +90,10 @@ def test_work_begun_before_a_fork_belongs_to_the_parent() -> None:
 def test_a_child_ends_normally_after_the_parent_has_resolved_a_name() -> None:
     program = """
         import asyncio, socket, uvloop
-        from kvstore.client.rpc.framed_transport import _open
+        from kvstore.system.host_names import connect
 
         with socket.create_server(("127.0.0.1", 0)) as server:
-            uvloop.run(_open(asyncio.Protocol(), "localhost", server.getsockname()[1], None))
+            uvloop.run(connect(asyncio.Protocol, "localhost", server.getsockname()[1], None))
         if not os.fork():
             sys.exit(0)
         print(os.wait()[1])
@@ -164,20 +160,44 @@ def test_an_embedded_database_refuses_calls_in_a_child_at_once(tmp_path: Path) -
     assert output(program, tmp_path / "data") == ["ClientClosed", "ClientClosed", "Unavailable", "0 0 0", "1"]
 
 
-def test_every_channel_starts_grpc_without_its_fork_handlers(monkeypatch) -> None:
-    """Offline leaders open channels without a client."""
-    monkeypatch.delenv(SETTING, raising=False)
-    monkeypatch.setattr("grpc.aio.insecure_channel", lambda *_, **__: os.environ.get(SETTING))
-    assert open_channel("unused", None, ()) == "0"
-    assert SETTING not in os.environ
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="other systems do not show the threads of gRPC")
-def test_children_survive_in_a_program_that_started_grpc_by_itself() -> None:
-    """With an asyncio channel of gRPC's core in the parent, about every fourth child crashes during the fork."""
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems do not list the threads of libraries")
+def test_a_client_starts_no_thread_of_grpc_and_children_can_use_grpcio() -> None:
     program = """
         import grpc
+        from kvstore.v1 import admin_pb2, admin_pb2_grpc
+
+        def own_call():
+            with grpc.insecure_channel(sys.argv[1].removeprefix("kv://"), [("grpc.enable_http_proxy", 0)]) as channel:
+                return len(admin_pb2_grpc.AdminStub(channel).GetRing(admin_pb2.GetRingRequest(), timeout=30).nodes)
+
+        db = kvstore.connect(sys.argv[1], timeout=30)
+        db.status()
+        print(sum(open(f"/proc/self/task/{each}/comm").read()[:4] != "iou-" for each in os.listdir("/proc/self/task")))
+        print(in_child(own_call))
+    """
+    with served(FakeCluster(nodes=1)) as cluster:
+        assert output(program, cluster.url) == ["2", "1", "0"]
+
+
+def test_the_child_of_a_client_with_grpcio_uses_the_python_channel() -> None:
+    program = """
+        db = kvstore.connect(sys.argv[1], timeout=30)
+        if not os.fork():
+            db.put("child", b"1")
+            os._exit(0)
+        print(os.wait()[1], db.get("child"))
+    """
+    with served(FakeCluster(nodes=1)) as cluster:
+        assert output(program, cluster.url, KVSTORE_GRPC="grpcio", GRPC_ENABLE_FORK_SUPPORT="0") == ["0 b'1'"]
+
+
+@pytest.mark.parametrize("then", ["", "own.close(); del own"])
+def test_children_survive_in_a_program_that_started_grpc_by_itself(then: str) -> None:
+    """With an asyncio channel of gRPC's core in the parent, about every fourth child crashes during the fork."""
+    program = f"""
+        import grpc
         own = grpc.insecure_channel(sys.argv[1].removeprefix("kv://").split(",")[0])
+        {then}
         db = kvstore.Client(sys.argv[1], timeout=30)
         for _ in range(20):
             db.put("parent", b"1")

@@ -44,11 +44,11 @@ async def moved(cluster: InProcessCluster) -> tuple[FramedTransport, RecordingLi
     return transport, received
 
 
-@pytest.mark.parametrize("forked", [False, True])
+@pytest.mark.parametrize("library", ["grpcio", "python"])
 async def test_a_client_moves_under_load_and_again_after_a_restart(
-    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch, forked: bool
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch, library: str
 ) -> None:
-    monkeypatch.setattr(grpc_transport, "core_is_unusable", lambda: forked)
+    monkeypatch.setenv("KVSTORE_GRPC", library)
     db, transports = client_of(cluster.members[0].client)
     async with db:
         await asyncio.gather(*(db.put(f"key:{number}", b"%d" % number) for number in range(200)))

@@ -27,12 +27,9 @@ from tests.support.client.grpc_node import serving
 from tests.support.client.listeners import RecordingListener, swallowing
 
 
-@pytest.fixture(params=["core", "forked"], autouse=True)
+@pytest.fixture(params=["grpcio", "python"], autouse=True)
 def transport(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """gRPC's own channel, and the one that takes its place after a fork."""
-    if request.param == "forked":
-        pytest.importorskip("grpclib")
-        monkeypatch.setattr(grpc_transport, "core_is_unusable", lambda: True)
+    monkeypatch.setenv("KVSTORE_GRPC", request.param)
     return str(request.param)
 
 

@@ -8,7 +8,6 @@ import grpc
 import pytest
 
 from kvstore import AsyncClient
-from kvstore.client.rpc import grpc_transport
 from kvstore.core.errors import ConfigError, InvalidRequest, NotReady, PermissionDenied, Unauthenticated
 from kvstore.core.rights import Grant, Right
 from kvstore.local.embedded import open_database_async
@@ -117,9 +116,9 @@ async def test_a_file_in_the_data_directory_resets_a_lost_password(tmp_path):
             await client("root:lost").connect()
 
 
-@pytest.mark.parametrize("is_forked", [False, True])
-async def test_logins_end_with_their_password_token_or_user(tmp_path, monkeypatch, is_forked):
-    monkeypatch.setattr(grpc_transport, "core_is_unusable", lambda: is_forked)
+@pytest.mark.parametrize("library", ["grpcio", "python"])
+async def test_logins_end_with_their_password_token_or_user(tmp_path, monkeypatch, library):
+    monkeypatch.setenv("KVSTORE_GRPC", library)
     async with started(tmp_path) as (_, client):
         root, ada, other = client(ROOT), client(ADA), client(ADA)
         await add_ada(root)

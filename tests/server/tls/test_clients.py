@@ -14,7 +14,7 @@ from kvstore.core.errors import ConfigError, InvalidRequest, NotConnected, TlsEr
 from kvstore.server.grpc_api.errors import METADATA_KEY
 from kvstore.server.peers.joining import error_of
 from kvstore.tls.certificates import TlsFiles
-from kvstore.tls.channels import open_channel
+from kvstore.tls.channels import open_channel, open_grpcio_channel
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
 from tests.support.certificate_files import Authority
 from tests.support.client.direct_calls import until_direct
@@ -39,9 +39,9 @@ def address(cluster):
     return cluster.members[0].client
 
 
-@pytest.fixture(params=["grpcio", "grpclib"])
+@pytest.fixture(params=["grpcio", "python"])
 def library(request, monkeypatch):
-    monkeypatch.setattr(grpc_transport, "core_is_unusable", lambda: request.param == "grpclib")
+    monkeypatch.setenv("KVSTORE_GRPC", request.param)
 
 
 def transports_of(db):
@@ -129,8 +129,7 @@ async def test_a_plain_port_is_named(library, authority, tmp_path):
         assert "does not use TLS: connect with kv://" in await refusal_of(authority.url(plain.members[0].client))
 
 
-async def test_the_origin_has_the_address_and_the_verified_name(cluster, authority, address, monkeypatch):
-    monkeypatch.setattr(grpc_transport, "core_is_unusable", lambda: True)  # grpclib closes its connection at once
+async def test_the_origin_has_the_address_and_the_verified_name(cluster, authority, address):
     for files, expected in (
         ({}, ("", False, True)),
         ({"cert": authority.client("ada")}, ("ada", False, True)),
@@ -159,7 +158,7 @@ async def test_only_a_node_may_ask_to_join(authority, address):
 
 
 async def test_calls_that_skip_the_relay_are_refused(cluster):
-    async with open_channel(f"unix-abstract:{cluster.listeners['n1']._relay.socket_name}", None, ()) as channel:
+    async with open_grpcio_channel(f"unix-abstract:{cluster.listeners['n1']._relay.socket_name}", None, ()) as channel:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await admin_pb2_grpc.AdminStub(channel).GetRing(admin_pb2.GetRingRequest())
     assert METADATA_KEY in caught.value.trailing_metadata() and type(error_of(caught.value)) is NotConnected

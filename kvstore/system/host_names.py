@@ -1,0 +1,111 @@
+"""Looks up host names, so that a slow or absent name server keeps neither clients nor nodes from connecting.
+
+A lookup outlasts the attempt to dial: it takes 5 s if the first of two name servers is down. It has a thread of its
+own. One of asyncio's executor would delay the exit, and those of uvloop make forked children crash at theirs.
+"""
+
+import _thread
+import asyncio
+import socket
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from ipaddress import ip_address
+from ssl import SSLContext
+from typing import Any, Final, TypeVar
+
+from kvstore.system.processes import call_in_forked_child
+
+P = TypeVar("P", bound=asyncio.Protocol)
+NEXT_ADDRESS_S: Final = 0.25
+"""Seconds without an answer after which the next address of a name is tried in parallel (RFC 8305)."""
+WAIT_S: Final = 0.25
+"""Seconds without an answer of the name server after which its last answer is used."""
+
+_lookups: dict[str, Future[None]] = {}
+_answers: dict[str, list[str] | OSError] = {}
+call_in_forked_child(_lookups.clear)
+
+
+def host_of(address: str) -> str:
+    """Return the host of `host:port`, without the brackets of an IPv6 address."""
+    return address.rpartition(":")[0].strip("[]")
+
+
+def awaits_name_server(address: str) -> bool:
+    """Return whether a connection to `host:port` waits for the first lookup of its host."""
+    host = host_of(address)
+    return host in _lookups and host not in _answers
+
+
+async def resolve(host: str) -> list[str]:
+    """Return the IP addresses of a host, or the last known ones if the name server does not answer. Raises OSError."""
+    with suppress(ValueError):
+        return [str(ip_address(host))]
+    if host not in _lookups or _lookups[host].done():
+        _lookups[host] = _begin_lookup(host)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(WAIT_S if host in _answers else None):
+            await asyncio.wrap_future(_lookups[host])
+    if isinstance(answer := _answers[host], OSError):
+        raise type(answer)(*answer.args)
+    return answer
+
+
+def _begin_lookup(host: str) -> Future[None]:
+    lookup = Future[None]()
+    lookup.set_running_or_notify_cancel()  # so that no waiter can cancel it
+    try:
+        _thread.start_new_thread(_look_up, (host, lookup))
+    except RuntimeError:  # there are no new threads during the exit
+        _look_up(host, lookup)
+    return lookup
+
+
+def _look_up(host: str, lookup: Future[None]) -> None:
+    try:
+        found: list[Any] = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        _answers[host] = list(dict.fromkeys(_with_scope(*address) for *_, address in found))
+    except ValueError:
+        _answers[host] = socket.gaierror(socket.EAI_NONAME, "not a valid host name")
+    except OSError as error:
+        if error.errno != socket.EAI_AGAIN or host not in _answers:
+            _answers[host] = error
+    lookup.set_result(None)
+
+
+def _with_scope(ip: str, port: int, flow: int = 0, scope: int = 0) -> str:
+    return f"{ip}%{scope}" if scope else ip
+
+
+async def connect(create_protocol: Callable[[], P], host: str, port: int, tls: SSLContext | None) -> P:
+    """Connect to the first address of a host that accepts. Raises OSError.
+
+    uvloop has no `happy_eyeballs_delay`, and starts its threads for the `sock_connect` that libraries for this use.
+    """
+    loop = asyncio.get_running_loop()
+    untried = list(await resolve(host))
+    attempts: list[asyncio.Task[tuple[asyncio.Transport, P]]] = []
+    try:
+        while untried or not all(each.done() for each in attempts):
+            if untried:
+                name = host if tls else None
+                dial = loop.create_connection(create_protocol, untried.pop(0), port, ssl=tls, server_hostname=name)
+                attempts.append(loop.create_task(dial))
+            running = [each for each in attempts if not each.done()]
+            await asyncio.wait(running, timeout=NEXT_ADDRESS_S, return_when=asyncio.FIRST_COMPLETED)
+            for attempt in attempts:
+                if attempt.done() and attempt.exception() is None:
+                    attempts.remove(attempt)
+                    return attempt.result()[1]
+        errors = [error for each in attempts if (error := each.exception())]
+        raise min(errors, key=lambda error: isinstance(error, ConnectionRefusedError))  # another error says more
+    finally:
+        for attempt in attempts:
+            attempt.cancel()
+            attempt.add_done_callback(_close_unused)
+
+
+def _close_unused(attempt: asyncio.Task[tuple[asyncio.Transport, P]]) -> None:
+    if not attempt.cancelled() and attempt.exception() is None:
+        attempt.result()[0].abort()

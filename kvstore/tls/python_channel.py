@@ -1,0 +1,243 @@
+"""A gRPC channel in Python: the part of `grpc.aio.Channel` that kvstore uses, with the same errors.
+
+grpcio's core has threads and one setting for forks, which hold for the whole process. With its fork handlers, an
+asyncio channel makes children crash. Without them, the gRPC calls of other libraries hang in children. The core also
+blocks green threads, and bases deadlines on the date. So code in a user's process does not start it.
+"""
+
+import asyncio
+import socket
+from base64 import b64decode
+from collections.abc import Callable, Coroutine, Mapping
+from functools import partial
+from math import ceil
+from ssl import SSLContext
+from struct import Struct
+from typing import Any, Final, NamedTuple, Self
+from urllib.parse import unquote
+
+from google.protobuf.message import DecodeError
+from grpc import StatusCode
+from grpc.aio import EOF, AioRpcError, Metadata
+
+from kvstore.system.host_names import connect, host_of
+from kvstore.tls.credentials import CallMetadata
+from kvstore.tls.http2 import CLOSED, Http2Connection, Http2Stream, Keepalive
+
+CONNECT_S_MAX: Final = 20.0
+NOT_SENT_MESSAGE: Final = "failed to connect to all addresses"
+"""gRPC's message if there was no connection to send anything on; it has no status code for this case."""
+_DEFAULTS: Final = {
+    "grpc.max_receive_message_length": 4 << 20,
+    "grpc.keepalive_time_ms": 7_200_000,
+    "grpc.keepalive_timeout_ms": 20_000,
+    "grpc.http2.ping_timeout_ms": 60_000,
+}
+"""The options of grpcio that this channel obeys. It never retries a call, shares a connection or uses `http_proxy`."""
+_PREFIX: Final = Struct(">?I")
+"""Precedes a message: whether it is compressed, and its size."""
+_CODES: Final = {str(code.value[0]): code for code in StatusCode}
+_TIMEOUT_MAX: Final = 99_999_999
+
+
+class _Method(NamedTuple):
+    path: str
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+
+
+class PythonChannel:
+    """A connection to `host:port`. The first call opens it, and so does the first one after it has ended."""
+
+    def __init__(self, address: str, options: Mapping[str, Any], tls: SSLContext | None) -> None:
+        self._address = address
+        self._tls = tls
+        options = {**_DEFAULTS, **options}
+        self.reply_bytes_max: int = options["grpc.max_receive_message_length"]
+        self._keepalive = Keepalive(
+            interval_s=options["grpc.keepalive_time_ms"] / 1_000,
+            ping_timeout_s=options["grpc.http2.ping_timeout_ms"] / 1_000,
+            tcp_timeout_s=options["grpc.keepalive_timeout_ms"] / 1_000,
+        )
+        self._connections: list[Http2Connection] = []
+        """The last one gets new calls. Earlier ones complete theirs after a GOAWAY."""
+        self._dialling: asyncio.Task[str] | None = None
+        self._is_closed = False
+
+    def unary_unary(
+        self, path: str, request_serializer: Any, response_deserializer: Any, **_: Any
+    ) -> Callable[..., Coroutine[Any, Any, Any]]:
+        return partial(self._call, _Method(path, request_serializer, response_deserializer))
+
+    def stream_stream(
+        self, path: str, request_serializer: Any, response_deserializer: Any, **_: Any
+    ) -> Callable[..., "Call"]:
+        return partial(Call, self, _Method(path, request_serializer, response_deserializer))
+
+    def unary_stream(self, path: str, **_: Any) -> None:
+        """Return nothing: stubs create all methods, but kvstore calls none of this kind."""
+
+    async def _call(
+        self, method: _Method, request: Any, timeout: float | None = None, metadata: CallMetadata = ()
+    ) -> Any:
+        call = Call(self, method, metadata if timeout is None else (_timeout_header(timeout), *metadata))
+        try:
+            async with asyncio.timeout(timeout):
+                await call.write(request, is_last=True)
+                reply = await call.read()
+                if reply is EOF or await call.read() is not EOF:
+                    raise _error(StatusCode.INTERNAL, "the call did not get exactly one response")
+                return reply
+        except TimeoutError:
+            raise _error(StatusCode.DEADLINE_EXCEEDED, "no answer before the deadline") from None
+        finally:
+            call.cancel()
+
+    async def begin(self, path: str, metadata: CallMetadata) -> tuple[Http2Connection, Http2Stream]:
+        """Begin a call, connecting if necessary. Raises ConnectionError."""
+        connection = await self._connection()
+        headers = [
+            (":method", "POST"),
+            (":scheme", "https" if self._tls else "http"),
+            (":path", path),
+            (":authority", self._address),
+            ("te", "trailers"),
+            ("content-type", "application/grpc"),
+            *metadata,
+        ]
+        return connection, connection.begin(headers)
+
+    async def _connection(self) -> Http2Connection:
+        if self._is_closed:
+            raise ConnectionError(CLOSED)
+        if self._dialling is None or (self._dialling.done() and all(each.end for each in self._connections)):
+            self._dialling = asyncio.create_task(self._dial())
+        dialling = self._dialling
+        if not dialling.done():
+            await asyncio.wait([dialling])
+        if failure := CLOSED if dialling.cancelled() else dialling.result():
+            raise ConnectionError(failure)
+        return self._connections[-1]
+
+    async def _dial(self) -> str:
+        """Add a connection. Return why that has failed; empty if it has not."""
+        create = partial(Http2Connection, self._keepalive)
+        port = self._address.rpartition(":")[2]
+        connection = None
+        try:
+            async with asyncio.timeout(CONNECT_S_MAX):
+                connection = await connect(create, host_of(self._address), int(port), self._tls)
+                self._connections = [*(each for each in self._connections if not each.lost.is_set()), connection]
+                await connection.settled.wait()
+                return connection.end
+        except TimeoutError:
+            if connection is not None:
+                connection.close()
+            return "timed out"
+        except socket.gaierror as error:
+            return "the name server does not answer" if error.errno == socket.EAI_AGAIN else "DNS resolution failed"
+        except (OSError, ValueError, OverflowError) as error:
+            return str(error) or CLOSED
+
+    async def close(self) -> None:
+        """Close the connection. Pending calls fail."""
+        self._is_closed = True
+        for connection in self._connections:
+            connection.close()
+        if self._dialling is not None and self._dialling.cancel():
+            await asyncio.wait([self._dialling])
+        for connection in self._connections:
+            await connection.lost.wait()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+class Call:
+    """A stream of messages in each direction. It begins with the first `write` or `read`, which raise AioRpcError."""
+
+    def __init__(self, channel: PythonChannel, method: _Method, metadata: CallMetadata = ()) -> None:
+        self._channel = channel
+        self._method = method
+        self._metadata = metadata
+        self._beginning = asyncio.Lock()
+        self._begun: tuple[Http2Connection, Http2Stream] | None = None
+        self._failure: tuple[StatusCode, str] | None = None
+        """Set if this side has ended the call."""
+
+    async def _stream(self) -> tuple[Http2Connection, Http2Stream]:
+        async with self._beginning:
+            if self._begun is None and self._failure is None:
+                try:
+                    self._begun = await self._channel.begin(self._method.path, self._metadata)
+                except ConnectionError as error:
+                    self._fail(StatusCode.UNAVAILABLE, f"{NOT_SENT_MESSAGE}: {error}")
+        if self._failure is not None:
+            raise self._fail(*self._failure)
+        assert self._begun is not None, "it has begun or failed"
+        return self._begun
+
+    async def write(self, message: Any, *, is_last: bool = False) -> None:
+        """Send a message, and return when it was written."""
+        connection, stream = await self._stream()
+        data = self._method.encode(message)
+        await connection.send(stream, _PREFIX.pack(False, len(data)) + data, is_last=is_last)
+        if stream.end:
+            self._check_status(stream)
+
+    async def read(self) -> Any:
+        """Return the next message, or EOF."""
+        connection, stream = await self._stream()
+        if await connection.receive(stream, _PREFIX.size) and stream.headers[":status"] == "200":
+            _, size = _PREFIX.unpack_from(stream.data)
+            if size > self._channel.reply_bytes_max:
+                raise self._fail(StatusCode.RESOURCE_EXHAUSTED, f"a response of {size:,} bytes is too large")
+            if await connection.receive(stream, _PREFIX.size + size):
+                return self._take_message(stream.data, _PREFIX.size + size)
+        self._check_status(stream)
+        return EOF
+
+    def _take_message(self, data: bytearray, end: int) -> Any:
+        message = bytes(memoryview(data)[_PREFIX.size : end])
+        del data[:end]
+        try:
+            return self._method.decode(message)
+        except DecodeError:
+            raise self._fail(StatusCode.INTERNAL, "the response cannot be decoded") from None
+
+    def _check_status(self, stream: Http2Stream) -> None:
+        """Raise the error of a call that has ended, if there is one."""
+        if self._failure is not None:
+            raise _error(*self._failure)
+        headers = stream.headers
+        if "grpc-status" not in headers:
+            status = headers.get(":status", "200")
+            raise _error(StatusCode.UNAVAILABLE, stream.end if status == "200" else f"HTTP status {status}")
+        code = _CODES.get(headers["grpc-status"], StatusCode.UNKNOWN)
+        if code is not StatusCode.OK:
+            trailers = [(name, b64decode(value + "==")) for name, value in headers.items() if name.endswith("-bin")]
+            raise _error(code, unquote(headers.get("grpc-message", "")), *trailers)
+
+    def cancel(self) -> None:
+        self._fail(StatusCode.CANCELLED, CLOSED)
+
+    def _fail(self, code: StatusCode, message: str) -> AioRpcError:
+        """End the call. Return the error of its first failure."""
+        self._failure = self._failure or (code, message)
+        if self._begun is not None:
+            connection, stream = self._begun
+            connection.finish(stream, message)
+        return _error(*self._failure)
+
+
+def _timeout_header(seconds: float) -> tuple[str, str]:
+    """Return the header for a timeout, which has at most eight digits."""
+    ms = max(1, ceil(seconds * 1_000))
+    return "grpc-timeout", f"{ms}m" if ms <= _TIMEOUT_MAX else f"{min(ceil(seconds), _TIMEOUT_MAX)}S"
+
+
+def _error(code: StatusCode, message: str, *trailers: tuple[str, bytes]) -> AioRpcError:
+    return AioRpcError(code, Metadata(), Metadata(*trailers), details=message)
