@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
+from kvstore.core.hybrid_clock import HybridClock, wall_of
 from kvstore.node.members import peer_clocks
 from kvstore.node.members.peer_clocks import PeerClocks
 from kvstore.node.multileader.home_clock import HomeClock
@@ -28,6 +29,12 @@ RULES = (
         "late-heartbeats-keep-the-time",
         "Heartbeats that arrive late do not set a node's time back.",
         replace_with(peer_clocks, "SET_BACK_AFTER_MS", 0),
+    ),
+    Rule(
+        "future-stamps-expire-nothing",
+        "Without a single leader, a stamp that is far ahead does not advance the time by which values expire.",
+        replace_with(HybridClock, "expiry_time", lambda self, wall: max(wall, wall_of(self.latest))),
+        mode="multileader",
     ),
     Rule(
         "offline-leaders-use-the-cluster-time",

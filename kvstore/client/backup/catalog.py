@@ -131,7 +131,7 @@ def _as_damage(error: BackupError) -> str:
 
 
 def info_of(manifest: Manifest) -> BackupInfo:
-    stamps = [copy.earliest for keyspace in manifest.keyspaces for copy in keyspace.partitions]
+    stamps = [min(copy.earliest, manifest.instant) for keyspace in manifest.keyspaces for copy in keyspace.partitions]
     return BackupInfo(
         manifest.name,
         "complete",

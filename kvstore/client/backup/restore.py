@@ -133,7 +133,8 @@ def _newest_first(catalog: Catalog, instant: int | None) -> Iterator[Manifest]:
 
 
 def _earliest(selection: Selection) -> int:
-    return max((copy.earliest for keyspace in selection.keyspaces for copy in keyspace.partitions), default=0)
+    stamps = [copy.earliest for keyspace in selection.keyspaces for copy in keyspace.partitions]
+    return min(max(stamps, default=0), selection.manifest.instant)
 
 
 def _has(selection: Selection, instant: int) -> bool:
@@ -415,7 +416,7 @@ class RestoreRun:
         size, pages = _size_of(layers), next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
         while keyspace.id not in self._lost and (chunk := await to_thread(next, chunks, None)) is not None:
             rows, completes_page = chunk
-            if self._selection.instant > self._began:
+            if max(self._selection.instant, layers[0].copy.earliest) > self._began:
                 rows = _fitted_to_clock(rows, route, self._selection.instant, self._began)
             if rows and not route.is_causal and max([len(row[2]) for row in rows]) > route.info.value_bytes_max:
                 await self._lift_value_limit(name, keyspace.settings["value_bytes_max"])
@@ -437,7 +438,7 @@ def _fitted_to_clock(rows: list[Row], route: Route, instant: int, stamp_max: int
     """Prepare rows for a cluster whose clocks are before the instant of the backup.
 
     Values that had expired by then are left out. Stamps are lowered to `stamp_max`, in their order: nodes advance their
-    clocks to the stamps that they store, which would let the values of all keyspaces expire early.
+    clocks to the stamps that they store, and keep tombstones until the time of their stamps.
     """
     wall = wall_of(Stamp(instant))
     if not route.is_causal:

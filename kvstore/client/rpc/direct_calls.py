@@ -118,7 +118,8 @@ class DirectCalls:
             batch.settle(answer)
         except (MalformedFrame, NotReady):
             return False
-        self.latest_stamp = max(self.latest_stamp, receipt.stamp)
+        if not batch.route.is_causal:
+            self.latest_stamp = max(self.latest_stamp, receipt.stamp)
         connection.on_message(reply)
         connection.on_answered(batch, answer)
         self._runtime.timeout_monitor.budget.deposit()

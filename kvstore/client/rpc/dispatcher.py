@@ -172,7 +172,7 @@ class RequestDispatcher:
         runtime, receipt = self._runtime, reply.receipt
         runtime.timeout_monitor.budget.deposit()
         stamp, served_by = receipt.stamp, receipt.node
-        if stamp > runtime.dispatched_stamp:
+        if stamp > runtime.dispatched_stamp and not batch.route.is_causal:
             runtime.dispatched_stamp = stamp
         if batch.proves_leader and served_by and self._cluster_map.set_leader(batch.group, served_by):
             self.on_new_leaders([batch.group])
@@ -191,7 +191,8 @@ class RequestDispatcher:
         _withdraw(batch)
         self.finish(batch)
         self._runtime.timeout_monitor.budget.deposit()
-        self._runtime.dispatched_stamp = max(self._runtime.dispatched_stamp, reply.receipt.stamp)
+        if not batch.route.is_causal:
+            self._runtime.dispatched_stamp = max(self._runtime.dispatched_stamp, reply.receipt.stamp)
 
     def finish(self, batch: RequestBatch) -> None:
         """End a batch: its futures are resolved or cancelled."""

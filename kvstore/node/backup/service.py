@@ -2,8 +2,8 @@
 
 The request router passes four requests here. Each names one partition, in its field `group`:
 
-* A *mark* asks for the replica's present log position. It also advances the node's clock beyond the instant of the
-  backup (`closes`), so that no later write gets an earlier stamp.
+* A *mark* asks for the replica's present log position. It also advances the replica's clock beyond the instant of
+  the backup (`closes`), so that no later write gets an earlier stamp.
 * A *page* asks for the rows of a range of keys.
 * A *log* request asks for the writes after a position.
 * A *restore* writes a page of records.
@@ -125,7 +125,8 @@ class BackupService:
         match request:
             case BackupMarkRequest():
                 self._clock.check(out.now.wall, Stamp(request.closes))
-                self._clock.observe(Stamp(request.closes))
+                clock = self._clock if isinstance(partition, LeaderPartition) else partition.replica.clock
+                clock.observe(Stamp(request.closes))
                 if isinstance(partition, LeaderlessPartition):
                     partition.log.retain()
                 return source.mark()

@@ -49,7 +49,7 @@ class PartitionServices(NamedTuple):
     """What the leaderless and multileader partitions of a node share."""
 
     engine: Engine
-    clock: HybridClock
+    clock_ahead_ms_max: Millis
     liveness: Liveness
     functions: MergeFunctionRegistry
     stops: OrderlyStops
@@ -70,7 +70,7 @@ class CausalPartition(EventDrivenReplica):
         """The stored row about this replica: where its log begins, whether it is recovering, and its stop mark."""
         self._me = services.liveness.identity.me
         self._engine = services.engine
-        self._clock = services.clock
+        self._clock = HybridClock(ahead_ms_max=services.clock_ahead_ms_max)
         self._wall = Millis(0)
         """The time of the replica's last step."""
         self._liveness = services.liveness

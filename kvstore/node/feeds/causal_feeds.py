@@ -18,7 +18,6 @@ import msgspec
 
 from kvstore.core.causality import Context, encode_context
 from kvstore.core.change_feed import ACTOR_KEY, ChangeBatch, encode_row, feed_gap
-from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.session_token import LOG
 from kvstore.node.causal.causal_partition import CausalPartition
@@ -96,7 +95,7 @@ class CausalFeed(ABC, Generic[P]):
     def _row(self, key: bytes, record: bytes) -> tuple[bytes, msgspec.Raw]:
         """Return the row of a change, with one value if there is a merge function."""
         if record and self._merger is not None:
-            record = self._merger.merge_for_reader(record, wall_of(Stamp(self.stamp)))
+            record = self._merger.merge_for_reader(record, self.partition.time_of(self.stamp))
         return key, encode_row((key, record))
 
     @property

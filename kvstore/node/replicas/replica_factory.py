@@ -88,7 +88,9 @@ class ReplicaFactory:
             batch_bytes=min(BATCH_BYTES, config.leaderless.exchange_bytes_per_s // 8),  # a slow link gets no bursts
         )
         self.throttle = Throttle(self._exchanges)
-        self._causal_services = PartitionServices(engine, clock, liveness, functions, OrderlyStops(liveness))
+        self._causal_services = PartitionServices(
+            engine, Millis(config.limits.clock_ahead_ms_max), liveness, functions, OrderlyStops(liveness)
+        )
         self.hedging = Hedging(config.leaderless.hedged_reads_percent, Millis(config.leaderless.retry_ms))
         self._limits = LogLimits(config.raft.log_entries_max, config.raft.log_bytes_max)
         self._archives = NodeArchives()

@@ -4,6 +4,7 @@ document.py     the fields of the status report
 report.py       builds that report from the parts below
 replicas.py     one entry for each replica
 totals.py       sums over all replicas: hints, conflicts, transactions
+future_stamps.py    keyspaces whose stamps a wrong clock has advanced
 offline_leaders.py  what offline leaders lack, and why their writes wait
 members.py      the members of the cluster, and the replicas that move
 splits.py       the split of a keyspace: how long its pause lasts, and whether it was cancelled lately

@@ -19,6 +19,7 @@ from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.status.document import BackupStatus, MergeFunctionStatus, NodeStatus, OfflineLeaderStatus, PeerStatus
+from kvstore.node.status.future_stamps import future_stamp_warnings
 from kvstore.node.status.health import Health
 from kvstore.node.status.leader_zone import leader_zone_warnings
 from kvstore.node.status.members import (
@@ -149,6 +150,7 @@ class StatusReporter:
             unlisted=listing.unlisted,
             warnings=[
                 *self.warnings,
+                *future_stamp_warnings(self._replicas, self._liveness.clocks.corrected(now).wall),
                 *offline_leader_warnings(offline_leaders),
                 *staged_keyspaces_warnings(metadata),
                 *leader_zone_warnings(self._liveness, ring),

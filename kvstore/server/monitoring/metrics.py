@@ -34,6 +34,7 @@ from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.leaderless.hedging import HedgingCounts
 from kvstore.server.monitoring.backup_metrics import backup_metrics
 from kvstore.server.monitoring.keyspace_metrics import keyspace_metrics
+from kvstore.server.monitoring.offline_metrics import offline_leader_metrics
 from kvstore.server.monitoring.split_metrics import split_metrics
 
 
@@ -460,6 +461,7 @@ class NodeCollector(Collector):
         yield from self._groups()
         yield from raft_group_metrics(node.replicas)
         yield from plan_metrics(node)
+        yield from offline_leader_metrics(node.status.offline_leaders(self._now()))
         yield from split_metrics(node.split_observer)
         yield from keyspace_metrics(node)
         yield from leaderless_metrics(node.replicas.leaderless_partitions())

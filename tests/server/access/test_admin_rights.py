@@ -228,6 +228,10 @@ async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
     assert await root.get("theirs:key") == b"secret"
 
 
+def latest_stamp(node):
+    return max(each.replica.clock.latest for each in node.replicas.multileader_partitions())
+
+
 @pytest.mark.parametrize("prefix", [b"mine:", b""])
 async def test_an_offline_leader_can_neither_stop_a_node_nor_advance_its_clock(cluster, prefix):
     user = await add_user(cluster, *may("rw", "multileader", prefix))
@@ -243,14 +247,14 @@ async def test_an_offline_leader_can_neither_stop_a_node_nor_advance_its_clock(c
         refusals.append(({"state_fetched": page}, ClockTooFarAhead))
     for message, kind in refusals:
         assert type(await refusal_of(await lead(user, prefix, message))) is kind, message
-    assert cluster.one.node.clock.latest < STAMP_MAX
+    assert latest_stamp(cluster.one.node) < STAMP_MAX
 
 
 async def test_the_writes_of_an_offline_leader_with_a_fast_clock_wait_for_their_time(cluster):
     user, node = await add_user(cluster, *may("rw", "multileader", b"mine:")), cluster.one.node
     stamp = stamp_at(cluster.one.now().wall + 300)
     stream = await lead(user, b"mine:", commit(b"mine:early", 301, stamp=stamp))
-    await until(lambda: node.clock.latest >= stamp, "the write is not applied")
+    await until(lambda: latest_stamp(node) >= stamp, "the write is not applied")
     assert wall_of(stamp) <= cluster.one.now().wall + 5
     stream.cancel()
 
@@ -260,7 +264,7 @@ async def test_an_offline_leader_cannot_use_up_the_operation_ids_of_another_user
     user = await add_user(cluster, *may("rw", "multileader", b"mine:"))
     other, group = await add_user(cluster, *may("rw", "multileader")), cluster.group_of(b"theirs:new", "multileader")
     key = next(key for n in range(99) if cluster.group_of(key := b"mine:%d" % n, "multileader") == group)
-    forged = commit(key, 302, stamp=cluster.one.node.clock.latest, client=client_id_of(other.name, 7), sequence=1)
+    forged = commit(key, 302, stamp=stamp_at(cluster.one.now().wall), client=client_id_of(other.name, 7), sequence=1)
     stream = await lead(user, b"mine:", forged)
     replica = cluster.one.node.replicas.multileader_partition(group).replica
     await until(lambda: actor_of(302) in replica.vector, "it is not applied")
