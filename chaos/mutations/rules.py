@@ -12,6 +12,7 @@ from chaos.mutations.causal import (
     split_replicas,
     tombstone_gc,
     write_attempts,
+    write_rules,
 )
 from chaos.mutations.clients import (
     client_guarantees,
@@ -79,6 +80,7 @@ RULES: dict[str, Rule] = {
         multileader_changes,
         split_replicas,
         write_attempts,
+        write_rules,
         dots_and_hints,
         tombstone_gc,
         leaderless_moves,

@@ -22,6 +22,7 @@ from chaos.simulation.checks.leaderless_final_checks import (
 from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.checks.multileader_invariants import MultileaderInvariants
 from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.checks.write_invariants import checked_decisions
 from chaos.simulation.config.leaderless_config import draw_crdt_config, draw_leaderless_config
 from chaos.simulation.config.membership_config import with_moves
 from chaos.simulation.config.merge_function_config import draw_merge_function_config
@@ -32,6 +33,7 @@ from chaos.simulation.config.run_config import (
     with_deferred_appends,
     with_device_faults,
     with_level,
+    with_pair_writers,
     with_rollbacks,
     with_sessions,
     with_suspensions,
@@ -131,7 +133,7 @@ class SimulationRun:
         report = self.report
         try:
             first_level = format_levels.FIRST_LEVEL if self.config.upgrade_ms else self.config.newest_level
-            with replaced(format_levels, "NEWEST_LEVEL", first_level):
+            with replaced(format_levels, "NEWEST_LEVEL", first_level), checked_decisions():
                 self._execute(seconds, ending)
         except Violation as violation:
             report.check, report.message = violation.check, str(violation)
@@ -225,7 +227,7 @@ def config_of(seed: int, mode: str) -> RunConfig:
         behavior = replace(config.load.behavior, repeat_per_mille=0)
         config = replace(config, load=replace(config.load, behavior=behavior))
     config = with_level(with_rollbacks(with_suspensions(with_deferred_appends(config))))
-    config = with_alterations(with_moves(with_slowness(config)))
+    config = with_alterations(with_moves(with_slowness(with_pair_writers(config))))
     if mode.startswith("split-"):
         return with_splits(config)
     return with_hash_tags(config) if mode == "tags" else config

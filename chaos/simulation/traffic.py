@@ -23,6 +23,7 @@ from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from chaos.simulation.cross_keyspace import CrossKeyspaceCommits
 from chaos.simulation.offline_leader import OfflineLeaderDriver
+from chaos.workloads.atomic_pairs import AtomicPairs
 from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import Carts, Counters
 from chaos.workloads.lock import Locks
@@ -120,13 +121,14 @@ class Traffic:
         self.repeats_requests = config.load.behavior.repeat_per_mille > 0 or "client-storm" in config.fault_kinds
         self.workloads = [kind(workload_config) for kind in workloads_of(config)]
         self._sessions, self._locks = Sessions(workload_config), Locks(workload_config)
+        self._pairs = AtomicPairs(workload_config)
         self._watches = Watches(workload_config)
         self.watcher: asyncio.Task[None] | None = None
         self._calls = {
             workload: Calls(
                 testbed.now, HistoryRecorder(), repeats_requests=self.repeats_requests, on_error=self._check_refusal
             )
-            for workload in (*self.workloads, self._sessions, self._locks, self._watches)
+            for workload in (*self.workloads, self._sessions, self._locks, self._pairs, self._watches)
         }
         self._resolved: dict[Workload, tuple[Operation, ...]] = {}
         self._retries: dict[AsyncClient, RetryLog] = {}
@@ -233,6 +235,9 @@ class Traffic:
             home = nodes[number % len(nodes)]
             client = self._client(f"s{number}", home, is_pinned=self.config.is_causal)
             self._start_work(self._sessions, f"s{number}", client, load.pause_ms)
+        for number in range(load.pair_writers):
+            client = self._client(f"p{number}", nodes[number % len(nodes)], is_pinned=number > 0)
+            self._start_work(self._pairs, f"p{number}", client, load.pause_ms)
         for number in range(load.lockers):
             client = self._client(f"l{number}", nodes[number % len(nodes)])
             self._start_work(self._locks, f"l{number}", client, load.pause_ms)
@@ -400,6 +405,10 @@ class Traffic:
     async def resume_sessions(self) -> None:
         """Let every session read again, now that the cluster is healed."""
         await self._sessions.finish(self.recording_client(self._sessions, "last reader", self.admin))
+
+    async def read_pairs(self) -> None:
+        """Read what the atomic batches have left, now that the replicas agree."""
+        await self._pairs.finish(self.recording_client(self._pairs, "last reader of pairs", self.admin))
 
     async def end_watch(self) -> None:
         """Give the watcher the time to receive all writes, now that the cluster is healed."""

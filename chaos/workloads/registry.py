@@ -1,5 +1,6 @@
 """The list of workloads, and the choice of the one that fits a name and a replication mode."""
 
+from chaos.workloads.atomic_pairs import AtomicPairs
 from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.consumer_group import ConsumerGroups
 from chaos.workloads.crdt import Carts, Counters, Sets
@@ -15,7 +16,7 @@ from chaos.workloads.workload import MODES, Workload, WorkloadConfig
 
 WORKLOADS: tuple[type[Workload], ...] = (
     Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, SloppyPuts,
-    Deletes, Edits, ConsumerGroups,
+    Deletes, Edits, AtomicPairs, ConsumerGroups,
 )  # fmt: skip
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 

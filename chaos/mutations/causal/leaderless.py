@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from chaos.mutations.patching import Rule, replace_with, return_false, return_true, wrap_with
+from chaos.mutations.patching import Rule, combine, replace_with, return_false, return_true, wrap_with
 from kvstore.core.causality import Context, Dot, Sibling, Versions, after_write
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
@@ -142,7 +142,10 @@ RULES = (
     Leaderless(
         "dots-once",
         "Every incarnation of a node uses another actor in its dots.",
-        wrap_with(LeaderlessReplica, "__init__", _reuse_actor),
+        combine(
+            wrap_with(LeaderlessReplica, "__init__", _reuse_actor),
+            replace_with(writes, "_has_unused_dots", return_false),
+        ),
     ),
     Leaderless(
         "answers-cover-what-was-seen",

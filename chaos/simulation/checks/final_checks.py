@@ -76,6 +76,8 @@ class FinalChecks:
             self._complete(self._traffic.end_watch(), "the watch")
         self._await_pending()
         self._check_sessions()
+        if self._config.load.pair_writers:
+            self._complete(self._traffic.read_pairs(), "the last read of pairs")
         self._check_disks()
         self._check_power_cut()
 

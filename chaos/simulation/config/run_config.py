@@ -144,6 +144,8 @@ class Load(RequestMix):
     """Number of additional clients with sessions."""
     watchers: int = 0
     """Number of additional clients that watch the keyspace."""
+    pair_writers: int = 0
+    """Number of additional clients that race with atomic batches."""
     lockers: int = 0
     """Number of additional clients that compete for one lock."""
 
@@ -228,6 +230,7 @@ class RunConfig:
             f"readers every {load.reader_pause_ms} ms, on "
             f"{load.keys}+{load.pairs}x2 keys, "
             f"{'an offline leader, ' * self.has_offline_leader}{load.sessions} sessions, {load.watchers} watchers, "
+            f"{f'{load.pair_writers} write pairs, ' * bool(load.pair_writers)}"
             f"{f'{load.lockers} want a lock, ' * bool(load.lockers)}"
             f"{self.transactions and f'{self.transactions} transactions, '}"
             f"{'some across keyspaces, ' * self.spans_keyspaces}"
@@ -436,6 +439,17 @@ def with_sessions(config: "RunConfig") -> "RunConfig":
         return config
     sessions = Random(f"{config.seed}/sessions").choice((0, 0, 0, 0, 2, 4))
     return replace(config, load=replace(config.load, sessions=sessions))
+
+
+def with_pair_writers(config: "RunConfig") -> "RunConfig":
+    """Add clients that race with atomic batches: always with last writer wins, otherwise in one run of four.
+
+    With a leader, the registers have pairs of their own. A batch cannot update CRDTs.
+    """
+    is_drawn = config.keyspace.conflicts == "lww" or Random(f"{config.seed}/pair writers").random() < 0.25
+    if not config.is_causal or config.keyspace.merges or not is_drawn:
+        return config
+    return replace(config, load=replace(config.load, pair_writers=3))
 
 
 def with_watchers(config: "RunConfig") -> "RunConfig":

@@ -67,3 +67,30 @@ def test_a_multileader_keyspace_refuses_another_value_from_elsewhere(line: Comma
     assert "'c' has another value" in run.err and there.counter("c").value() == 8
     there.delete("c")
     assert line("import", "-", "-k", "multileader-2", stdin=exported).code == 0 and there.counter("c").value() == 3
+
+
+@pytest.mark.detects("imports-drop-leader-dots")
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_exports_of_two_leader_keyspaces_do_not_erase_each_other(line, db, mode):
+    codes = []
+    for names in (["ann", "bob"], ["ann", "bob"], ["cy", "di"]):
+        db.delete("names")
+        db.set("names").add(*names)
+        codes.append(line("import", "-", "-k", mode, stdin=line("export", "names").out).code)
+    assert codes == [0, 0, 2]
+    assert db.keyspace(mode).set("names").value() == {"ann", "bob"}
+    db.keyspace(mode).set("names").remove("ann")
+    assert db.keyspace(mode).set("names").value() == {"bob"}
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_an_import_brings_a_deleted_value_back_once(line, db, mode):
+    space = db.keyspace(mode)
+    space.counter("visits").add(5)
+    exported = line("export", "visits", "-k", mode).out
+    for _ in range(2):
+        space.delete("visits")
+        for expected in (5, 6):
+            assert line("import", "-", "-k", mode, stdin=exported).code == 0
+            assert space.counter("visits").value() == expected
+            space.counter("visits").add(1)

@@ -8,6 +8,7 @@ import pytest
 from kvstore.core.causality import Context, encode_context
 from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.crdt import updates
+from kvstore.core.crdt.ordered_updates import LEADER
 from kvstore.core.crdt.state import State, encode, merge_states, value_of
 from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.errors import InvalidRequest, NotReady
@@ -204,3 +205,11 @@ def test_a_whole_value_is_merged_with_what_is_there_unless_it_is_forged() -> Non
     forged = encode(State({cluster.replicas[N3].actor: 1 << 40}, {}))
     refused = cluster.answers[cluster.write(N3, KEY, forged)]
     assert isinstance(refused, Refused) and isinstance(refused.error, InvalidRequest)
+
+
+def test_a_counter_that_two_coordinators_import_counts_once():
+    cluster = CrdtCluster()
+    for at in (N1, N2):
+        cluster.write(at, KEY, encode(State({LEADER: 3}, {int(Type.COUNTER): {(LEADER, 3): 100}})))
+    cluster.settle()
+    assert cluster.values() == [100] * 3

@@ -1,0 +1,69 @@
+"""Invariants of the rules that decide a write (`kvstore/replication/write_rules.py`), checked at each decision.
+
+A history shows a wrong decision only if a concurrent write meets it. These checks need no such luck. Plain puts on the
+fast paths are not seen here; tests compare those paths with the rules.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+from chaos.mutations.patching import replaced
+from chaos.simulation.checks.oracle import Violation
+from kvstore.core.causality import covers
+from kvstore.core.ids import Instant
+from kvstore.replication.leaderless import writes as leaderless_writes
+from kvstore.replication.multileader import writes as multileader_writes
+from kvstore.replication.write_rules import Decision, Proposal, Request, Writer, decide_batch
+
+CHECK: Final = "writes follow their rules"
+
+
+@contextmanager
+def checked_decisions() -> Iterator[None]:
+    """Check all decisions inside the context. Raise Violation at its end, where no node can catch it."""
+    findings: list[str] = []
+
+    def decide(writer: Writer, now: Instant, request: Request, proposals: Sequence[Proposal], *rest: Any) -> Any:
+        decisions = decide_batch(writer, now, request, proposals, *rest)
+        for rule in _broken_rules(writer, request, proposals, decisions):
+            findings.append(
+                f"{rule}: {[each.command.key for each in proposals]}, {[each.result for each in decisions]}"
+            )
+        return decisions
+
+    with replaced(leaderless_writes, "decide_batch", decide), replaced(multileader_writes, "decide_batch", decide):
+        yield
+    if findings:
+        raise Violation(CHECK, findings[0])
+
+
+def _broken_rules(
+    writer: Writer, request: Request, proposals: Sequence[Proposal], decisions: Sequence[Decision]
+) -> Iterator[str]:
+    remembered = [writer.table.outcome(request.client, each.command.sequence) is not None for each in proposals]
+    is_one_write = request.atomic and writer.settings.lww
+    counter = writer.counter
+    for proposal, decision, is_remembered in zip(proposals, decisions, remembered, strict=True):
+        if is_remembered and not decision.is_accepted:
+            yield "the retry of a write is refused"
+        if decision.write is None:
+            if decision.is_accepted and not is_remembered:
+                yield "a command is acknowledged and not written"
+            continue
+        sibling = decision.write.sibling
+        if sibling.dot != (writer.actor, counter + 1) or covers(proposal.known.context, sibling.dot):
+            yield "a write does not take the next unused dot"
+        counter = decision.write.counter
+        if all(remembered) or (is_remembered and not is_one_write):
+            yield "a remembered operation is written again"
+        is_first_attempt = not request.attempt.is_retry and not any(remembered)
+        if writer.settings.lww and is_first_attempt and decision.after.siblings != (sibling,):
+            yield "a new write loses against a value of its own replica"
+    stamps = [each.write.sibling.stamp for each in decisions if each.write is not None]
+    if request.atomic and len({each.is_accepted for each in decisions}) > 1:
+        yield "a part of an atomic batch is refused"
+    if request.atomic and len(set(stamps)) > 1:
+        yield "an atomic batch has several stamps"
+    if is_one_write and 0 < len(stamps) < len(decisions):
+        yield "a part of an atomic batch competes alone"

@@ -1,0 +1,54 @@
+"""What a scan of a majority has returned, every later read of a majority finds."""
+
+import pytest
+
+from kvstore.core.causality import decode
+from kvstore.core.errors import QuorumNotMet
+from tests.support.leaderless.cluster import LeaderlessCluster
+
+
+def with_partial_write(value):
+    cluster = LeaderlessCluster()
+    cluster.write("n1", b"k", b"old")
+    cluster.settle()
+    cluster.write("n1", b"k", value, cluster.tables["n1"].known(b"k").context)
+    cluster.drop()
+    return cluster
+
+
+@pytest.mark.detects("scans-repair")
+@pytest.mark.parametrize("value", [b"new", None])
+@pytest.mark.parametrize("coordinator", ["n1", "n2"])
+def test_a_read_after_a_scan_is_not_older(coordinator, value):
+    cluster = with_partial_write(value)
+    handle = cluster.page(coordinator)
+    cluster.settle()
+    ((_, record),) = cluster.answers[handle].records
+    assert [each.value for each in decode(record).siblings] == [value]
+    cluster.crash("n1")
+    assert cluster.settled_read("n3", b"k") == decode(record)
+
+
+def test_a_page_that_cannot_be_stored_is_refused():
+    cluster = with_partial_write(b"new")
+    cluster.crash("n3")
+    cluster.misses = "n2"
+    handle = cluster.page("n1")
+    cluster.settle()
+    assert handle in cluster.replicas["n1"].handles()
+    cluster.crash("n2")
+    assert isinstance(cluster.answers[handle].error, QuorumNotMet)
+    assert not cluster.replicas["n1"].pages
+
+
+def test_equal_pages_wait_for_the_disk_of_the_coordinator_and_send_nothing():
+    cluster = LeaderlessCluster()
+    cluster.write("n1", b"k", b"v")
+    handle = cluster.page("n1")
+    while cluster.in_flight:
+        cluster.deliver()
+        cluster.sync("n2")
+    assert handle not in cluster.answers
+    cluster.sync("n1")
+    assert len(cluster.answers[handle].records) == 1
+    assert not cluster.in_flight
