@@ -13,6 +13,7 @@ arguments.
 """
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from kvstore.core.text_format import escaped
@@ -53,11 +54,15 @@ def word_of(data: bytes, quoted: bool = False) -> Word:
 
 
 class IncompleteInput(Exception):
-    """The line needs a continuation line to close a quote, bracket or block. `missing` describes what closes it."""
+    """The line needs a continuation line to close a quote, bracket or block. `missing` describes what closes it.
 
-    def __init__(self, waiting_for: str) -> None:
+    `openers` are the marks that are still open, the outermost first.
+    """
+
+    def __init__(self, waiting_for: str, openers: list[str]) -> None:
         super().__init__(f"the line ends before {waiting_for}")
         self.missing = waiting_for
+        self.openers = openers
 
 
 class QuotingError(ValueError):
@@ -112,28 +117,28 @@ class _Scanner:
         inside = self.text[start + 1 : end]
         return unescape(inside) if quote == '"' else inside
 
-    def _closing_quote(self, quote: str, at: int) -> int:
+    def _closing_quote(self, quote: str, at: int, brackets: Sequence[str] = ()) -> int:
         while at < len(self.text):
             if self.text[at] == quote:
                 return at
             at += 2 if quote == '"' and self.text[at] == "\\" else 1
-        raise IncompleteInput(f"the closing {quote}")
+        raise IncompleteInput(f"the closing {quote}", [*brackets, quote])
 
     def _skip_brackets(self) -> None:
         """Skip a balanced {…} or […]. Strings inside follow JSON's rules, so brackets in them do not count."""
-        expected: list[str] = []
+        opened: list[str] = []
         while self.at < len(self.text):
             char = self.text[self.at]
             if char == '"':
-                self.at = self._closing_quote('"', self.at + 1)
+                self.at = self._closing_quote('"', self.at + 1, opened)
             elif char in _CLOSERS:
-                expected.append(_CLOSERS[char])
-            elif char == expected[-1]:
-                expected.pop()
+                opened.append(char)
+            elif char == _CLOSERS[opened[-1]]:
+                opened.pop()
             self.at += 1
-            if not expected:
+            if not opened:
                 return
-        raise IncompleteInput(f"the closing {expected[-1]}")
+        raise IncompleteInput(f"the closing {_CLOSERS[opened[-1]]}", opened)
 
 
 def lines_of(text: str) -> list[str]:
@@ -161,6 +166,26 @@ def split(text: str) -> Line:
     return line
 
 
+class Continuation:
+    """Finds the last line of a command. Only the open marks of earlier lines are kept, so each line is read once."""
+
+    def __init__(self) -> None:
+        self._openers: list[str] = []
+
+    def ends_with(self, line: str) -> bool:
+        """Add a line, and return whether the command is complete. The next line then begins another one."""
+        reach = len(line) + 1  # more marks than the line can close
+        try:
+            split("".join(self._openers[-reach:]) + "\n" + line)
+        except IncompleteInput as incomplete:
+            self._openers[-reach:] = incomplete.openers
+            return False
+        except QuotingError:
+            pass  # running the command reports it
+        self._openers = []
+        return True
+
+
 def _ends_line(text: str, at: int) -> bool:
     return not text[at:].partition("\n")[0].strip()
 
@@ -174,7 +199,7 @@ def _block(text: str, block: re.Match[str]) -> Word:
     lines = below.split("\n")
     end = next((number for number, line in enumerate(lines) if line.rstrip(BLANKS) == block[1]), None)
     if not newline or end is None:
-        raise IncompleteInput(f"a line with {block[1]} alone")
+        raise IncompleteInput(f"a line with {block[1]} alone", [block[0]])
     if any(line.strip() for line in lines[end + 1 :]):
         raise QuotingError(f"no text may follow the line {block[1]}")
     return Word("\n".join(lines[:end]), quoted=True)

@@ -23,6 +23,7 @@ from kvstore.cli.lexer import (
     BYTE_ORDER_MARK,
     ENCODING,
     ERRORS,
+    Continuation,
     IncompleteInput,
     QuotingError,
     Word,
@@ -90,15 +91,7 @@ class Shell:
 
     def is_complete(self, text: str) -> bool:
         """Return whether the text can be run. False while a quote, bracket or block is open."""
-        if self._is_backslash(text):
-            return True
-        try:
-            split(text)
-        except IncompleteInput:
-            return False
-        except QuotingError:
-            return True  # running it reports the error
-        return True
+        return self._is_backslash(text) or Continuation().ends_with(text)
 
     def run(self, text: str) -> int:
         """Run one complete line. Errors are printed, not raised. Return its exit code."""
@@ -369,7 +362,7 @@ def finish(shell: Shell, code: int) -> int:
 
 def _run(shell: Shell, lines: Iterable[str]) -> int:
     before, shell.last_error = shell.last_error, 0
-    for command in complete_commands(shell, lines):
+    for command in complete_commands(lines):
         code, tx = shell.run(command), shell.transaction
         if code not in CONTINUE_CODES and tx is not None and tx.is_open:
             tx.rollback()  # a script does not react to errors, and a transaction must not be committed in part
@@ -383,18 +376,19 @@ def _run(shell: Shell, lines: Iterable[str]) -> int:
     return code
 
 
-def complete_commands(shell: Shell, lines: Iterable[str]) -> Iterator[str]:
+def complete_commands(lines: Iterable[str]) -> Iterator[str]:
     """Join lines until all quotes, brackets and blocks are closed. Unclosed text at the end is returned and fails when
     run.
 
     A byte-order mark at the start is skipped.
     """
     begun: list[str] = []
+    continuation = Continuation()
     for number, line in enumerate(lines):
         begun.append(line if number else line.removeprefix(BYTE_ORDER_MARK))
-        text = "\n".join(begun)
-        if begun[0].lstrip().startswith("#") or shell.is_complete(text):
-            yield text
+        is_single_line = len(begun) == 1 and begun[0].lstrip().startswith(("#", "\\"))
+        if is_single_line or continuation.ends_with(begun[-1]):
+            yield "\n".join(begun)
             begun = []
     if begun:
         yield "\n".join(begun)

@@ -466,7 +466,7 @@ def bindings(shell: Shell) -> KeyBindings:
     keys = KeyBindings()
 
     def is_open() -> bool:
-        return not shell.is_complete(_commands(shell, get_app().current_buffer.text)[-1])
+        return not shell.is_complete(_commands(get_app().current_buffer.text)[-1])
 
     def is_menu_open() -> bool:
         state = get_app().current_buffer.complete_state
@@ -474,13 +474,13 @@ def bindings(shell: Shell) -> KeyBindings:
 
     @keys.add("enter", filter=~Condition(is_open) & ~Condition(is_menu_open))
     def run(event: KeyPressEvent) -> None:
-        _accept(shell, event.current_buffer, _commands(shell, event.current_buffer.text))
+        _accept(shell, event.current_buffer, _commands(event.current_buffer.text))
 
     @keys.add(Keys.BracketedPaste, filter=has_focus(DEFAULT_BUFFER))
     def paste(event: KeyPressEvent) -> None:
         buffer = event.current_buffer
         buffer.insert_text(event.data.replace("\r\n", "\n").replace("\r", "\n"))
-        *commands, begun = _commands(shell, buffer.text)
+        *commands, begun = _commands(buffer.text)
         if any(map(str.strip, commands)):
             shell.unfinished_line = begun
             _accept(shell, buffer, commands)
@@ -492,9 +492,9 @@ def bindings(shell: Shell) -> KeyBindings:
     return keys
 
 
-def _commands(shell: Shell, text: str) -> list[str]:
+def _commands(text: str) -> list[str]:
     """Return the commands of a text; each may have several lines. The last one may be empty or incomplete."""
-    return list(complete_commands(shell, text.split("\n")))
+    return list(complete_commands(text.split("\n")))
 
 
 def _accept(shell: Shell, buffer: Buffer, commands: list[str]) -> None:

@@ -99,7 +99,7 @@ def txn(context: Context, parsed: Parsed) -> CliResult:
     shell = Shell(context, timing=False, reads_stdin=file == "-", transaction=tx, is_single_transaction=True)
     shell.transaction_acks = context.settings.acks
     try:
-        for command in complete_commands(shell, lines_of(text)):
+        for command in complete_commands(lines_of(text)):
             code = shell.run(command)
             if code not in CONTINUE_CODES:
                 tx.rollback()
