@@ -3,7 +3,9 @@
 A scan in a transaction includes its own writes, and records the ranges that the commit must validate.
 """
 
+from bisect import bisect_left, insort
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.client.crdt_rows import updated_value
@@ -18,7 +20,6 @@ from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.errors import HistoryGone, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import REQUEST_BYTES_MAX
-from kvstore.core.ranges import is_within
 from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, PrepareRequest, RangeCheck, digest_of
 from kvstore.v1 import kv_pb2 as pb
 
@@ -41,13 +42,15 @@ class Remaining(NamedTuple):
 class ReadWriteSet:
     """Collects the reads that must still be valid at the commit, and the writes."""
 
-    __slots__ = ("checks", "operations", "ranges", "refusal", "size", "writes")
+    __slots__ = ("_sorted_keys", "checks", "operations", "ranges", "refusal", "size", "writes")
 
     def __init__(self) -> None:
         self.checks: dict[RoutedKey, int] = {}
         """The stamp that each key had when it was read; 0: it did not exist."""
         self.ranges: list[tuple[Route, GroupId, RangeCheck]] = []
         self.writes: dict[RoutedKey, Command] = {}
+        self._sorted_keys: dict[Route, list[bytes]] = {}
+        """The keys that were written before the last scan."""
         self.operations = 0
         self.size = 0
         """Approximate size in bytes."""
@@ -97,6 +100,21 @@ class ReadWriteSet:
         else:
             current = StoredValue(0, before.value) if before.is_put else None
             self.write(route, Command(0, Kind.PUT, key, updated_value(key, current, data)))
+
+    def writes_in(self, route: Route, what: Range) -> list[Command]:
+        """Return the commands that can affect the result of a scan, in the order of their keys."""
+        unsorted = len(self.writes) - sum(map(len, self._sorted_keys.values()))
+        for its_route, key in islice(reversed(self.writes), unsorted):
+            insort(self._sorted_keys.setdefault(its_route, []), key)
+        keys = self._sorted_keys.get(route, [])
+        commands = []
+        values = 0
+        for at in range(bisect_left(keys, what.start), bisect_left(keys, what.end) if what.end else len(keys)):
+            commands.append(command := self.writes[route, keys[at]])
+            values += command.kind != Kind.DELETE
+            if what.limit and values == what.limit:
+                break
+        return commands
 
     def _grow(self, operations: int, size: int) -> None:
         if self.operations + operations > OPERATIONS_MAX:
@@ -209,7 +227,7 @@ class TransactionScan(ScanCursor):
 
     def __init__(self, attempt: "Attempt", route: Route, what: Range, until: Callable[[], float], as_of: int) -> None:
         self.attempt, self.route, self._as_of = attempt, route, as_of
-        self._own_writes = sorted(self._own_writes_in(route, what), key=lambda command: command.key)
+        self._own_writes = attempt.read_write_set.writes_in(route, what)
         hidden = sum(command.kind == Kind.DELETE for command in self._own_writes)
         extended = Range(what.start, what.end, what.limit and what.limit + hidden, what.keys_only)
 
@@ -219,10 +237,6 @@ class TransactionScan(ScanCursor):
         super().__init__(attempt.runtime, find_route, extended, Options(), until)
         self._limit = what.limit or None
         """Number of keys still to return; None: no limit."""
-
-    def _own_writes_in(self, route: Route, what: Range) -> list[Command]:
-        own = (command for (its, _), command in self.attempt.read_write_set.writes.items() if its is route)
-        return [each for each in own if is_within(each.key, what.start, what.end)]
 
     def _pages(self, group: GroupId) -> PartitionPages:
         return TrackedPages(self, group) if self.attempt.is_serializable else super()._pages(group)
