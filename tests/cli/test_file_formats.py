@@ -14,7 +14,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvstore.cli.context import CommandRefused
-from kvstore.cli.file_formats import json_pairs
+from kvstore.cli.file_formats import json_scanner
 from kvstore.cli.file_formats.pairs import BadLine, Note, Pair, ReadOptions
 from kvstore.cli.file_formats.reading import read_pairs
 from kvstore.cli.verbs.export_keys import Row, write_rows
@@ -216,7 +216,7 @@ EXPECTED = [("a", "1]"), ("b", '{"eur":19.90}'), ("c", '"{')]
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_json_of_any_layout(text: str, encoding: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert pairs(text.encode(encoding)) == EXPECTED
-    monkeypatch.setattr(json_pairs, "CHUNK_BYTES", 3)  # documents are split between reads
+    monkeypatch.setattr(json_scanner, "CHUNK_BYTES", 3)  # documents are split between reads
     assert pairs(text.encode(encoding)) == EXPECTED
 
 
@@ -363,7 +363,7 @@ def test_a_ttl_with_a_separator_is_refused_by_its_value() -> None:
         (bad,) = read(f'key;value;ttl\na;1;"{ttl}"\n'.encode())
         assert isinstance(bad, BadLine) and (bad.reason[:28], bad.detail) == (
             "ttl may have a fraction or a",
-            f"got {ttl}",
+            f"got {ttl}; if it is no expiry, add --no-expiry",
         )
     bad, endless = read(b"key,value,ttl\na,1,inf\nb,1,1e300\n")
     assert (

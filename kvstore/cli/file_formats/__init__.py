@@ -4,6 +4,8 @@ pairs.py           what all readers yield: keys with values and expiry, lines th
 reading.py         detects the format of a file by its name and content, and chooses the reader
 streams.py         decompresses a file and converts its encoding to UTF-8
 json_pairs.py      reads JSON of any layout, also the exports of redis-dump, etcd, Consul, MongoDB and DynamoDB
+json_scanner.py    splits a stream into JSON values
+json_wrappers.py   recognises objects around a list of documents, and answers with further pages
 csv_pairs.py       reads CSV, TSV and the output of `redis-cli --csv`
 sqlite_pairs.py    reads SQLite databases and their SQL
 parquet.py         reads and writes Parquet

@@ -19,7 +19,7 @@ import msgspec
 
 from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats.pairs import (
-    EXPIRY_NAMES,
+    RECORD_ERRORS,
     REFUSED,
     BadLine,
     Entries,
@@ -176,7 +176,8 @@ def _with_header(table: _Rows, options: ReadOptions) -> CsvLayout | None:
         if any(len(cells) > max(key, value or 0) and cells[key] and cells[value or 0] for cells in above):
             return None  # there is data above, so this is data, too
         below = [cells for _, cells in table.rows[number + 1 :]]
-        return _described(CsvLayout(table.separator, line, tuple(names), key, value, quote=quote), len(above), below)
+        layout = CsvLayout(table.separator, line, tuple(names), key, value, quote=quote)
+        return _described(layout, len(above), below, options)
     return None
 
 
@@ -185,12 +186,12 @@ def _column(names: list[str], chosen: str | None, usual: str) -> int | None:
     return names.index(wanted) if names.count(wanted) == 1 else None
 
 
-def _described(layout: CsvLayout, above: int, below: list[list[str]]) -> CsvLayout:
+def _described(layout: CsvLayout, above: int, below: list[list[str]], options: ReadOptions) -> CsvLayout:
     """Return the layout with its other known columns, and notes about what is left out: rows above the header, and
     columns that have a name or cells.
     """
     lower, used = [name.lower() for name in layout.names], {layout.key, layout.value}
-    expires = next((at for at, name in enumerate(lower) if name in EXPIRY_NAMES and at not in used), None)
+    expires = next((at for at, name in enumerate(lower) if name in options.expiry_names and at not in used), None)
     keyspace = next((at for at, name in enumerate(lower) if name == "keyspace" and at not in used), None)
     notes = [f"{format_count(above, 'row')} above the header left out"] if above else []
     omitted = [
@@ -342,6 +343,7 @@ def _row_reader(layout: CsvLayout, options: ReadOptions) -> Callable[[int, list[
     """Return the function that converts a row to a pair."""
     width, needed = len(layout.names) or 2, max(layout.key, layout.value or 0) + 1
     is_plain_tsv = layout.separator == "\t" and not layout.names
+    source = "" if layout.expires is None else f"the column {layout.names[layout.expires]}"
 
     def pair_of(number: int, row: list[str]) -> Pair | BadLine:
         if not needed <= len(row) <= max(width, needed):
@@ -358,10 +360,10 @@ def _row_reader(layout: CsvLayout, options: ReadOptions) -> Callable[[int, list[
             if layout.expires is not None and layout.expires < len(row):
                 expires = expiry_from(layout.names[layout.expires].lower(), row[layout.expires])
             keyspace = row[layout.keyspace] if layout.keyspace is not None and layout.keyspace < len(row) else ""
-            return Pair(number, name, bytes_from_csv(value), expires, keyspace=keyspace)
+            return Pair(number, name, bytes_from_csv(value), expires, keyspace=keyspace, expiry_source=source)
         except UnicodeEncodeError:
             return not_utf8(number, layout.separator.join(row).encode("utf-8", "surrogateescape"))
-        except ValueError as error:
+        except RECORD_ERRORS as error:
             if "base64" in str(error).lower():
                 return BadLine(number, "invalid base64", str(error))
             return BadLine.from_error(number, error)

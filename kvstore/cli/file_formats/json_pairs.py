@@ -15,13 +15,13 @@ etcd        {"key": "Zm9v", "create_revision": 2, "mod_revision": 2, "version": 
 Consul      {"key": "foo", "flags": 0, "value": "YmFy"}, the value in base64; the HTTP API begins names with capitals
 Redis       {"db": 0, "key": "foo", "ttl": -1, "type": "string", "value": "bar", "size": 3}, from redis-dump
 MongoDB     {"_id": {"$oid": "65…"}, "name": "Ada"}: the key is the _id, the value the whole document
+CouchDB     {"id": "a", "key": "a", "value": {"rev": "1-…"}, "doc": {"_id": "a", …}}: the doc, as for MongoDB
 DynamoDB    {"Item": {"key": {"S": "foo"}, "value": {"N": "1"}}}, or the object in Item alone
 """
 
 import base64
 import binascii
 import re
-from codecs import BOM_UTF8
 from collections import Counter
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass, replace
@@ -30,8 +30,16 @@ from typing import Any, BinaryIO
 import msgspec
 
 from kvstore.cli.context import CommandRefused
+from kvstore.cli.file_formats.json_scanner import DOCUMENT_BYTES_MAX, REMARKS, Scanner
+from kvstore.cli.file_formats.json_wrappers import (
+    Outline,
+    known_list,
+    missing_pages,
+    outline_of,
+    refuse_unknown_wrapper,
+)
 from kvstore.cli.file_formats.pairs import (
-    EXPIRY_NAMES,
+    RECORD_ERRORS,
     REFUSED,
     BadLine,
     Entries,
@@ -42,31 +50,16 @@ from kvstore.cli.file_formats.pairs import (
     not_utf8,
     quoted_names,
 )
-from kvstore.cli.file_formats.streams import CHUNK_BYTES, HEAD_BYTES, prepended
+from kvstore.cli.file_formats.streams import HEAD_BYTES, prepended
 from kvstore.cli.formats import bytes_from, format_count, iso_time
 
 # ── splitting text into documents ─────────────────────────────────────────────────────────────────────────────────────
 
-DOCUMENT_BYTES_MAX = 64 << 20
-"""Maximum length of a document in bytes. A longer one means that the file has another format."""
 FIRST_LINE_BYTES_MAX = 2 << 20
 """So far the reader looks ahead, to tell one object with a field per key from the first of many lines."""
 
-_TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+("?)|([\[{])|[\]}]', re.DOTALL)
-"""A string, with its closing quotation mark unless the text ends inside it; or a bracket."""
-_FLAT_OBJECT = re.compile(rb'\{(?:[^"{}\[\]]++|"(?:[^"\\]++|\\.)*+")*+\}', re.DOTALL)
-"""An object without others inside: the usual case, found in one step."""
-_SCALAR = re.compile(rb'[^\s,:\[\]{}"]+')
 _NOT_A_NUMBER = re.compile(rb"[\s:,\[]-?(?:NaN|Infinity)\b")
-_SPACE = re.compile(rb"[\s,]*")
-REMARKS = (b"//", b"#", b"```")
-"""Comments between JSON lines, and the fence around text that was copied from Markdown."""
-_LISTS = re.compile(rb'\s*\{\s*(?:"header"\s*:\s*\{[^{}]*\}\s*,\s*)?"(?:kvs|Items)"\s*:\s*(?=\[)')
-"""The beginning of an object that contains a list of documents: etcd's and DynamoDB's answers."""
-_LIST_NAMES = (b'"kvs"', b'"Items"')
 _NEXT_LINE = re.compile(rb"(?:\s|(?:%b)[^\n]*\n)*+\{" % b"|".join(map(re.escape, REMARKS)))
-_LINE_END = re.compile(rb"[\r\n]")
-_COLON = re.compile(rb"\s*:")
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,96 +71,6 @@ class JsonDocument:
     name: str | None = None
 
 
-class Scanner:
-    """Reads JSON values one by one from a stream."""
-
-    def __init__(self, stream: BinaryIO) -> None:
-        self._stream, self._text, self._at = stream, b"", 0
-        self.line = 1
-
-    def next_byte(self) -> bytes:
-        """Skip spaces and commas. Return the next byte without consuming it; empty at the end."""
-        while True:
-            space = _SPACE.match(self._text, self._at)
-            assert space is not None, "it matches nothing, too"
-            self._advance(space.end())
-            if self._at < len(self._text):
-                return self._text[self._at : self._at + 1]
-            if not self._more():
-                return b""
-
-    def skip(self, count: int) -> None:
-        self._advance(self._at + count)
-
-    def skip_remarks(self) -> bytes:
-        """Skip comments and byte order marks, too. Return the next byte without consuming it; empty at the end."""
-        while first := self.next_byte():
-            while len(self._text) - self._at < len(BOM_UTF8) and self._more():
-                pass
-            if self._text.startswith(BOM_UTF8, self._at):
-                self.skip(len(BOM_UTF8))
-            elif self._text.startswith(REMARKS, self._at):
-                self.skip_line()
-            else:
-                break
-        return first
-
-    def skip_line(self) -> None:
-        while (end := _LINE_END.search(self._text, self._at)) is None:
-            self._at = len(self._text)
-            if not self._more():
-                return
-        self._advance(end.end())
-
-    def skip_all(self) -> None:
-        """Read to the end of the stream."""
-        self._at = len(self._text)
-        while self._more():
-            self._at = len(self._text)
-
-    def value(self) -> bytes:
-        """Return the text of the next value. Raises EOFError if the file ends before it does."""
-        if self.next_byte() not in (b'"', b"{", b"["):
-            return self._scalar()
-        if flat := _FLAT_OBJECT.match(self._text, self._at):
-            return self._take(flat.end() - self._at)
-        depth, length = 0, 0
-        while True:
-            for token in _TOKEN.finditer(self._text, self._at + length):
-                if token[0][:1] == b'"':
-                    if not token[1]:
-                        break
-                else:
-                    depth += 1 if token[2] else -1
-                length = token.end() - self._at
-                if depth <= 0:
-                    return self._take(length)
-            if len(self._text) - self._at > DOCUMENT_BYTES_MAX or not self._more():
-                raise EOFError
-
-    def _scalar(self) -> bytes:
-        while True:
-            scalar = _SCALAR.match(self._text, self._at)
-            if scalar is None:
-                return self._take(1)
-            if scalar.end() < len(self._text) or not self._more():
-                return self._take(scalar.end() - self._at)
-
-    def _take(self, length: int) -> bytes:
-        text = self._text[self._at : self._at + length]
-        self.skip(length)
-        return text
-
-    def _advance(self, at: int) -> None:
-        self.line += self._text.count(b"\n", self._at, at)
-        self._at = at
-
-    def _more(self) -> bool:
-        chunk = self._stream.read(max(CHUNK_BYTES, len(self._text) - self._at))
-        self._text, self._at = self._text[self._at :] + chunk, 0
-        return bool(chunk)
-
-
 class _Decoder:
     """Decodes documents. A number with a fraction keeps its text: 19.90 does not become 19.9."""
 
@@ -177,6 +80,8 @@ class _Decoder:
     def document(self, line: int, text: bytes, name: str | None = None) -> JsonDocument | BadLine:
         try:
             return JsonDocument(line, self._decode(text), name)
+        except RecursionError as error:
+            return BadLine.from_error(line, error)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             try:
                 text.decode()
@@ -189,22 +94,31 @@ class _Decoder:
             return BadLine(line, "not JSON", str(error))
 
 
-def documents(head: bytes, stream: BinaryIO, names: frozenset[str]) -> Iterator[JsonDocument | BadLine]:
-    """Yield the documents of a stream that begins with `head`.
+def documents(
+    head: bytes, stream: BinaryIO, names: frozenset[str], records: str | None = None
+) -> Iterator[JsonDocument | BadLine | Note]:
+    """Yield the documents of a stream that begins with `head`. Raises CommandRefused if its layout is ambiguous.
 
     `names` are fields that only documents have, in lower case. A single object without any of them has one field per
-    key.
+    key. `records` is that of `ReadOptions`.
     """
     decoder = _Decoder()
     first = head.lstrip()[:1]
-    if first == b"{" and _LISTS.match(head):
-        yield from _answers(Scanner(stream), decoder)
-    elif first == b"{" and _has_field_per_key(head, names):
+    if records and first != b"{":
+        raise CommandRefused("--records needs a file that begins with an object", "leave it out", exit_code=REFUSED)
+    outline = outline_of(head if first == b"{" else b"")
+    is_document = not names.isdisjoint(map(str.lower, outline.names))
+    if records == ".":
+        yield from _fields(Scanner(stream), decoder)
+    elif path := records or known_list(head, outline):
+        yield from _Answers(Scanner(stream), decoder, path)
+    elif outline.names and not is_document and _may_be_single(head, outline):
         line, following = stream.readline(FIRST_LINE_BYTES_MAX), stream.read(HEAD_BYTES)
         stream = prepended(line + following, stream)
         if line.rstrip().endswith(b"}") and _NEXT_LINE.match(following):  # the first document exceeds the head
             yield from _lines(stream, decoder)
         else:
+            refuse_unknown_wrapper(outline)
             yield from _fields(Scanner(stream), decoder)
     elif first == b"[" or (first == b"{" and not _has_document_per_line(head, decoder)):
         yield from _values(Scanner(stream), decoder)
@@ -216,20 +130,9 @@ def _has_document_per_line(head: bytes, decoder: _Decoder) -> bool:
     return any(line[:1] == b"{" and isinstance(decoder.document(0, line), JsonDocument) for line in head.split(b"\n"))
 
 
-def _has_field_per_key(head: bytes, names: frozenset[str]) -> bool:
-    """Return whether a file has a single object, without a field that only documents have."""
-    depth, found = 0, set[str]()
-    for token in _TOKEN.finditer(head):
-        if token[0][:1] == b'"':
-            if depth == 1 and _COLON.match(head, token.end()):
-                found.add(token[0][1:-1].decode("utf-8", "replace").lower())
-            continue
-        depth += 1 if token[2] else -1
-        if depth == 0:
-            if len(head) == HEAD_BYTES or head[token.end() :].strip():
-                return False
-            break
-    return bool(found) and names.isdisjoint(found)
+def _may_be_single(head: bytes, outline: Outline) -> bool:
+    """Return whether the first object of a file fills its head."""
+    return outline.length == len(head) or (len(head) < HEAD_BYTES and not head[outline.length :].strip())
 
 
 def _lines(stream: BinaryIO, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
@@ -253,45 +156,79 @@ def _values(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadL
             yield _next_document(scanner, decoder)
 
 
-def _elements(scanner: Scanner, decoder: _Decoder) -> Generator[JsonDocument | BadLine, None, bool]:
-    """Yield the elements of an array. Return whether it is closed."""
+def _elements(scanner: Scanner, decoder: _Decoder) -> Generator[JsonDocument | BadLine, None, int | None]:
+    """Yield the elements of an array. Return their number, or None if it is not closed."""
     scanner.next_byte()
     scanner.skip(1)
+    count = 0
     while first := scanner.next_byte():
         if first == b"]":
             scanner.skip(1)
-            return True
+            return count
         yield _next_document(scanner, decoder)
+        count += 1
     yield BadLine(scanner.line, "the array is not closed: the file is cut short")
-    return False
+    return None
 
 
-def _answers(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
-    """Yield the elements of the lists in answers of etcd or DynamoDB, which follow each other."""
-    while first := scanner.skip_remarks():
-        if first != b"{":
-            yield BadLine(scanner.line, "not JSON", "expected the next answer")
-            scanner.skip_line()
-            continue
-        line, names = scanner.line, set()
+class _Answers:
+    """Yields the elements of the list at one path, in objects that follow each other."""
+
+    def __init__(self, scanner: Scanner, decoder: _Decoder, path: str) -> None:
+        self._scanner = scanner
+        self._decoder = decoder
+        self._path = path
+        self._count = 0
+        self._has_list = False
+        self._others: dict[str, bytes] = {}
+        """The beginning of each other field of the present object."""
+
+    def __iter__(self) -> Iterator[JsonDocument | BadLine | Note]:
+        scanner = self._scanner
+        while first := scanner.skip_remarks():
+            line = scanner.line
+            if first != b"{":
+                yield BadLine(line, "not JSON", "expected the next answer")
+                scanner.skip_line()
+                continue
+            self._has_list = False
+            self._others = {}
+            try:
+                if not (yield from self._object(self._path)):
+                    return
+            except EOFError:
+                yield BadLine(line, "the object is not closed: the file is cut short")
+                return
+            is_empty_answer = self._path == "kvs" and "header" in self._others  # etcd leaves out an empty list
+            if not self._has_list and not is_empty_answer:
+                yield BadLine(line, f"this object has no list of items in a field {self._path}")
+        if reason := missing_pages(self._others, self._count):
+            yield Note(f"warning: the export is incomplete: {reason}. Import the other pages, too")
+
+    def _object(self, path: str) -> Generator[JsonDocument | BadLine, None, bool]:
+        """Return False if the file ends inside the list. Raises EOFError if it ends elsewhere."""
+        scanner = self._scanner
         scanner.skip(1)
-        try:
-            while (first := scanner.next_byte()) not in (b"", b"}"):
-                names.add(name := scanner.value())
-                scanner.skip(scanner.next_byte() == b":")
-                if name in _LIST_NAMES and scanner.next_byte() == b"[":
-                    if not (yield from _elements(scanner, decoder)):
-                        return
-                elif scanner.next_byte():
-                    scanner.value()
-        except EOFError:
-            first = b""
-        if not first:
-            yield BadLine(line, "the object is not closed: the file is cut short")
-            return
+        while scanner.next_byte() != b"}":
+            name = self._value()[1:-1].decode("utf-8", "replace")
+            scanner.skip(scanner.next_byte() == b":")
+            if name == path and scanner.next_byte() == b"[":
+                if (count := (yield from _elements(scanner, self._decoder))) is None:
+                    return False
+                self._has_list = True
+                self._count += count
+            elif path.startswith(f"{name}.") and scanner.next_byte() == b"{":
+                if not (yield from self._object(path.removeprefix(f"{name}."))):
+                    return False
+            else:
+                self._others[name] = self._value()[:20]
         scanner.skip(1)
-        if names.isdisjoint({*_LIST_NAMES, b'"header"'}):
-            yield BadLine(line, "this object has no list of items, unlike the first one")
+        return True
+
+    def _value(self) -> bytes:
+        if not self._scanner.next_byte():
+            raise EOFError
+        return self._scanner.value()
 
 
 def _fields(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
@@ -331,7 +268,18 @@ _NAMES_OF_OTHER_STORES = frozenset({"_id", "item", "create_revision", "flags"})
 _MONGODB_TEXTS = ("$oid", "$numberDecimal", "$uuid", "$symbol")
 _MONGODB_NUMBERS = ("$numberLong", "$numberInt", "$numberDouble")
 _NOT_IN_JSON = ("NaN", "Infinity", "-Infinity")
+_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 _DYNAMODB_TYPES = frozenset(("S", "N", "B", "BOOL", "NULL", "M", "L", "SS", "NS", "BS"))
+
+
+def _unwrapped(document: Any) -> Any:
+    """Return the document in a row of CouchDB or a batch of DynamoDB, and others as they are. Raises ValueError."""
+    match document:
+        case {"id": _, "key": _, "value": _, "doc": {"_id": _} as inner} | {"PutRequest": {"Item": _} as inner}:
+            return inner
+        case {"id": name, "key": key, "value": {"rev": _, **others}} if name == key and others.keys() <= {"deleted"}:
+            raise ValueError("the row of CouchDB has no document: export with _all_docs?include_docs=true")
+    return document
 
 
 def convert_export(fields: dict[str, Any]) -> tuple[dict[str, Any], str] | None:
@@ -349,7 +297,8 @@ def convert_export(fields: dict[str, Any]) -> tuple[dict[str, Any], str] | None:
     if "_id" in fields:
         document = plain_json(fields)
         key = document["_id"]
-        return {"key": key if isinstance(key, str) else _text(key), "value": document}, "document of MongoDB"
+        store = "CouchDB" if "_rev" in fields else "MongoDB"
+        return {"key": key if isinstance(key, str) else _text(key), "value": document}, f"document of {store}"
     return (plain_json(fields), "item of DynamoDB") if is_dynamodb_item(fields) else None
 
 
@@ -373,6 +322,14 @@ def _text(value: Any) -> str:
     return msgspec.json.encode(value).decode()
 
 
+def _number(given: Any) -> msgspec.Raw:
+    """Return a typed number with its own digits. Raises ValueError."""
+    text = given if isinstance(given, str) else _text(given)
+    if not _NUMBER.fullmatch(text):
+        raise ValueError(f"a typed number is not a number of JSON\ngot {text[:60]!r}")
+    return msgspec.Raw(text.encode())
+
+
 def _from_mongodb(value: Any) -> Any:
     """Return a value of MongoDB's Extended JSON as plain JSON."""
     if isinstance(value, list):
@@ -384,7 +341,7 @@ def _from_mongodb(value: Any) -> Any:
         if kind in _MONGODB_TEXTS:
             return inner
         if kind in _MONGODB_NUMBERS:
-            return inner if inner in _NOT_IN_JSON else msgspec.Raw(str(inner).encode())
+            return inner if inner in _NOT_IN_JSON else _number(inner)
         if kind == "$date":
             return _time(inner)
     return {name: _from_mongodb(inner) for name, inner in value.items()}
@@ -417,9 +374,9 @@ def _from_dynamodb(value: dict[str, Any]) -> Any:
     ((kind, inner),) = value.items()
     match kind:
         case "N":
-            return msgspec.Raw(inner.encode())
+            return _number(inner)
         case "NS":
-            return [msgspec.Raw(one.encode()) for one in inner]
+            return [_number(one) for one in inner]
         case "B":
             return {"b64": inner}
         case "NULL":
@@ -443,20 +400,20 @@ def read_json(head: bytes, stream: BinaryIO, options: ReadOptions) -> Entries:
     reader = _DocumentReader(options)
     chosen = {name.lower() for name in (options.key_column, options.value_column) if name}
     has_fields = False
-    for document in documents(head, stream, NAMES | _NAMES_OF_OTHER_STORES | chosen):
-        if isinstance(document, BadLine):
+    for document in documents(head, stream, NAMES | _NAMES_OF_OTHER_STORES | chosen, options.records):
+        if isinstance(document, BadLine | Note):
             yield document
             continue
         if document.name is not None and not has_fields:
             if chosen:
                 what = f"the file is one object without a field {quoted_names(sorted(chosen))}; nothing was written"
-                remedy = "leave the option out to take each field as a key, or extract the documents, as with jq '.[]'"
+                remedy = "leave the option out to take each field as a key, or name a list of documents with --records"
                 raise CommandRefused(what, remedy, exit_code=REFUSED)
             has_fields = True
             yield Note("the file is one object: each of its fields is a key")
         try:
             yield reader.pair(document)
-        except ValueError as error:
+        except RECORD_ERRORS as error:
             yield BadLine.from_error(document.line, error)
     yield from map(Note, reader.notes())
 
@@ -467,8 +424,9 @@ class _DocumentReader:
     def __init__(self, options: ReadOptions) -> None:
         self._options = options
         self._has_chosen = bool(options.key_column or options.value_column or options.whole_rows)
-        self._names = {"siblings": "siblings", "keyspace": "keyspace", (options.key_column or "key").lower(): "key"}
+        self._names = {"keyspace": "keyspace", (options.key_column or "key").lower(): "key"}
         if not options.whole_rows:
+            self._names.setdefault("siblings", "siblings")
             self._names[(options.value_column or "value").lower()] = "value"
         self._omitted: Counter[str] = Counter()
         self._sources: Counter[str] = Counter()
@@ -482,20 +440,21 @@ class _DocumentReader:
 
     def pair(self, document: JsonDocument) -> Pair:
         """Return the pair of a document. Raises ValueError with the reason, and details in a second line."""
-        line, fields = document.line, document.value
+        line = document.line
         if document.name is not None:
-            return Pair(line, self._options.key(document.name), value_from(fields))
+            return Pair(line, self._options.key(document.name), value_from(document.value))
+        fields = given = _unwrapped(document.value)
         if not isinstance(fields, dict):
             raise ValueError('expected an object such as {"key": "a", "value": "b"}')
         if self._has_chosen:
             fields = self._known(plain_json(fields))
-        elif not fields.keys() <= _OWN or is_dynamodb_item(fields):
+        elif self._options.no_expiry or not fields.keys() <= _OWN or is_dynamodb_item(fields):
             converted = convert_export(fields)
             if converted is not None:
                 fields, source = converted
                 self._sources[source] += 1
             fields = self._known(fields)
-        return self._pair(line, fields, document.value)
+        return self._pair(line, fields, given)
 
     def _known(self, fields: dict[str, Any]) -> dict[str, Any]:
         """Return the known fields with the names of our own, and count the others."""
@@ -505,8 +464,9 @@ class _DocumentReader:
             ours = self._names.get(lower)
             if ours is not None and ours not in known:
                 known[ours] = value
-            elif lower in EXPIRY_NAMES:
-                known["expires"] = expiry_from(lower, value)
+            elif lower in options.expiry_names:
+                if expires := expiry_from(lower, value):
+                    known |= {"expires": expires, "expiry_field": name}
             elif not options.whole_rows:
                 self._omitted[name] += 1
         if options.whole_rows:
@@ -529,9 +489,10 @@ class _DocumentReader:
         else:
             raise ValueError('the key must be text or {"b64": "…"}')
         keyspace = str(fields.get("keyspace", ""))
+        source = f"the field {fields.get('expiry_field', 'expires')}"
         if siblings is None:
             expires = expiry_from("expires", fields.get("expires"))
-            return Pair(line, name, value_from(fields["value"]), expires, keyspace=keyspace)
+            return Pair(line, name, value_from(fields["value"]), expires, keyspace=keyspace, expiry_source=source)
         if not siblings or not isinstance(siblings, list) or "value" in fields:
             raise ValueError(
                 'siblings must be a list such as [{"value": "a"}, {"value": "b"}], without the field value'
@@ -541,7 +502,7 @@ class _DocumentReader:
         first, *others = (
             Pair(line, name, value_from(one["value"]), expiry_from("expires", one.get("expires"))) for one in siblings
         )
-        return replace(first, siblings=tuple(others), keyspace=keyspace)
+        return replace(first, siblings=tuple(others), keyspace=keyspace, expiry_source=source)
 
 
 def value_from(field: Any) -> bytes:

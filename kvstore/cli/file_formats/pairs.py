@@ -2,10 +2,12 @@
 
 import re
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime, timedelta
 from math import isfinite
 from typing import Any
+
+from msgspec import Raw
 
 from kvstore.cli import formats
 from kvstore.cli.global_options import seconds_from
@@ -16,6 +18,8 @@ from kvstore.core.limits import TTL_MS_MAX
 FORMATS = ("jsonl", "csv", "json", "tsv", "parquet")
 REFUSED = 1
 """Exit code for files and lines that cannot be imported."""
+RECORD_ERRORS = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError)
+"""What the conversion of a record with an unexpected structure raises. Only that record is refused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +35,8 @@ class Pair:
     """The other values of the key, if it has siblings."""
     keyspace: str = ""
     """Empty: the keyspace in use."""
+    expiry_source: str = field(default="", compare=False)
+    """Where the file has the expiry, such as "the column ttl"."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +48,12 @@ class BadLine:
     detail: str = ""
 
     @classmethod
-    def from_error(cls, line: int, error: ValueError) -> "BadLine":
+    def from_error(cls, line: int, error: Exception) -> "BadLine":
         """Return the refusal that an error describes: the reason, and details in a second line."""
+        if isinstance(error, RecursionError):
+            return cls(line, "the record is nested too deeply")
+        if not isinstance(error, ValueError):
+            return cls(line, "a part of the record has an unexpected type or size", str(error))
         reason, _, detail = str(error).partition("\n")
         return cls(line, reason, detail)
 
@@ -70,11 +80,19 @@ class ReadOptions:
     whole_rows: bool = False
     """The value is the whole row or document as JSON."""
     key_format: str = "text"
+    records: str | None = None
+    """The path of the list of documents in a JSON object; "." if each field of the object is a key."""
+    no_expiry: bool = False
+
+    @property
+    def expiry_names(self) -> Collection[str]:
+        """The columns and fields that are read as an expiry, in lower case."""
+        return () if self.no_expiry else EXPIRY_NAMES
 
     def unused(self, source: str, used: Collection[str]) -> Iterator[Note]:
         """Yield a warning for each given option that the reader of this kind of file does not use."""
         for option in fields(self):
-            if option.name not in used and getattr(self, option.name) != option.default:
+            if option.name not in (*used, "no_expiry") and getattr(self, option.name) != option.default:
                 yield Note(f"warning: --{option.name.replace('_', '-')} has no effect on {source}")
 
     def key(self, text: str) -> bytes:
@@ -121,12 +139,20 @@ def expiry_from(name: str, given: Any) -> datetime | None:
     """Return when a key expires, from the field with this name in lower case. Raises ValueError."""
     if given is None or given == "" or isinstance(given, datetime):
         return given or None
+    try:
+        return _expiry_from(name, given)
+    except ValueError as error:
+        text = bytes(given).decode() if isinstance(given, Raw) else str(given)
+        raise ValueError(f"{error}\ngot {text[:60]}; if it is no expiry, add --no-expiry") from None
+
+
+def _expiry_from(name: str, given: Any) -> datetime | None:
     number = _number_from(given)
     if number is not None and number >= _EPOCH_MIN:
         try:
             return datetime.fromtimestamp(number / 1000 if number >= _EPOCH_MS_MIN else number, UTC)
-        except (OverflowError, ValueError):
-            raise ValueError(f"{name} must be a time before the year 10000\ngot {given}") from None
+        except (OverflowError, OSError, ValueError):
+            raise ValueError(f"{name} must be a time before the year 10000") from None
     if name in DURATIONS:
         return _after(name, given, number)
     instant = None
@@ -136,7 +162,7 @@ def expiry_from(name: str, given: Any) -> datetime | None:
         except ValueError:
             instant = None
     if instant is None or instant.tzinfo is None:
-        raise ValueError(f"{name} must be a time with a time zone, such as 2027-01-31T08:00:00Z\ngot {given}")
+        raise ValueError(f"{name} must be a time with a time zone, such as 2027-01-31T08:00:00Z")
     return instant
 
 
@@ -145,7 +171,7 @@ def _number_from(given: Any) -> float | None:
         return None
     try:
         number = float(bytes(given) if isinstance(given, memoryview) else given)
-    except (TypeError, ValueError):
+    except (TypeError, ValueError, OverflowError):
         return None
     return number if isfinite(number) else None
 
@@ -154,11 +180,11 @@ def _after(name: str, given: Any, number: float | None) -> datetime | None:
     if number == -1:  # Redis: the key does not expire
         return None
     if isinstance(given, str) and _GROUPED.fullmatch(given.strip()):
-        raise ValueError(f"{name} may have a fraction or a separator of thousands: write 86400 or 86.4s\ngot {given}")
+        raise ValueError(f"{name} may have a fraction or a separator of thousands: write 86400 or 86.4s")
     try:
         seconds = number * DURATIONS[name] if number is not None else seconds_from(str(given))
     except ValueError:
         seconds = -1
     if seconds < 0 or seconds * 1000 > TTL_MS_MAX:
-        raise ValueError(f"{name} must be a time to live of at most ten years, such as 3600 or 1h\ngot {given}")
+        raise ValueError(f"{name} must be a time to live of at most ten years, such as 3600 or 1h")
     return datetime.now(UTC) + timedelta(seconds=seconds)

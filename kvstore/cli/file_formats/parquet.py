@@ -15,7 +15,7 @@ import msgspec
 
 from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats.pairs import (
-    EXPIRY_NAMES,
+    RECORD_ERRORS,
     REFUSED,
     BadLine,
     Entries,
@@ -78,7 +78,7 @@ def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
             for number, row in enumerate((row for batch in batches for row in rows_of(batch)), start=1):
                 try:
                     yield _pair_of(number, row, roles, options)
-                except ValueError as error:
+                except RECORD_ERRORS as error:
                     yield BadLine.from_error(number, error)
         except (pa.ArrowException, OSError, ValueError, OverflowError, LookupError, TypeError) as error:
             raise CommandRefused(f"the Parquet file cannot be read: {error}", exit_code=REFUSED) from error
@@ -96,8 +96,8 @@ def _roles_of(schema: Any, options: ReadOptions) -> dict[str, str]:
         raise CommandRefused(what, "name them with --key-column, and --value-column or --whole-rows", exit_code=REFUSED)
     for lower, name in by_lower.items():
         is_siblings = name == "siblings" and not options.whole_rows and "struct<value: " in str(schema.field(name).type)
-        if name not in roles.values() and (is_siblings or lower == "keyspace" or lower in EXPIRY_NAMES):
-            roles.setdefault("expires" if lower in EXPIRY_NAMES else lower, name)
+        if name not in roles.values() and (is_siblings or lower == "keyspace" or lower in options.expiry_names):
+            roles.setdefault("expires" if lower in options.expiry_names else lower, name)
     return roles
 
 
@@ -111,7 +111,8 @@ def _pair_of(number: int, row: dict[str, Any], roles: dict[str, str], options: R
         Pair(number, key, _bytes(each["value"], "value"), expiry_from(name, _plain_time(each.get("expires"))))
         for each in cells.get("siblings") or [cells]
     )
-    return Pair(number, key, first.value, first.expires, tuple(others), str(cells.get("keyspace") or ""))
+    source = f"the column {roles.get('expires', 'siblings')}"
+    return Pair(number, key, first.value, first.expires, tuple(others), str(cells.get("keyspace") or ""), source)
 
 
 def _plain_time(cell: Any) -> Any:

@@ -7,7 +7,8 @@ from typing import BinaryIO
 from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats import redis_commands, redis_dump, sqlite_pairs
 from kvstore.cli.file_formats.csv_pairs import EXPORT_HEADERS, read_csv
-from kvstore.cli.file_formats.json_pairs import REMARKS, read_json
+from kvstore.cli.file_formats.json_pairs import read_json
+from kvstore.cli.file_formats.json_scanner import REMARKS
 from kvstore.cli.file_formats.pairs import REFUSED, Entries, Note, ReadOptions
 from kvstore.cli.file_formats.redis_commands import read_commands, read_dump
 from kvstore.cli.file_formats.streams import as_utf8, decompressed, encoding_of
@@ -67,8 +68,8 @@ def _read_text(head: bytes, stream: BinaryIO, options: ReadOptions, name: str) -
         return chain(options.unused("commands of Redis", {"encoding"}), read_commands(stream))
     form = options.format or _EXTENSIONS.get(_COMPRESSED.sub("", name).rpartition(".")[2].lower()) or _detect(head)
     if form in ("csv", "tsv"):
-        return read_csv(stream, options)
-    return chain(options.unused("JSON", _COLUMNS | {"format", "encoding"}), read_json(head, stream, options))
+        return chain(options.unused("CSV", _COLUMNS | {"format", "encoding", "separator"}), read_csv(stream, options))
+    return chain(options.unused("JSON", _COLUMNS | {"format", "encoding", "records"}), read_json(head, stream, options))
 
 
 def _detect(head: bytes) -> str:

@@ -12,7 +12,7 @@ import sqlite3
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from copy import copy
 from datetime import UTC, datetime
 from functools import cached_property
@@ -20,8 +20,17 @@ from typing import Any, BinaryIO, TypeVar
 
 import msgspec
 
-from kvstore.cli.file_formats.pairs import BadLine, Entries, Note, Pair
-from kvstore.cli.file_formats.redis_dump import STRING_BYTES_MAX, DamagedDump, DumpReader, RedisKey, Value
+from kvstore.cli.context import CommandRefused
+from kvstore.cli.file_formats.pairs import RECORD_ERRORS, REFUSED, BadLine, Entries, Note, Pair
+from kvstore.cli.file_formats.redis_dump import (
+    STRING_BYTES_MAX,
+    DamagedDump,
+    DumpReader,
+    RedisKey,
+    Value,
+    WrongChecksum,
+    checked_database,
+)
 from kvstore.cli.formats import format_count, json_bytes
 from kvstore.core.quoted_words import split_words
 from kvstore.core.typed_values import escape, with_entries
@@ -33,6 +42,8 @@ _COMMAND_BYTES = 100
 """Approximate memory of a key besides its texts."""
 _EXPIRIES = {"EX": 1000, "PX": 1, "EXAT": 1000, "PXAT": 1}
 """Options with a time: from now on, or since 1970. With the unit in milliseconds."""
+_CELL_TYPES: dict[str, type] = {"H": bytes, "S": type(None), "Z": float}
+"""What a hash, a set and a sorted set have for each name, by the first letter of their commands."""
 _C = TypeVar("_C", list[bytes], dict[bytes, Any])
 _LINE_BYTES_MAX = 64 << 20
 
@@ -90,8 +101,11 @@ def _bulk(stream: BinaryIO) -> bytes:
 
 
 def _expiry(option: str, number: bytes) -> int:
-    """Return milliseconds since 1970."""
-    return int(number) * _EXPIRIES[option] + (0 if option.endswith("AT") else time.time_ns() // 1_000_000)
+    """Return milliseconds since 1970. Raises ValueError."""
+    expires_ms = int(number) * _EXPIRIES[option] + (0 if option.endswith("AT") else time.time_ns() // 1_000_000)
+    if abs(expires_ms) >= 1 << 63:
+        raise ValueError("the expiry is out of range")
+    return expires_ms
 
 
 def _exists(key: RedisKey) -> bool:
@@ -144,9 +158,9 @@ class Replay:
                 yield found
 
     def add(self, key: RedisKey) -> None:
-        """Add a key of the dump that precedes the commands."""
+        """Add a key of a dump."""
         self._recent[key.database, key.key] = key
-        self._grow(_size_of(key.value))
+        self._grow(len(key.key) + _size_of(key.value))
 
     def execute(self, words: list[bytes]) -> None:
         """Execute a command. Raises ValueError if it is not valid or not known."""
@@ -155,7 +169,7 @@ class Replay:
             case _ if name in _WITHOUT_EFFECT:
                 return
             case "SELECT", [number]:
-                self._database = int(number)
+                self._database = checked_database(int(number))
             case (("FLUSHALL" | "FLUSHDB"), _):
                 self._clear(None if name == "FLUSHALL" else self._database)
             case (("DEL" | "UNLINK"), keys):
@@ -191,17 +205,17 @@ class Replay:
             case "PERSIST", []:
                 self._expire(key, None)
             case (("HSET" | "HMSET"), cells):
-                self._found(key, dict).update(zip(cells[::2], cells[1::2], strict=True))
+                self._mapping(key, name).update(zip(cells[::2], cells[1::2], strict=True))
             case "SADD", members:
-                self._found(key, dict).update(dict.fromkeys(members))
+                self._mapping(key, name).update(dict.fromkeys(members))
             case "ZADD", [score, *_] if not score.isalpha() or score.lower() in (b"inf", b"nan"):
-                self._found(key, dict).update(zip(rest[1::2], map(float, rest[::2]), strict=True))
+                self._mapping(key, name).update(zip(rest[1::2], map(float, rest[::2]), strict=True))
             case (("HDEL" | "SREM" | "ZREM"), members):
-                mapping = self._found(key, dict)
+                mapping = self._mapping(key, name)
                 for member in members:
                     mapping.pop(member, None)
             case "HINCRBY", [field, amount]:
-                fields = self._found(key, dict)
+                fields = self._mapping(key, name)
                 fields[field] = b"%d" % (int(fields.get(field, 0)) + int(amount))
             case "LTRIM", [first, last]:
                 elements = self._found(key, list)
@@ -276,6 +290,13 @@ class Replay:
         found.value = change(found.value)
         self._recent[self._database, key] = found
 
+    def _mapping(self, key: bytes, command: str) -> dict[bytes, Any]:
+        """Return the hash, set or sorted set that a command changes."""
+        mapping = self._found(key, dict)
+        if mapping and not isinstance(next(reversed(mapping.values())), _CELL_TYPES[command[0]]):
+            raise ValueError("the key has a value of another type")
+        return mapping
+
     def _found(self, key: bytes, kind: type[_C]) -> _C:
         """Return the collection of a key, to be changed. It is empty if the key does not exist."""
         found = self._get(key)
@@ -317,31 +338,51 @@ _PLURALS = {
 
 
 def read_dump(stream: BinaryIO) -> Entries:
-    """Yield the keys of a dump, after the commands that may follow it. Instead of lines, the keys are counted."""
-    reader, converter = DumpReader(stream), _Converter()
-    with closing(Replay()) as replay:
+    """Yield the keys of a dump, after the commands that may follow it. Instead of lines, the keys are counted.
+
+    The keys wait in a temporary file until the checksum is verified. Raises CommandRefused if it is wrong.
+    """
+    reader = DumpReader(stream)
+    converter = _Converter()
+    damage = None
+    with _new_replay() as replay:
         try:
             for key in reader:
-                if reader.has_commands:
-                    replay.add(key)
-                else:
-                    yield converter.pair(key)
+                replay.add(key)
+        except WrongChecksum:
+            what = "the dump of Redis is damaged: its checksum is wrong; nothing was written"
+            raise CommandRefused(what, "copy it again, or take a new one", exit_code=REFUSED) from None
         except DamagedDump as error:
-            yield BadLine(converter.count + 1, "the rest of the dump of Redis cannot be read", str(error))
+            damage = str(error)
         if reader.has_commands:
-            yield from _executed(stream, replay, converter)
+            yield from _execute(stream, replay)
+        yield from map(converter.pair, replay.keys())
+    if damage is not None:
+        reason = "the rest of the dump of Redis cannot be read, so the keys before it are not verified"
+        yield BadLine(converter.count + 1, reason, damage)
     yield from map(Note, converter.notes(reader.skipped + replay.skipped))
 
 
 def read_commands(stream: BinaryIO) -> Entries:
     """Yield the keys that commands leave."""
     converter = _Converter()
-    with closing(Replay()) as replay:
-        yield from _executed(stream, replay, converter)
+    with _new_replay() as replay:
+        yield from _execute(stream, replay)
+        yield from map(converter.pair, replay.keys())
     yield from map(Note, converter.notes(replay.skipped))
 
 
-def _executed(stream: BinaryIO, replay: Replay, converter: "_Converter") -> Entries:
+@contextmanager
+def _new_replay() -> Iterator[Replay]:
+    try:
+        with closing(Replay()) as replay:
+            yield replay
+    except sqlite3.Error as error:
+        what = f"the temporary file for the keys of Redis failed: {error}"
+        raise CommandRefused(what, "name a folder with more room in TMPDIR", exit_code=REFUSED) from error
+
+
+def _execute(stream: BinaryIO, replay: Replay) -> Iterator[BadLine]:
     for command in commands(stream):
         if isinstance(command, BadLine):
             yield command
@@ -349,9 +390,8 @@ def _executed(stream: BinaryIO, replay: Replay, converter: "_Converter") -> Entr
         number, words = command
         try:
             replay.execute(words)
-        except (ValueError, IndexError) as error:
-            yield BadLine(number, str(error))
-    yield from map(converter.pair, replay.keys())
+        except RECORD_ERRORS as error:
+            yield BadLine.from_error(number, error)
 
 
 class _Converter:
@@ -362,12 +402,15 @@ class _Converter:
         self._types: Counter[str] = Counter()
         self._databases: set[int] = set()
 
-    def pair(self, found: RedisKey) -> Pair:
+    def pair(self, found: RedisKey) -> Pair | BadLine:
         self.count += 1
         self._databases.add(found.database)
         expires = found.expires_ms
         until = None if expires is None else datetime.fromtimestamp(min(max(expires, 0), _EXPIRY_MS_MAX) / 1000, UTC)
-        return Pair(self.count, found.key, self._stored(found.value), until)
+        try:
+            return Pair(self.count, found.key, self._stored(found.value), until, expiry_source="the expiry in Redis")
+        except RECORD_ERRORS as error:
+            return BadLine(self.count, "the value cannot be converted", f"key {_text(found.key)!r}: {error}")
 
     def _stored(self, value: Any) -> bytes:
         if isinstance(value, bytes):

@@ -33,10 +33,38 @@ STRING_BYTES_MAX = 512 << 20
 _LISTS, _SETS, _SORTED_SETS, _HASHES = (1, 10, 14, 18), (2, 11, 20), (3, 5, 12, 17), (4, 9, 13, 16, 22, 24, 25)
 _STREAMS = (15, 19, 21, 26, 27)
 _MODULE = 7
+_POLYNOMIAL = 0x95AC9329AC4BC9B5
+"""CRC-64/Jones, with its bits reversed."""
+_WITHOUT_CHECKSUM = (b"REDIS0001", b"REDIS0002", b"REDIS0003", b"REDIS0004")
+_DATABASES_MAX = 1 << 31
 
 
 class DamagedDump(ValueError):
     """The rest of the dump cannot be read."""
+
+
+class WrongChecksum(DamagedDump):
+    """The dump was read to its end, but any of its keys may be wrong."""
+
+
+def _crc_of_byte(crc: int) -> int:
+    for _ in range(8):
+        crc = (crc >> 1) ^ _POLYNOMIAL if crc & 1 else crc >> 1
+    return crc
+
+
+_CRC_TABLE = [_crc_of_byte(byte) for byte in range(256)]
+
+
+def crc64(data: bytes, crc: int = 0) -> int:
+    """Continue the checksum of Redis.
+
+    >>> hex(crc64(b"123456789"))
+    '0xe9c6d914c4b8d9ca'
+    """
+    for byte in data:
+        crc = _CRC_TABLE[(crc & 0xFF) ^ byte] ^ (crc >> 8)
+    return crc
 
 
 class DumpReader:
@@ -44,6 +72,7 @@ class DumpReader:
 
     def __init__(self, stream: BinaryIO) -> None:
         self._stream = stream
+        self._crc = 0
         self.skipped: Counter[str] = Counter()
         """What is not read, with its number."""
         self.has_commands = False
@@ -61,12 +90,13 @@ class DumpReader:
             raise DamagedDump(f"a value is not valid: {error}") from error
 
     def _records(self) -> Iterator[RedisKey]:
-        is_valkey = self._bytes(9).startswith(b"VALKEY")
+        version = self._bytes(9)
+        is_valkey = version.startswith(b"VALKEY")
         database, expires = 0, None
         while (kind := self._byte()) != 255:
             match kind:
                 case 254:  # the database of the following keys
-                    database = self._length()
+                    database = checked_database(self._length())
                 case 253:  # the expiry of the next key, in seconds or milliseconds
                     expires = 1000 * _number(self._bytes(4))
                 case 252:
@@ -95,7 +125,10 @@ class DumpReader:
                     expires = None
                 case _:
                     raise DamagedDump(f"the record {kind} is from a newer version of Redis")
-        self._stream.read(8)  # the checksum
+        if version not in _WITHOUT_CHECKSUM:
+            computed = self._crc
+            if int.from_bytes(self._bytes(8), "little") not in (0, computed):  # 0: `rdbchecksum no`
+                raise WrongChecksum
 
     def _value(self, kind: int, is_valkey: bool) -> Value | None:
         """Return the value of a key; None if values of this type are left out."""
@@ -222,6 +255,7 @@ class DumpReader:
         data = self._stream.read(count)
         if len(data) < count:
             raise EOFError
+        self._crc = crc64(data, self._crc)
         return data
 
     def _byte(self) -> int:
@@ -260,6 +294,13 @@ class DumpReader:
             raise DamagedDump(f"there is no encoding {length}")
         packed, length = self._length(), self._length()
         return _decompressed(self._bytes(packed), length)
+
+
+def checked_database(number: int) -> int:
+    """Raises ValueError."""
+    if not 0 <= number < _DATABASES_MAX:
+        raise ValueError("the number of the database is out of range")
+    return number
 
 
 def _decompressed(data: bytes, length: int) -> bytes:

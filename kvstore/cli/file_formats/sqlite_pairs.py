@@ -12,7 +12,7 @@ import msgspec
 
 from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats.pairs import (
-    EXPIRY_NAMES,
+    RECORD_ERRORS,
     REFUSED,
     BadLine,
     Entries,
@@ -38,15 +38,15 @@ def read_sqlite(stream: BinaryIO, options: ReadOptions) -> Entries:
     with NamedTemporaryFile(prefix="kvstore-import-") as file:  # the library needs a file
         shutil.copyfileobj(stream, file, 1 << 20)
         file.flush()
-        yield from _read_file(file.name, options)
+        with closing(sqlite3.connect(f"file:{file.name}?mode=ro&immutable=1", uri=True)) as db:
+            yield from _read_database(db, options)
 
 
-def _read_file(path: str, options: ReadOptions) -> Entries:
-    with closing(sqlite3.connect(f"file:{path}?mode=ro&immutable=1", uri=True)) as db:
-        try:
-            yield from _read_table(db, options)
-        except sqlite3.DatabaseError as error:
-            raise CommandRefused(f"the SQLite database cannot be read: {error}", exit_code=REFUSED) from error
+def _read_database(db: sqlite3.Connection, options: ReadOptions) -> Entries:
+    try:
+        yield from _read_table(db, options)
+    except (sqlite3.DatabaseError, UnicodeDecodeError) as error:
+        raise CommandRefused(f"the SQLite database cannot be read: {error}", exit_code=REFUSED) from error
 
 
 def read_sql(stream: BinaryIO, options: ReadOptions) -> Entries:
@@ -61,7 +61,7 @@ def read_sql(stream: BinaryIO, options: ReadOptions) -> Entries:
                                  "export the table as CSV with a header",
                                  exit_code=REFUSED) from error  # fmt: skip
         db.set_authorizer(None)
-        yield from _read_table(db, options)
+        yield from _read_database(db, options)
 
 
 def _allows(action: int, *_: str | None) -> int:
@@ -79,6 +79,7 @@ def _statements(stream: BinaryIO) -> Iterator[str]:
         if line.rstrip().endswith(b";") and sqlite3.complete_statement(statement := b"".join(lines).decode()):
             yield statement
             lines, size = [], 0
+    yield b"".join(lines).decode()  # the last statement may lack its semicolon, or be cut short
 
 
 def _read_table(db: sqlite3.Connection, options: ReadOptions) -> Entries:
@@ -95,11 +96,12 @@ def _read_table(db: sqlite3.Connection, options: ReadOptions) -> Entries:
         raise CommandRefused(f"{count} the columns {' and '.join(wanted)} ({found or 'there are no tables'})",
                              "name them with --key-column and --value-column", exit_code=REFUSED)  # fmt: skip
     names = [column.lower() for column in tables[fitting[0]]]
-    expires = next((at for at, name in enumerate(names) if name in EXPIRY_NAMES), None)
+    expires = next((at for at, name in enumerate(names) if name in options.expiry_names and name not in wanted), None)
+    source = "" if expires is None else f"the column {names[expires]}"
     omitted = [name for at, name in enumerate(names) if name not in wanted and at != expires]
     if omitted and not options.whole_rows:
         yield Note(f"columns left out: {quoted_names(omitted)}")
-    for number, row in enumerate(db.execute(f'SELECT * FROM "{fitting[0]}"'), start=1):
+    for number, row in enumerate(db.execute(f"SELECT * FROM {_identifier(fitting[0])}"), start=1):
         key, value = row[names.index(wanted[0])], None if options.whole_rows else row[names.index(wanted[1])]
         try:
             if options.whole_rows:
@@ -107,13 +109,17 @@ def _read_table(db: sqlite3.Connection, options: ReadOptions) -> Entries:
                 value = msgspec.json.encode(dict(zip(tables[fitting[0]], cells, strict=True)))
             until = None if expires is None else expiry_from(names[expires], row[expires])
             name = options.key(key) if isinstance(key, str) else _bytes(key, "key")
-            yield Pair(number, name, _bytes(value, "value"), until)
-        except ValueError as error:
+            yield Pair(number, name, _bytes(value, "value"), until, expiry_source=source)
+        except RECORD_ERRORS as error:
             yield BadLine.from_error(number, error)
 
 
 def _columns(db: sqlite3.Connection, table: str) -> list[str]:
-    return [str(row[1]) for row in db.execute(f'PRAGMA table_info("{table}")')]
+    return [str(row[1]) for row in db.execute(f"PRAGMA table_info({_identifier(table)})")]
+
+
+def _identifier(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
 
 
 def _bytes(cell: Any, name: str) -> bytes:

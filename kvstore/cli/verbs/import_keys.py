@@ -4,6 +4,7 @@ import io
 import os
 import shutil
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
@@ -37,6 +38,7 @@ S = TypeVar("S", "Space[bytes]", "TransactionSpace[bytes]")
 # ── writing pairs ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 RUN_AGAIN = "run the import again: it leaves alone what it finds unchanged"
+DEFAULT_TTL = "the default ttl of the keyspace"
 LINES_NAMED = 5
 """Numbers of lines in the message about a cause."""
 
@@ -64,19 +66,27 @@ class ImportSummary:
     """Bytes of the keys and values."""
     unchanged: int = 0
     """Keys that had the same value already, among `written`."""
-    expired: int = 0
-    """Keys that had expired before they were imported."""
+    expired: Counter[str] = field(default_factory=Counter)
+    """Keys that had expired before they were imported, by the source of their expiry."""
     refused: int = 0
     last_line: int = 0
     exit_code: int = 0
     examples: list[Pair] = field(default_factory=list)
     notes: set[str] = field(default_factory=set)
     _causes: dict[str, _Cause] = field(default_factory=dict)
+    _has_expiring: bool = False
 
-    def count_written(self, pairs: list[Pair]) -> None:
+    def count_written(self, pairs: list[Pair], why_expires: Callable[[Pair], str | None]) -> None:
         new = self.seen.add((pair.keyspace, pair.key) for pair in pairs)
         self.written += new
         self.repeated += len(pairs) - new
+        self._has_expiring = self._has_expiring or any(map(why_expires, pairs))
+        if self._has_expiring:
+            self.seen.label((pair.keyspace, pair.key, why_expires(pair)) for pair in pairs)
+
+    def expiring(self) -> dict[str, int]:
+        """Return the number of written keys that will expire, by cause."""
+        return self.seen.count_labels() if self._has_expiring else {}
 
     def report_refused(self, line: int, text: str, cause: str | None = None) -> None:
         """Count a refused line. Lines with the same cause share one message; without one, the text is the cause."""
@@ -168,6 +178,13 @@ class ImportWriter:
                 )
         return None
 
+    def why_expires(self, pair: Pair) -> str | None:
+        """Return the cause for which a checked pair will expire; None if it stays."""
+        if pair.expires or (pair.siblings and any(one.expires for one in pair.siblings)):
+            return pair.expiry_source
+        info = self._info(pair.keyspace)
+        return DEFAULT_TTL if info is not None and info.ttl_ms else None
+
     def _info(self, keyspace: str) -> "KeyspaceInfo | None":
         """Return the settings of a keyspace; None if a line names one that does not exist."""
         if keyspace not in self._infos:
@@ -218,7 +235,7 @@ class ImportWriter:
             _send(view, changed, existing if info is not None and info.is_leaderless else {})
         except KvError as error:
             good = _report_failed(good, error, self._summary)
-        self._summary.count_written(good)
+        self._summary.count_written(good, self.why_expires)
         beside = [pair.siblings for pair in {pair.key: pair for pair in good}.values() if pair.siblings]
         for layer in zip_longest(*beside):
             siblings = [one for one in layer if one is not None]
@@ -319,6 +336,7 @@ def import_keys(context: Context, parsed: Parsed) -> CliResult:
         format=parsed.text("format"), separator=parsed.text("separator"), encoding=parsed.text("encoding"),
         key_column=parsed.text("key_column"), value_column=parsed.text("value_column"),
         whole_rows=parsed.flag("whole_rows"), key_format=context.settings.key_format,
+        records=parsed.text("records"), no_expiry=parsed.flag("no_expiry"),
     )  # fmt: skip
     if options.whole_rows and options.value_column:
         raise CommandRefused("--whole-rows and --value-column exclude each other")
@@ -339,16 +357,16 @@ def import_keys(context: Context, parsed: Parsed) -> CliResult:
                 if not obstacle:
                     pairs = [pair for batch in _batches(file, options, name, summary) for pair in batch]
                     writer.write_together(pairs)
-                    summary.count_written(pairs)
+                    summary.count_written(pairs, writer.why_expires)
                     return _result(summary, time.perf_counter() - began)
                 summary.report_note(f"{obstacle}: all lines were checked and are written in batches")
             _write_all(file, options, name, summary)
+            return _result(summary, time.perf_counter() - began)
     except KeyboardInterrupt:
         what = f"interrupted after {format_count(summary.written, 'key')}, in or before line {summary.last_line}"
         raise CommandRefused(what, RUN_AGAIN, exit_code=INTERRUPTED) from None
     finally:
         summary.print_refused()
-    return _result(summary, time.perf_counter() - began)
 
 
 def _check_all(file: BinaryIO, options: ReadOptions, name: str, summary: ImportSummary) -> ImportWriter:
@@ -356,7 +374,7 @@ def _check_all(file: BinaryIO, options: ReadOptions, name: str, summary: ImportS
     writer = ImportWriter(summary)
     for batch in _batches(file, options, name, summary):
         good = writer.check(batch)
-        summary.count_written(good)
+        summary.count_written(good, writer.why_expires)
         summary.size += sum(len(pair.key) + len(pair.value) for pair in good)
         summary.examples += good[: EXAMPLES - len(summary.examples)]
     return writer
@@ -379,12 +397,10 @@ def _result(summary: ImportSummary, spent: float) -> CliResult:
     facts = {"imported": summary.written, "refused": summary.refused, "seconds": round(spent, 3), "keys_per_s": rate}
     if summary.unchanged:
         facts["unchanged"] = summary.unchanged
-    if summary.expired:
-        facts["expired"] = summary.expired
-    if summary.repeated:
-        facts["repeated"] = summary.repeated
+    expiring = summary.expiring()
+    facts |= _other_facts(summary, expiring)
     exit_code = summary.exit_code or (REFUSED if summary.refused else 0)
-    return DoneResult(message=message + _others(summary), facts=facts, exit_code=exit_code)
+    return DoneResult(message=message + _others(summary, expiring), facts=facts, exit_code=exit_code)
 
 
 def _checked_result(summary: ImportSummary, is_dry_run: bool) -> CliResult:
@@ -396,24 +412,36 @@ def _checked_result(summary: ImportSummary, is_dry_run: bool) -> CliResult:
             key, value = summary.context.key_text(pair.key), summary.context.value_text(to_plain_value(pair.value))
             summary.context.note(f"line {pair.line}: {key} = {value}")
     count = format_count(summary.written, "key")
-    message = f"would import {count}{_others(summary)}" if is_dry_run else f"imported nothing{_others(summary)}"
-    facts = {"imported": 0, "refused": summary.refused, "valid": summary.written}
-    if summary.repeated:
-        facts["repeated"] = summary.repeated
+    expiring = summary.expiring() if is_dry_run else {}
+    message = (f"would import {count}" if is_dry_run else "imported nothing") + _others(summary, expiring)
+    facts = {"imported": 0, "refused": summary.refused, "valid": summary.written} | _other_facts(summary, expiring)
     return DoneResult(
         message=f"{message}; nothing was written", facts=facts, exit_code=REFUSED if summary.refused else 0
     )
 
 
-def _others(summary: ImportSummary) -> str:
-    """Return the part of the message about lines that are not imported."""
-    expired = f"; {format_count(summary.expired, 'key')} had expired" if summary.expired else ""
-    repeated = f"; {format_count(summary.repeated, 'line')} replaced by a later one with the same key"
-    return (
-        (repeated if summary.repeated else "")
-        + expired
-        + (f"; {format_count(summary.refused, 'line')} refused, see above" if summary.refused else "")
-    )
+def _other_facts(summary: ImportSummary, expiring: dict[str, int]) -> dict[str, Any]:
+    facts = {
+        "expired": summary.expired.total(),
+        "repeated": summary.repeated,
+        "expiring": sum(expiring.values()),
+        "expiry_causes": sorted({*expiring, *summary.expired}),
+    }
+    return {name: fact for name, fact in facts.items() if fact}
+
+
+def _others(summary: ImportSummary, expiring: dict[str, int]) -> str:
+    """Return the part of the message about keys that expire, and lines that are not imported."""
+    parts = []
+    if summary.repeated:
+        parts.append(f"{format_count(summary.repeated, 'line')} replaced by a later one with the same key")
+    for tense, counts in (("had expired", summary.expired), ("will expire", expiring)):
+        parts += (f"{format_count(count, 'key')} {tense} because of {cause}" for cause, count in counts.items())
+    if summary.expired or expiring.keys() - {DEFAULT_TTL}:
+        parts.append("--no-expiry ignores the times in the file")
+    if summary.refused:
+        parts.append(f"{format_count(summary.refused, 'line')} refused, see above")
+    return "".join(f"; {part}" for part in parts)
 
 
 def _batches(file: BinaryIO, options: ReadOptions, name: str, summary: ImportSummary) -> Iterator[list[Pair]]:
@@ -430,9 +458,9 @@ def _batches(file: BinaryIO, options: ReadOptions, name: str, summary: ImportSum
         if isinstance(entry, BadLine):
             summary.report_bad(entry)
             continue
-        left = _unexpired(entry)
+        left = _without_expiry(entry) if options.no_expiry else _unexpired(entry)
         if left is None:
-            summary.expired += 1
+            summary.expired[entry.expiry_source] += 1
             continue
         batch.append(left)
         size += len(left.key) + sum(len(one.value) for one in (left, *left.siblings))
@@ -445,13 +473,17 @@ def _batches(file: BinaryIO, options: ReadOptions, name: str, summary: ImportSum
         summary.report_note("the file has no keys")
 
 
+def _without_expiry(pair: Pair) -> Pair:
+    return replace(pair, expires=None, siblings=tuple(map(_without_expiry, pair.siblings)))
+
+
 def _unexpired(pair: Pair) -> Pair | None:
     """Return the pair with those of its values that have not expired; None if all have."""
     if pair.expires is None and not pair.siblings:
         return pair
     now = datetime.now(UTC)
     left = [one for one in (pair, *pair.siblings) if one.expires is None or one.expires > now]
-    return replace(left[0], siblings=tuple(left[1:]), keyspace=pair.keyspace) if left else None
+    return replace(pair, value=left[0].value, expires=left[0].expires, siblings=tuple(left[1:])) if left else None
 
 
 @contextmanager
@@ -510,6 +542,8 @@ COMMANDS = (
             Option("key_column", metavar="NAME", help="the column or field with the keys (default: key)"),
             Option("value_column", metavar="NAME", help="the column or field with the values (default: value)"),
             Option("whole_rows", kind=ArgumentType.FLAG, help="the value is the whole row or document, as JSON"),
+            Option("no_expiry", kind=ArgumentType.FLAG, help="ignore expiry times: a column such as ttl is data"),
+            Option("records", metavar="FIELD", help="the list of documents in a JSON object; . for its fields"),
             Option("separator", metavar="CHAR", help="what separates the columns of CSV, such as ; or tab"),
             Option("encoding", metavar="NAME", help="the encoding of a file that is not Unicode, such as cp1252"),
             Option("dry_run", kind=ArgumentType.FLAG, help="read and check the file, write nothing"),
@@ -523,8 +557,8 @@ COMMANDS = (
         about=(
             'JSON with {"key": …, "value": …} per line or in an array, JSON with a field per key, or CSV and TSV with\n'
             "the columns key and value; see help formats. A time to live (ttl, expires) is kept. Other columns and\n"
-            "fields are left out, with a note. Files of Redis, etcd, Consul, MongoDB, DynamoDB and SQLite are read,\n"
-            "too, and Parquet, and files compressed with gzip or zstd.\n"
+            "fields are left out, with a note. Files of Redis, etcd, Consul, MongoDB, CouchDB, DynamoDB and SQLite\n"
+            "are read, too, and Parquet, and files compressed with gzip or zstd.\n"
             "Lines that cannot be imported are reported with their numbers; all others are written. The import can\n"
             "be repeated safely.\n"
             "--all-or-nothing checks all lines first. Up to 10,000 keys and 8 MiB are then written in one\n"

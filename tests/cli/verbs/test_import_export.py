@@ -48,7 +48,7 @@ def test_keys_keep_their_expiry(kvstore: CommandLine) -> None:
     kvstore.client.store.keyspaces["default"] = {}
     past = b'{"key":"gone","value":"3","expires":"2001-01-01T00:00:00Z"}\n{"key":"a","value":"","expires":"soon"}\n'
     run = kvstore("import", "-", stdin=exported + past)
-    assert "imported 2 keys" in run.text and "1 key had expired; 1 line refused" in run.text
+    assert "imported 2 keys" in run.text and "1 key had expired" in run.text and "1 line refused" in run.text
     again = kvstore.client.read(b"brief").expires
     assert again is not None and abs(again - expires) < timedelta(seconds=30)
     assert kvstore.client.read(b"stays").expires is None and not kvstore.client.read(b"gone").exists

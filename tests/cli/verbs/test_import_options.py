@@ -40,7 +40,7 @@ def test_an_option_for_another_kind_of_file_gets_a_warning(file, options):
     assert done.code == 0 and line.client.get(b"a") == b"b"
 
 
-@pytest.mark.parametrize("file", [b'{"users": [{"id": "a"}]}', b",name\n0,Ada\n", b",value,age\n0,Ada,36\n"])
+@pytest.mark.parametrize("file", [b'{"user": {"id": "a"}}', b",name\n0,Ada\n", b",value,age\n0,Ada,36\n"])
 def test_a_key_column_that_does_not_exist_is_refused(file):
     line = CommandLine()
     done = line("import", "-", "--key-column", "id", stdin=file)
