@@ -15,6 +15,7 @@ from chaos.mutations.causal import (
     write_rules,
 )
 from chaos.mutations.clients import (
+    bad_requests,
     client_guarantees,
     direct_calls,
     documents,
@@ -92,6 +93,7 @@ RULES: dict[str, Rule] = {
         crdt,
         merge_functions,
         client_guarantees,
+        bad_requests,
         direct_calls,
         transactions,
         transaction_states,

@@ -65,6 +65,8 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """With `client` the operation id; client 0: none."""
     expires: int = 0
     """When the value expires, in milliseconds since 1970; 0: never."""
+    fingerprint: int = 0
+    """See `commands.Fingerprint`."""
 
     @property
     def dot(self) -> Dot:
@@ -74,6 +76,11 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     def operation(self) -> tuple[int, int]:
         """The operation id: (client, sequence)."""
         return (self.client, self.sequence)
+
+    @property
+    def identity(self) -> tuple[int, int, int]:
+        """What twins have in common. Two replicas may each accept another write under one reused operation id."""
+        return (self.client, self.sequence, self.fingerprint)
 
 
 class Versions(msgspec.Struct, frozen=True):
@@ -92,8 +99,8 @@ class Versions(msgspec.Struct, frozen=True):
         """The siblings as clients see them: every write once, of twins the newest."""
         if len(self.siblings) <= 1:
             return self.siblings
-        newest = {each.operation: each for each in sorted(self.siblings, key=write_order)}
-        return tuple(each for each in self.siblings if not each.client or newest[each.operation] is each)
+        newest = {each.identity: each for each in sorted(self.siblings, key=write_order)}
+        return tuple(each for each in self.siblings if not each.client or newest[each.identity] is each)
 
     @property
     def values(self) -> list[bytes]:
@@ -227,8 +234,8 @@ def context_for_writer(after: Versions, dot: Dot) -> Context:
     """
     if len(after.siblings) == 1 and after.siblings[0].dot == dot:
         return after.context  # the usual case
-    operations = {sibling.operation for sibling in after.siblings if sibling.dot == dot and sibling.client}
-    mine = [sibling for sibling in after.siblings if sibling.dot == dot or sibling.operation in operations]
+    twins = {sibling.identity for sibling in after.siblings if sibling.dot == dot and sibling.client}
+    mine = [sibling for sibling in after.siblings if sibling.dot == dot or sibling.identity in twins]
     seen = dict(after.context)
     for sibling in after.siblings:
         if sibling not in mine and sibling.counter <= seen[sibling.actor]:
@@ -308,17 +315,16 @@ def encode(versions: Versions) -> bytes:
     """Encode as MessagePack [[[actor, counter] …], [sibling …]]; equal states give equal bytes.
 
     If any sibling expires, there is a third element, the earliest expiry time, so that one byte shows whether any does.
-    Only then do siblings have their last field.
+    Only then do all siblings have `expires`. One with a fingerprint always has all its fields.
     """
     context, siblings = sorted(versions.context.items()), versions.siblings
-    if len(siblings) == 1 and not siblings[0].expires:  # the usual case
+    if len(siblings) == 1 and not (siblings[0].expires or siblings[0].fingerprint):  # the usual case
         one = siblings[0]
         return _ENCODER.encode((context, ((one.actor, one.counter, one.stamp, one.value, one.client, one.sequence),)))
     expiries = [each.expires for each in siblings if each.expires]
-    if expiries:
-        return _ENCODER.encode((context, siblings, min(expiries)))
-    rows = [(each.actor, each.counter, each.stamp, each.value, each.client, each.sequence) for each in siblings]
-    return _ENCODER.encode((context, rows))
+    fields = 7 if expiries else 6
+    rows = [each if each.fingerprint else msgspec.structs.astuple(each)[:fields] for each in siblings]
+    return _ENCODER.encode((context, rows, min(expiries)) if expiries else (context, rows))
 
 
 def encode_single(one: Sibling) -> bytes:
@@ -330,7 +336,7 @@ def encode_single(one: Sibling) -> bytes:
     """
     actor, counter = one.actor, one.counter
     row = (actor, counter, one.stamp, one.value, one.client, one.sequence)
-    return _ENCODER.encode((((actor, counter),), (row,)))
+    return _ENCODER.encode((((actor, counter),), (one if one.fingerprint else row,)))
 
 
 def decode(data: bytes) -> Versions:

@@ -8,6 +8,7 @@ New fields are added at the end and have defaults, so that older bytes still dec
     CommandBatch := [0, client, answered_below, atomic, [Command ...]]
     Command      := [sequence, kind, key, value, condition, stamp, context, ttl_ms]
     PutBatch     := [1, client, answered_below, first sequence, [key ...], [value ...], [context ...]]
+    FingerprintedBatch := [9, the fields of a CommandBatch, fingerprint]  format level 4
     EntryPayload := [first_stamp, [batch bytes ...], closed_timestamp]  one log entry; commands take consecutive stamps
     Results      := [Result ...] | StampRun                       the responses to one batch, in its order
     Result       := [status, stamp, decided, context]
@@ -21,7 +22,7 @@ iterates over either form of results.
 
 from collections.abc import Iterator, Sequence
 from enum import IntEnum
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -41,6 +42,9 @@ from kvstore.core.limits import KEY_BYTES_MAX, TTL_MS_MAX
 from kvstore.core.nesting import decode_at_any_depth
 
 SEQUENCE_MAX: Final = (1 << 64) - 1
+FINGERPRINT_MAX: Final = (1 << 32) - 1
+Fingerprint = Annotated[int, msgspec.Meta(ge=0, le=FINGERPRINT_MAX)]
+"""A hash of the content of an operation whose id a caller of gRPC has chosen; 0: none."""
 EDITS_LEVEL: Final = 2
 """The format level of the kinds from `Kind.EDIT` on. They exist only in leader mode."""
 EDIT_OVERHEAD_BYTES: Final = 64
@@ -79,6 +83,7 @@ class Status(IntEnum):
     # a transaction lost against another one; `stamp` is the position of the conflict in its checks (`key_at`)
     CONFLICT = 8
     ABORTED = 9  # a transaction whose coordinator was lost before it was decided
+    REUSED = 10  # the operation id is known with another fingerprint; the first answer stays
 
 
 _PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)  # members of an enum are slow to look up
@@ -125,6 +130,8 @@ class CommandBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0
     atomic: bool
     commands: list[Command]
 
+    fingerprint = 0
+
     def __len__(self) -> int:
         return len(self.commands)
 
@@ -154,7 +161,7 @@ class CommandBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0
 
     def part(self, start: int, end: int) -> "CommandBatch":
         """Return the commands from `start` to before `end`."""
-        return CommandBatch(self.client, self.answered_below, self.atomic, self.commands[start:end])
+        return msgspec.structs.replace(self, commands=self.commands[start:end])
 
     def check(self, value_bytes_max: int) -> None:
         """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""
@@ -166,6 +173,12 @@ class CommandBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0
             before = command.sequence
         if self.atomic and any(command.kind == Kind.UPDATE for command in self.commands):
             raise InvalidRequest("an atomic batch cannot contain CRDT updates: each is atomic by itself")
+
+
+class FingerprintedBatch(CommandBatch, frozen=True, tag=9):
+    """One command, which is refused if its operation id was used for other content."""
+
+    fingerprint: Fingerprint
 
 
 class PutBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
@@ -184,6 +197,7 @@ class PutBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
     """Leaderless: one context for each key, as in `Command`; an empty list: nothing was seen of any key."""
 
     atomic = False
+    fingerprint = 0
     is_unconditional_write = True
     frees_space = False
 
@@ -246,6 +260,12 @@ class Result(msgspec.Struct, array_like=True, frozen=True, gc=False):
     decided: int = 0  # the stamp of the command itself, where `stamp` is that of another write
     context: bytes = b""
     """Leaderless: the version's context, with which the client can replace it. For an edit: its encoded reply."""
+
+
+class StoredResult(Result, frozen=True):
+    """The response to a query for an outcome. Only replicas without a single leader add the fingerprint."""
+
+    fingerprint: int = 0
 
 
 class StoredValue(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -319,6 +339,11 @@ def batch_of(client: int, answered_below: int, commands: Sequence[Command], *, a
     keys, values = [command.key for command in commands], [command.value for command in commands]
     contexts = [command.context for command in commands]
     return PutBatch(client, answered_below, first, keys, values, contexts if any(contexts) else [])
+
+
+def fingerprints_differ(one: int, other: int) -> bool:
+    """Return whether two writes with the same operation id are known to have different content."""
+    return 0 != one != other != 0
 
 
 def command_for(key: bytes, value: bytes | None, expires: int) -> Command:

@@ -63,7 +63,8 @@ def dropped_by(winner: Sibling, others: Iterable[Sibling], key: bytes) -> list[D
     return [
         DroppedValue(key, Reason.LAST_WRITER_WINS, each, winner)
         for each in others
-        if each.value != winner.value and operation_id_of(each) != operation_id_of(winner)
+        if each.value != winner.value
+        and (operation_id_of(each) != operation_id_of(winner) or each.fingerprint != winner.fingerprint)
     ]
 
 

@@ -2,8 +2,9 @@
 
     PrepareRequest    := [2, client, answered_below, sequence, snapshot, [Check ...], [RangeCheck ...], [Command ...],
                           anchor, [group ...], prepared_at]
-    Decision          := [3, client, sequence, committed, [Command ...]]   the result, for a participant
-    DecisionQuery     := [4, client, sequence]         to the anchor, which aborts the transaction if it is undecided
+    Decision          := [3, client, sequence, committed, [Command ...], fingerprint]   the result, for a participant
+    DecisionQuery     := [4, client, sequence, fingerprint]
+                                                       to the anchor, which aborts the transaction if it is undecided
     DecisionForgotten := [5, [[client, sequence] ...], revision]
                                                        the anchor may delete the decisions: every participant has them
     Commit            := [6, client, answered_below, sequence, [[group, PrepareRequest bytes] ...]]
@@ -11,6 +12,7 @@
     Release           := [7, client, sequence]         from the client, never in a log: releases its locks
     CommitBatch       := [8, [{group: PrepareRequest ...} ...]]
                                                        from the client, never in a log: many commits; format level 2
+    FingerprintedShare := [10, the fields of a PrepareRequest, fingerprint]   format level 4
 
 A transaction is one operation: (client, sequence) identifies it in every partition, so that each partition stores its
 result and a retry gets the first response. It is validated where the log is applied, by the same code on every replica:
@@ -31,6 +33,8 @@ import msgspec
 from kvstore.core.commands import (
     Command,
     CommandBatch,
+    Fingerprint,
+    FingerprintedBatch,
     Kind,
     PutBatch,
     Result,
@@ -99,6 +103,7 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     """The latest stamp at which a participant was prepared; the decision gets a later one."""
 
     atomic = True
+    fingerprint = 0
     is_unconditional_write = False
 
     def __len__(self) -> int:
@@ -162,6 +167,14 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
             raise InvalidRequest("a transaction writes each key once")
 
 
+class FingerprintedShare(PrepareRequest, frozen=True, tag=10):
+    """A share that is refused if its operation id was used for other content. It has the fingerprint of the whole
+    transaction, and so have the decisions and the queries for them.
+    """
+
+    fingerprint: Fingerprint = 0
+
+
 class Decision(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
     """The result of a prepared transaction: `committed` is its stamp in every partition, 0 if it was aborted."""
 
@@ -172,6 +185,7 @@ class Decision(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
     """Its writes in this partition, with sequences from 0, so that the log contains them. The leader that proposes
     the decision fills them in.
     """
+    fingerprint: int = 0
 
     def __len__(self) -> int:
         """The number of stamps that it uses."""
@@ -183,6 +197,7 @@ class DecisionQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
     client: int
     sequence: int
+    fingerprint: int = 0
 
     def __len__(self) -> int:
         return 1
@@ -256,8 +271,8 @@ class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8)
 
 PLAIN_BATCHES: Final = (PutBatch, CommandBatch)
 """The batches outside transactions, for `isinstance`."""
-TransactionBatch = PrepareRequest | Decision | DecisionQuery | DecisionForgotten
-LogBatch = CommandBatch | PutBatch | TransactionBatch
+TransactionBatch = PrepareRequest | FingerprintedShare | Decision | DecisionQuery | DecisionForgotten
+LogBatch = CommandBatch | FingerprintedBatch | PutBatch | TransactionBatch
 """The batches that a log entry in leader mode may hold."""
 AnyBatch = LogBatch | CommitRequest | CommitBatch | Release
 """The batches that a partition in leader mode accepts."""

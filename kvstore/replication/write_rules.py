@@ -1,7 +1,8 @@
 """The rules that decide the writes of a client, in both modes without a single leader.
 
 * A context may name only writes that can exist.
-* A retry of a remembered operation writes nothing, and gets the result of the first attempt.
+* A retry of a remembered operation writes nothing, and gets the result of the first attempt. A write that has
+  the id of that operation and another fingerprint is refused.
 * A write may not increase the number or the size of a key's siblings beyond their limits.
 * An atomic batch is written completely or not at all. Its writes have one stamp and consecutive dots, so two batches
   have the same order (`causality.write_order`) at all their keys.
@@ -14,11 +15,11 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from kvstore.core.causality import Context, Sibling, Versions, context_for_writer, decode_context, encode_context
-from kvstore.core.commands import Command, Kind, Status
+from kvstore.core.commands import Command, Kind, Status, fingerprints_differ
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.crdt.updates import INTEGER_MAX
 from kvstore.core.dropped_values import DroppedValue, Reason
-from kvstore.core.errors import Corruption, InvalidRequest
+from kvstore.core.errors import Corruption, InvalidRequest, OperationReused
 from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
 from kvstore.core.ids import Instant, Millis
 from kvstore.replication.attempts import Attempt
@@ -48,6 +49,7 @@ class Operations(Protocol):
     """The operations that a replica remembers, each with its status and stamp."""
 
     def outcome(self, client: int, sequence: int) -> Sequence[int] | None: ...
+    def fingerprint(self, client: int, sequence: int) -> int: ...
 
 
 class Writer(Protocol):
@@ -72,6 +74,8 @@ class Request(Protocol):
     def atomic(self) -> bool: ...
     @property
     def attempt(self) -> Attempt: ...
+    @property
+    def fingerprint(self) -> int: ...
 
 
 class Proposal(NamedTuple):
@@ -170,16 +174,26 @@ def decide_batch(
     for (command, context, stored), outcome, stamp in zip(proposals, outcomes, stamps, strict=True):
         known = latest.get(command.key, stored)
         if outcome is not None:
+            _check_not_reused(writer, request, command)
             decisions.append(_repeated(known, (request.client, command.sequence), outcome[1]))
             continue
         if command.kind == _DELETE:
-            sibling = Sibling(writer.actor, counter + 1, stamp, None, request.client, command.sequence)
+            sibling = Sibling(
+                writer.actor, counter + 1, stamp, None, request.client, command.sequence, 0, request.fingerprint
+            )
             if not command.context:  # it deletes what is there, which at a retry may be newer than the first attempt
                 context = context or known.context
         else:
             expires = expiry_of(command, min(wall, wall_of(Stamp(stamp))))  # the stamp of a retry may be earlier
             sibling = Sibling(
-                writer.actor, counter + 1, stamp, command.value, request.client, command.sequence, expires
+                writer.actor,
+                counter + 1,
+                stamp,
+                command.value,
+                request.client,
+                command.sequence,
+                expires,
+                request.fingerprint,
             )
         write = resolve(Proposal(command, context, known), sibling, wall)
         if isinstance(write, Refusal):
@@ -214,6 +228,13 @@ def _stamps(
 def _one_stamp(stamps: Sequence[int]) -> Sequence[int]:
     """Return the stamps of an atomic batch. The largest one beats all values that any of its writes must replace."""
     return [max(stamps)] * len(stamps)
+
+
+def _check_not_reused(writer: Writer, request: Request, command: Command) -> None:
+    """Raise OperationReused if a remembered operation had other content."""
+    given = request.fingerprint
+    if given and fingerprints_differ(given, writer.table.fingerprint(request.client, command.sequence)):
+        raise OperationReused(key=command.key)
 
 
 def _repeated(known: Versions, operation: tuple[int, int], stamp: int) -> Decision:

@@ -56,6 +56,7 @@ class Coordinator:
         """`shares` maps each group to its share; the anchor's is among them."""
         self.id, self.anchor = transaction, anchor
         self._shares = shares
+        self.fingerprint = shares[anchor].fingerprint if shares else 0
         self._participants = [group for group in shares if group != anchor]
         self.phase = Phase.PREPARING
         self.committed = 0
@@ -83,16 +84,19 @@ class Coordinator:
         check_size(sum(share.operations for share in shares.values()))
         if len(shares) < 2 or anchor not in shares:
             raise InvalidRequest("a transaction over several partitions has shares of them, the anchor's first")
+        if len({share.fingerprint for share in shares.values()}) > 1:
+            raise InvalidRequest("the shares of a transaction have the same fingerprint")
         return cls(transaction, anchor, shares)
 
     @classmethod
     def resume(
-        cls, transaction: TransactionId, anchor: int, committed: int, participants: Iterable[int]
+        cls, transaction: TransactionId, anchor: int, committed: int, participants: Iterable[int], fingerprint: int = 0
     ) -> "Coordinator":
         """Return the coordinator of a transaction that was decided before its first coordinator finished notifying the
         participants.
         """
         self = cls(transaction, anchor, {})
+        self.fingerprint = fingerprint
         self._participants, self.committed, self.phase = list(participants), committed, Phase.DECIDING
         return self
 
@@ -159,7 +163,7 @@ class Coordinator:
             return []
         # A conflict gets the anchor's result, which holds for all copies of the request. An error holds for one.
         self.result, self.phase = None if isinstance(error, TransactionConflict) else error, Phase.ABORTING
-        return [LogRequest(self.anchor, encode(DecisionQuery(*self.id)))]
+        return [LogRequest(self.anchor, encode(DecisionQuery(*self.id, self.fingerprint)))]
 
     def notify(self, committed: int) -> list[LogRequest]:
         """Record the decision and return the requests that notify all participants."""
@@ -167,7 +171,8 @@ class Coordinator:
         if committed:
             self.result = Result(_WRITTEN, committed)
         self._waiting_for = set(self._participants)
-        return [LogRequest(group, encode(Decision(*self.id, committed))) for group in self._participants]
+        decision = encode(Decision(*self.id, committed, fingerprint=self.fingerprint))
+        return [LogRequest(group, decision) for group in self._participants]
 
     def __repr__(self) -> str:
         return f"<Coordinator {self.id.client:x}-{self.id.sequence:x} {self.phase.name} {sorted(self._waiting_for)}>"

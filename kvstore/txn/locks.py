@@ -59,6 +59,7 @@ class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="p"):
     ranges: list[tuple[bytes, bytes]]
     """Start and end of the key ranges that it has read; an empty end means the end of the keyspace."""
     writes: list[Command]
+    fingerprint: int = 0
 
     @property
     def id(self) -> TransactionId:

@@ -19,7 +19,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, single_sibling
 from kvstore.core.change_feed import FeedChange, decode_changes, decode_records
-from kvstore.core.commands import Result, Status, StoredRow, StoredValue, StoredVersion
+from kvstore.core.commands import Result, Status, StoredResult, StoredRow, StoredValue, StoredVersion
 from kvstore.core.crdt.state import merge_siblings
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, MalformedFrame, WrongPartition
 from kvstore.core.hybrid_clock import Stamp
@@ -49,7 +49,7 @@ _SIBLINGS = msgspec.msgpack.Decoder(list[bytes | None])
 _PAGE = msgspec.msgpack.Decoder(list[StoredRow])
 _HISTORY = msgspec.msgpack.Decoder(list[StoredVersion])
 _SIBLINGS_PAGE = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
-_OUTCOME: msgspec.msgpack.Decoder[Result | None] = msgspec.msgpack.Decoder(Result | None)
+_OUTCOME: msgspec.msgpack.Decoder[Result | None] = msgspec.msgpack.Decoder(StoredResult | None)
 
 
 def decode_siblings(known: bytes | None) -> Versions:
@@ -417,7 +417,7 @@ async def find_outcome(
 
 async def find_result(
     runtime: "ClientRuntime", route: Route, operation: OperationId, groups: Sequence[GroupId], deadline: float
-) -> tuple[GroupId, Result] | None:
+) -> tuple[GroupId, StoredResult] | None:
     """Return the first stored result of an operation in these partitions, and its partition; None if none has one.
 
     For a partition that was split, its descendants are asked.
@@ -434,7 +434,7 @@ async def find_result(
 
 async def _ask_for_result(
     runtime: "ClientRuntime", route: Route, operation: OperationId, groups: Sequence[GroupId], deadline: float
-) -> tuple[GroupId, Result] | None:
+) -> tuple[GroupId, StoredResult] | None:
     targets = [(group, node) for group in groups for node in _nodes_to_query(runtime, route, group)]
     queries: list[Future[Any]] = []
     for group, node in targets:

@@ -1,17 +1,16 @@
 """The calls of the service Kv that write one key: Put, Delete, Update, Increment and Expire."""
 
-from contextlib import suppress
-
 from kvstore.client.keys import WriteCondition
 from kvstore.core import edits
 from kvstore.core.causality import context_before, covers, encode_context
-from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.core.commands import Command, FingerprintedBatch, Kind, batch_of, encode, fingerprints_differ
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.updates import Scalar, Update, Verb
-from kvstore.core.errors import InvalidRequest, KvError, RequestTooLarge
+from kvstore.core.errors import InvalidRequest, KvError, OperationReused, RequestTooLarge
 from kvstore.core.ids import ClientId, OperationId
 from kvstore.core.typed_values import escape_marked
 from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.fingerprints import WriteWithId, fingerprint_for
 from kvstore.gateway.grpc_services.records import encode_read_receipt
 from kvstore.gateway.grpc_services.space import CallSpace
 from kvstore.gateway.grpc_services.versions import KeyspaceVersions
@@ -67,7 +66,7 @@ class SingleWrites:
         command = Command(
             sequence, int(kind), request.key, value, terms.condition, terms.stamp, terms.context, ttl_ms=terms.ttl_ms
         )
-        batch = encode(batch_of(client, 0, [command]))
+        batch = _encode_batch(call, request, client, command)
         write = WriteRequest(versions.group_of(request.key), batch, request.acks, request.write_quorum, request.sloppy)
         repeatable = request.operation.client != 0 or _spares_later_writes(versions, request)
         result, receipt = await self._writer.write(call, write, repeatable=repeatable, once=once, key=request.key)
@@ -86,10 +85,16 @@ class SingleWrites:
         group = call.versions_of(request.keyspace).group_of(request.key)
         client, sequence = self._writer.operation_id(request.operation)
         command = Command(sequence, Kind.EDIT, request.key, edits.encode(edit), ttl_ms=ttl_ms)
-        write = WriteRequest(group, encode(batch_of(client, 0, [command])))
+        write = WriteRequest(group, _encode_batch(call, request, client, command))
         result, receipt = await self._writer.write(call, write, repeatable=request.operation.client != 0)
         edited = edits.decode_reply(result.context, request.key)
         return pb.EditReply(changed=edited.changed, sum=edited.number, receipt=receipt)
+
+
+def _encode_batch(call: Call, request: WriteWithId, client: int, command: Command) -> bytes:
+    if fingerprint := fingerprint_for(call, request):
+        return encode(FingerprintedBatch(client, 0, False, [command], fingerprint))
+    return encode(batch_of(client, 0, [command]))
 
 
 async def _current_context(call: Call, request: _Removal) -> bytes | pb.WriteReply:
@@ -117,14 +122,20 @@ async def _stamp_of_earlier_attempt(call: Call, request: _Removal) -> int | None
     """Return the stamp with which a replica has executed this delete; None if none that answers in time has.
 
     The caller may have sent it to another node, too. Then what this node has just read may be newer than the delete.
-    The parts of a CRDT have no stamps that would show it.
+    The parts of a CRDT have no stamps that would show it. Raises OperationReused.
     """
     if not request.operation.client or call.versions_of(request.keyspace).keyspace.settings.merges:
         return None
     operation = OperationId(ClientId(request.operation.client), request.operation.sequence)
-    with suppress(KvError):
-        return await CallSpace(call, request.keyspace).stamp_of(operation, request.key, call.timeout_s / 4)
-    return None
+    try:
+        result = await CallSpace(call, request.keyspace).result_of(operation, request.key, call.timeout_s / 4)
+    except KvError:
+        return None
+    if result is None:
+        return None
+    if fingerprints_differ(result.fingerprint, fingerprint_for(call, request)):
+        raise OperationReused(key=request.key)
+    return result.stamp
 
 
 def _spares_later_writes(versions: KeyspaceVersions, request: _Write) -> bool:

@@ -11,6 +11,7 @@ from kvstore.client.rpc.bulk import Bulk, BulkWrite, Ended, WriteColumns
 from kvstore.client.rpc.read_requests import find_result
 from kvstore.client.rpc.scan import Range, history_pages
 from kvstore.core.causality import Versions
+from kvstore.core.commands import StoredResult
 from kvstore.core.ids import OperationId, TimelineId
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
@@ -70,12 +71,12 @@ class CallSpace(AsyncSpace[bytes]):
         """Read the siblings of a key, including its tombstones."""
         return await self._read_siblings(self._stored_key(key), self._deadline(None))
 
-    async def stamp_of(self, operation: OperationId, key: bytes, timeout_s: float) -> int | None:
-        """Return the stamp with which a replica has executed a write; None if none has."""
+    async def result_of(self, operation: OperationId, key: bytes, timeout_s: float) -> StoredResult | None:
+        """Return the result with which a replica has executed a write; None if none has."""
         deadline = self._deadline(timeout_s)
         route = await self._route(deadline)
         found = await find_result(self._runtime, route, operation, [route.group_of(key)], deadline)
         if found is None:
             return None
         _, result = found
-        return result.stamp
+        return result

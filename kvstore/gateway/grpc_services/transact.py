@@ -8,6 +8,7 @@ with any call that returns versions, and compares with these. The messages to th
 import asyncio
 import random
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from kvstore.core.commands import Command, Kind, Result, Status, encode
@@ -15,10 +16,11 @@ from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, Tr
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId
 from kvstore.core.text_format import quoted
-from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, PrepareRequest
+from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, FingerprintedShare, PrepareRequest
 from kvstore.core.typed_values import escape_marked
 from kvstore.core.versions import Version
 from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.fingerprints import fingerprint_for
 from kvstore.gateway.grpc_services.reads import get
 from kvstore.gateway.grpc_services.writer import Writer
 from kvstore.node.requests.messages import WriteRequest
@@ -80,11 +82,11 @@ class _Transaction:
             raise TransactionTooLarge(f"{size} compares and writes: at most {OPERATIONS_MAX} are allowed")
         keyspaces = {each.keyspace: self.call.versions_of(each.keyspace) for each in self._operations()}
         shares: dict[GroupId, PrepareRequest] = {}
+        fingerprint = fingerprint_for(self.call, request)
+        new_share = partial(FingerprintedShare, fingerprint=fingerprint) if fingerprint else PrepareRequest
 
         def share_of(keyspace: str, key: bytes) -> PrepareRequest:
-            return shares.setdefault(
-                keyspaces[keyspace].group_of(key), PrepareRequest(client, 0, sequence, 0, [], [], [])
-            )
+            return shares.setdefault(keyspaces[keyspace].group_of(key), new_share(client, 0, sequence, 0, [], [], []))
 
         for put in request.puts:
             command = Command(0, int(Kind.PUT), put.key, escape_marked(put.value), ttl_ms=put.ttl_ms)

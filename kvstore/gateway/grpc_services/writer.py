@@ -10,8 +10,8 @@ from itertools import count
 
 import msgspec
 
-from kvstore.core.commands import Result, decode_results
-from kvstore.core.errors import InvalidRequest
+from kvstore.core.commands import Result, Status, decode_results
+from kvstore.core.errors import InvalidRequest, OperationReused
 from kvstore.core.ids import ClientId, OperationId
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.retry import WriteAttempts, retry
@@ -60,12 +60,15 @@ class Writer:
             wait=self._wait_for_ring,
         )
         runtime.metrics.request_seconds.labels("write").observe(time.perf_counter() - arrived)
-        if isinstance(answer, Failure):
-            runtime.metrics.errors.labels("write", answer.code).inc()
-            log_failure("write", answer, client_address.get())
-            raise write_error(answer, repeatable=repeatable and not once)
-        assert isinstance(answer, Written), f"{answer} is no answer to a write"
-        return decode_results(answer.results)[0], encode_receipt(answer.receipt)
+        if isinstance(answer, Written):
+            result = decode_results(answer.results)[0]
+            if result.status != Status.REUSED:
+                return result, encode_receipt(answer.receipt)
+            answer = Failure.of(OperationReused())
+        assert isinstance(answer, Failure), f"{answer} is no answer to a write"
+        runtime.metrics.errors.labels("write", answer.code).inc()
+        log_failure("write", answer, client_address.get())
+        raise write_error(answer, repeatable=repeatable and not once)
 
     async def _wait_for_ring(self, wait_s: float) -> bool:
         """Wait for a change of the ring, for this many seconds at most. Return whether there was one."""

@@ -63,7 +63,7 @@ def checked_commit(data: bytes, *, merges: bool) -> Commit:
 
 
 def _check_sibling(one: Sibling) -> None:
-    is_negative = min(one.client, one.sequence, one.stamp, one.expires) < 0
+    is_negative = min(one.client, one.sequence, one.stamp, one.expires, one.fingerprint) < 0
     if is_negative or one.client > CLIENT_ID_MAX or max(one.stamp, one.expires << COUNTER_BITS) > STAMP_MAX:
         raise Corruption("a sibling has a number out of range")
 

@@ -11,7 +11,8 @@ stamp that was ever recorded, and it is forgotten at the age of `WINDOW_STAMPS`.
 
 from contextlib import suppress
 
-from kvstore.core.commands import Status, WriteBatch
+from kvstore.core.causality import Sibling
+from kvstore.core.commands import Status, StoredResult, WriteBatch, encode
 from kvstore.core.errors import Corruption
 from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import WINDOW_STAMPS, ClientTable, expired
@@ -61,6 +62,23 @@ class RecentOperations:
             self.stamp = max(self.stamp, stamp)
         else:
             self.remember(client, sequence, stamp)
+
+    def remember_fingerprint(self, write: Sibling) -> None:
+        """Record the fingerprint of a write whose operation was just remembered. The first one of an id stays."""
+        is_recent = write.stamp >= self.stamp - WINDOW_STAMPS
+        if is_recent and not self.fingerprint(write.client, write.sequence):
+            self._client_table.record_fingerprint(write.client, write.sequence, write.fingerprint, self.stamp)
+
+    def fingerprint(self, client: int, sequence: int) -> int:
+        """Return the fingerprint of an operation; 0 if none is known."""
+        return self._client_table.fingerprint(client, sequence, self.stamp + 1)
+
+    def encode_outcome(self, client: int, sequence: int, outcome: Answer | None) -> bytes:
+        """Encode an outcome for a client, with the fingerprint if there is one."""
+        if outcome is None or not (fingerprint := self.fingerprint(client, sequence)):
+            return encode(outcome)
+        status, stamp = outcome
+        return encode(StoredResult(status, stamp, fingerprint=fingerprint))
 
     def is_new(self, client: int, sequence: int) -> bool:
         """Return whether no operation of the client is recorded from this one on."""

@@ -82,6 +82,8 @@ class CausalState:
         # The protocols see records and operations as one table.
         self.remember = self.operations.remember
         self.remember_all = self.operations.remember_all
+        self.remember_fingerprint = self.operations.remember_fingerprint
+        self.fingerprint = self.operations.fingerprint
         self.is_new = self.operations.is_new
         self.outcome = self.operations.outcome
         self._prefix = value_prefix(data_id)

@@ -233,7 +233,9 @@ class LeaderlessPartition(CausalPartition):
         commands = batch if isinstance(batch, PutBatch) else batch.commands
         sloppy = quorums.is_sloppy(request, self.keyspace.settings)
         attempt = Attempt.arriving(out.now, request.expires_at, request.age_ms)
-        event = WriteRequested(handle, batch.client, commands, needed, deadline, sloppy, batch.atomic, attempt)
+        event = WriteRequested(
+            handle, batch.client, commands, needed, deadline, sloppy, batch.atomic, attempt, batch.fingerprint
+        )
         self._collected_writes.add(event, len(request.commands))
 
     def _check_coordinates(self) -> None:
@@ -279,7 +281,8 @@ class LeaderlessPartition(CausalPartition):
     def _answer_outcome(self, out: StepOutput, handle: int, request: OutcomeRequest) -> None:
         """Answer with what this replica has recorded of an operation. Raises OperationExpired."""
         outcome = self.state.operations.known_outcome(request.client, request.sequence)
-        out.reply(handle, OutcomeFound(encode(outcome), self._receipt(1)))
+        encoded = self.state.operations.encode_outcome(request.client, request.sequence, outcome)
+        out.reply(handle, OutcomeFound(encoded, self._receipt(1)))
 
     def compare(self, out: StepOutput, handle: int, request: RepairRequest, deadline: Millis) -> None:
         """Compare with other replicas now. What is unfinished shortly before the deadline is reported as such."""

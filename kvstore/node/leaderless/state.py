@@ -59,6 +59,7 @@ class LeaderlessState(CausalState):
         for key in step.removed:
             self.remove(key)
         operations = list(step.operations)
+        fingerprinted = []
         for key, record in step.records:
             versions = decode(record)
             if entry.index <= self._meta.redo_until:
@@ -66,8 +67,11 @@ class LeaderlessState(CausalState):
             else:
                 self.put(key, record)
             operations += [(each.client, each.sequence, each.stamp) for each in versions.siblings if each.client]
+            fingerprinted += [each for each in versions.siblings if each.fingerprint]
         for client, sequence, stamp in operations:
             self.operations.remember_once(client, sequence, stamp)
+        for write in fingerprinted:
+            self.operations.remember_fingerprint(write)
         self.advance(LogPosition(entry.term, entry.index))
 
     def _merge(self, key: bytes, record: bytes, versions: Versions) -> None:

@@ -351,7 +351,15 @@ class MultileaderPartition(CausalPartition):
         needed = required_disks(request, self.keyspace.settings, len(self.replica_set.replicas))
         attempt = Attempt.arriving(out.now, request.expires_at, request.age_ms)
         event = WriteRequested(
-            handle, batch.client, commands, needed, deadline, batch.atomic, request.divisible, attempt
+            handle,
+            batch.client,
+            commands,
+            needed,
+            deadline,
+            batch.atomic,
+            request.divisible,
+            attempt,
+            batch.fingerprint,
         )
         self._collected_writes.add(event, len(request.commands))
 
@@ -374,7 +382,8 @@ class MultileaderPartition(CausalPartition):
                 late_joiners.check_remembers_operations(
                     self.keyspace, self.replica_set, self.group_metadata.joined, open_for_ms
                 )
-            out.reply(handle, OutcomeFound(encode(outcome), self._receipt()))
+            encoded = self.state.operations.encode_outcome(request.client, request.sequence, outcome)
+            out.reply(handle, OutcomeFound(encoded, self._receipt()))
             return
         self.check_can_serve()
         check_read_level(request)

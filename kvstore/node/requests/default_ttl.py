@@ -18,7 +18,9 @@ def with_default_ttl(request: WriteRequest, ttl_ms: int) -> WriteRequest:
     """
     batch = decode_any(request.commands)
     match batch:
-        case PutBatch() | CommandBatch():
+        case CommandBatch():
+            batch = replace(batch, commands=_expiring(batch.commands, ttl_ms))
+        case PutBatch():
             check_sequence(batch.last if len(batch) else 0)
             batch = CommandBatch(batch.client, batch.answered_below, batch.atomic, _expiring(batch.commands, ttl_ms))
         case PrepareRequest():

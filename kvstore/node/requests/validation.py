@@ -11,11 +11,21 @@ position that the client has seen, and `as_of` the timestamp of a snapshot read.
 
 from collections.abc import Callable
 
-from kvstore.core.commands import Command, Condition, Kind, WriteBatch, check_client, check_key, edits_unavailable
+from kvstore.core.commands import (
+    Command,
+    Condition,
+    FingerprintedBatch,
+    Kind,
+    WriteBatch,
+    check_client,
+    check_key,
+    edits_unavailable,
+)
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.state import MAGIC
 from kvstore.core.crdt.validation import checked_state
-from kvstore.core.errors import Corruption, InvalidRequest, KeyTooLarge, WrongMode, WrongPartition, WrongType
+from kvstore.core.errors import Corruption, InvalidRequest, KeyTooLarge, NotReady, WrongMode, WrongPartition, WrongType
+from kvstore.core.format_levels import Feature
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
@@ -23,6 +33,7 @@ from kvstore.core.transaction_messages import (
     AnyBatch,
     CommitBatch,
     DecisionForgotten,
+    FingerprintedShare,
     PrepareRequest,
     check_lock_batch,
     check_operation,
@@ -61,6 +72,8 @@ def check_write(request: WriteRequest, place: Place, check_room: CheckRoom) -> A
     if not 1 <= len(batch) <= OPERATIONS_PER_BATCH_MAX:
         raise InvalidRequest(f"a batch has 1 to {OPERATIONS_PER_BATCH_MAX} commands, this has {len(batch)}")
     check_client(batch.client)
+    if isinstance(batch, FingerprintedBatch) and (len(batch) > 1 or request.spans):
+        raise InvalidRequest("a batch with a fingerprint has one command, for one partition")
     if not 0 <= request.acks <= Acks.ALL:
         raise InvalidRequest(f"acks {request.acks}: there is no such level")
     batch.check(place.keyspace.settings.value_bytes_max)
@@ -91,6 +104,12 @@ def check_transaction(batch: AnyBatch, place: Place, size_bytes: int, check_room
         check_partition(batch.keys, place)
         check_room(size_bytes, batch.frees_space, place)
     return batch
+
+
+def check_fingerprint_level(batch: AnyBatch, level: int) -> None:
+    """Keep fingerprints from replicas that cannot read them. Raises NotReady: the sender may have a later ring."""
+    if isinstance(batch, (FingerprintedBatch, FingerprintedShare)) and level < Feature.FINGERPRINTS.level:
+        raise NotReady(Feature.FINGERPRINTS.refusal)
 
 
 def check_read(request: ReadRequest | PageRequest | HistoryRequest | OutcomeRequest, place: Place) -> None:

@@ -32,7 +32,7 @@ from kvstore.node.requests.default_ttl import share_with_ttl, with_default_ttl
 from kvstore.node.requests.messages import Acks, WriteRequest, Written
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.redirects import Redirects
-from kvstore.node.requests.validation import check_transaction, check_write
+from kvstore.node.requests.validation import check_fingerprint_level, check_transaction, check_write
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.placement.keyspaces import Settings
@@ -85,6 +85,7 @@ class WriteRouter:
             batch = check_write(request, place, self._write_admission.check_write)
             if type(batch) is not PutBatch:
                 check_edits(batch, self._replicas.metadata.level)
+                check_fingerprint_level(batch, self._replicas.metadata.level)
         if isinstance(batch, CommitBatch):
             assert isinstance(partition, LeaderPartition), "`check_write` refuses transactions in this mode"
             self._commit_all(out, handle, request, partition, batch)
@@ -158,6 +159,7 @@ class WriteRouter:
             for number, share in shares.items():
                 place = self._replicas.place_of(number)
                 check_transaction(share, place, len(encode(share)), self._write_admission.check_write)
+                check_fingerprint_level(share, self._replicas.metadata.level)
                 shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)
         try:
             group.joints.add(JointCommit.of_one(out, handle, shares, partitions))

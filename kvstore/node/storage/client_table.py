@@ -31,6 +31,9 @@ before `q`.
 Table `q` has the runs at format level 2. Its rows are written once, and have any sequences. So a flush needs one row
 for a client, even if the partition got only one in a thousand of its operations.
 
+The fingerprint of an operation is stored like an answer: (REUSED, fingerprint, decided), under the same sequence of a
+second client id (`_fingerprints_of`). So it is flushed, copied and forgotten together with the operation's own answer.
+
 Whether an answer still counts depends on stamps in the log, never on a local clock or on what a replica has deleted: an
 answer older than `OUTCOME_WINDOW_MS` before the entry being applied counts as forgotten on every replica. The Raft
 thesis (§6.3) explains why a store needs this for linearizability.
@@ -49,12 +52,13 @@ from operator import itemgetter
 from struct import Struct
 
 from kvstore.core.checksummed import verified_body, with_checksum
-from kvstore.core.commands import SEQUENCE_MAX, Status
+from kvstore.core.commands import SEQUENCE_MAX, Status, fingerprints_differ
 from kvstore.core.errors import Corruption, OperationExpired
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
+from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.storage.amortized import DeferredFree
-from kvstore.node.storage.answers import DECIDED, ROW_SEQUENCES, Answer, Part, Recent, Run, Window
+from kvstore.node.storage.answers import DECIDED, ROW_SEQUENCES, STAMP, Answer, Part, Recent, Run, Window
 from kvstore.placement.hashing import key_hash
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
@@ -82,6 +86,9 @@ CLIENT_WINDOW_STAMPS = 7 * 86_400_000 << COUNTER_BITS
 _PART = Struct(">BBBQQ")
 _RUN = Struct(">QIQ")
 _WRITTEN = Status.WRITTEN.value
+_REUSED = Status.REUSED.value
+_FINGERPRINTS_OFFSET = 0x6A09_E667_F3BC_C908
+"""An arbitrary number, so that a second client id is as unlikely to be in use as a random one."""
 _KEY_CLIENT = slice(-16, -8)
 _KEY_SEQUENCE = slice(-8, None)
 _KEY_WITHOUT_SEQUENCE = slice(None, -8)
@@ -162,6 +169,10 @@ class ClientTable:
         window.sequence_max = sequence_max
         window.recent.runs += runs
 
+    def record_fingerprint(self, client: int, sequence: int, fingerprint: int, stamp: int) -> None:
+        """Record the fingerprint of an operation that is decided at this stamp."""
+        self.window(_fingerprints_of(client)).record_answer(sequence, (_REUSED, fingerprint, stamp))
+
     # ── lookups ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def find(self, client: int, sequence: int, stamp: int) -> Answer | None:
@@ -185,6 +196,15 @@ class ClientTable:
         if sequence > self.window(client).sequence_max:
             return None
         return self.find_or_ignore(client, sequence, stamp)
+
+    def fingerprint(self, client: int, sequence: int, stamp: int) -> int:
+        """Return the fingerprint of an operation; 0 if it has none, or is forgotten at `stamp`. Raises Corruption."""
+        answer = self.known_answer(_fingerprints_of(client), sequence, stamp)
+        return 0 if answer is None else answer[STAMP]
+
+    def is_reused(self, client: int, sequence: int, fingerprint: int, stamp: int) -> bool:
+        """Return whether the operation id is known with another fingerprint. Raises Corruption."""
+        return fingerprint != 0 and fingerprints_differ(fingerprint, self.fingerprint(client, sequence, stamp))
 
     def known_outcome(self, client: int, sequence: int, stamp: int) -> Answer | None:
         """Like `find`, but None means that it was not executed. Raises OperationExpired if that is unknown."""
@@ -466,6 +486,10 @@ def expired(client: int, sequence: int) -> OperationExpired:
         "are kept: it may have happened, and was not executed again; read the key, and write with a new operation id "
         "whose number is larger than all before, or with a new client id"
     )
+
+
+def _fingerprints_of(client: int) -> int:
+    return (client + _FINGERPRINTS_OFFSET) % CLIENT_ID_MAX + 1
 
 
 def _is_undamaged(record: bytes) -> bool:

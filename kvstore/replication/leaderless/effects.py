@@ -36,6 +36,7 @@ class WriteRequested(NamedTuple):
     atomic: bool = False
     """Whether nothing is written if one of the commands is refused."""
     attempt: Attempt = Attempt()
+    fingerprint: int = 0
     has_waited: bool = False
     """Whether the values that its contexts name were requested from the other replicas (`early_writes.py`)."""
 

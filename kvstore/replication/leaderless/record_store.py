@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from kvstore.core.causality import Sibling, Versions, merged
+from kvstore.core.commands import fingerprints_differ
 from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
@@ -80,6 +81,14 @@ class RecordTable(Protocol):
         """Remember `count` new operations (`is_new`) with consecutive sequences and stamps."""
         ...
 
+    def remember_fingerprint(self, write: Sibling) -> None:
+        """Remember the fingerprint of a write that has one, after its operation."""
+        ...
+
+    def fingerprint(self, client: int, sequence: int) -> int:
+        """Return the fingerprint of a remembered operation; 0 if none is known."""
+        ...
+
     def is_new(self, client: int, sequence: int) -> bool:
         """Return whether no operation of the client from this sequence on is remembered; False if that is unknown."""
         ...
@@ -142,6 +151,8 @@ def _was_replaced(table: RecordTable, sibling: Sibling, known: Versions) -> bool
             return False
     except Corruption:
         return False  # a duplicate is better than a lost write
+    if sibling.fingerprint and fingerprints_differ(sibling.fingerprint, table.fingerprint(*sibling.operation)):
+        return False  # the remembered write is another one, which its coordinator had not received
     return all(each.operation != sibling.operation for each in known.siblings)
 
 

@@ -485,6 +485,8 @@ class LeaderlessReplica:
         logged.
         """
         self.table.remember(sibling.client, sibling.sequence, sibling.stamp)
+        if sibling.fingerprint:
+            self.table.remember_fingerprint(sibling)
         if sibling not in after.siblings:
             self.step_log.log_operation(sibling)
 

@@ -140,6 +140,14 @@ class RecordTable(Protocol):
         """Remember `count` new operations (`is_new`) with consecutive sequences and stamps."""
         ...
 
+    def remember_fingerprint(self, write: Sibling) -> None:
+        """Remember the fingerprint of a write that has one, after its operation."""
+        ...
+
+    def fingerprint(self, client: int, sequence: int) -> int:
+        """Return the fingerprint of a remembered operation; 0 if none is known."""
+        ...
+
     def is_new(self, client: int, sequence: int) -> bool:
         """Return whether no operation of the client from this sequence on is remembered."""
         ...

@@ -188,7 +188,7 @@ class MergePolicy:
         state = State(covering_after(covering, delta, after), after)
         if isinstance(value := encode_within_limit(state, sum(map(len, known.values)), bytes_max), Refusal):
             return value
-        return Change(command.key, Sibling(*dot, one.stamp, encode_delta(delta), one.client, one.sequence))
+        return Change(command.key, msgspec.structs.replace(one, value=encode_delta(delta), expires=0))
 
     def after(self, known: Versions, change: Change) -> Versions:
         assert change.sibling.value is not None, "a delete is a change of the value, too"

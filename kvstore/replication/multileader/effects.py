@@ -32,6 +32,7 @@ class WriteRequested(NamedTuple):
     """Whether nothing is written if one of the commands is refused."""
     divisible: bool = False
     attempt: Attempt = Attempt()
+    fingerprint: int = 0
 
     @property
     def rows(self) -> list[Command]:

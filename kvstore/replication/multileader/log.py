@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvstore.core.causality import Context, decode
+from kvstore.core.causality import Context, Sibling, decode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index
 from kvstore.replication.multileader.change_sets import LoggedCommit, Record, RecordTable, decode_commit
@@ -243,11 +243,10 @@ def replay(table: RecordTable, step: LoggedStep, policy: Policy) -> None:
     for key, record in step.records:
         table.put(key, record)
         for sibling in decode(record).siblings if record else ():
-            _remember(table, sibling.client, sibling.sequence, sibling.stamp)
+            _remember(table, sibling)
     for logged in step.commits:
         for change in decode_commit(logged.data).changes:
-            sibling = change.sibling
-            _remember(table, sibling.client, sibling.sequence, sibling.stamp)
+            _remember(table, change.sibling)
             try:
                 known = table.known(change.key)
             except Corruption:
@@ -257,13 +256,15 @@ def replay(table: RecordTable, step: LoggedStep, policy: Policy) -> None:
                 table.put(change.key, encode_record(after))
 
 
-def _remember(table: RecordTable, client: int, sequence: int, stamp: int) -> None:
+def _remember(table: RecordTable, write: Sibling) -> None:
     """Remember an operation unless it is remembered already."""
-    if not client:
+    if not write.client:
         return
     try:
-        is_known = table.outcome(client, sequence) is not None
+        is_known = table.outcome(write.client, write.sequence) is not None
     except Corruption:
         is_known = False
     if not is_known:
-        table.remember(client, sequence, stamp)
+        table.remember(write.client, write.sequence, write.stamp)
+    if write.fingerprint:
+        table.remember_fingerprint(write)

@@ -193,6 +193,8 @@ def observe_writes(replica: "MultileaderReplica", siblings: Iterable[Sibling]) -
         replica.clock.observe(Stamp(sibling.stamp))
         if sibling.client:
             replica.table.remember(sibling.client, sibling.sequence, sibling.stamp)
+        if sibling.fingerprint:
+            replica.table.remember_fingerprint(sibling)
 
 
 def _remember_all(replica: "MultileaderReplica", changes: list[Change]) -> None:
@@ -206,6 +208,9 @@ def _remember_all(replica: "MultileaderReplica", changes: list[Change]) -> None:
         _remember(table, client, first, count, stamp)
         client, first, stamp, count = one.client, one.sequence, one.stamp, 1
     _remember(table, client, first, count, stamp)
+    for change in changes:
+        if change.sibling.fingerprint:
+            table.remember_fingerprint(change.sibling)
     replica.clock.observe(Stamp(max((change.sibling.stamp for change in changes), default=0)))
 
 

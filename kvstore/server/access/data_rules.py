@@ -11,7 +11,7 @@ whole: nothing is silently left out.
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.core.commands import Command, CommandBatch, Kind, PutBatch
+from kvstore.core.commands import Command, CommandBatch, FingerprintedBatch, Kind, PutBatch
 from kvstore.core.errors import InvalidRequest, PermissionDenied
 from kvstore.core.ids import GroupId
 from kvstore.core.rights import ALL_RIGHTS, NO_RIGHTS, Right
@@ -19,6 +19,7 @@ from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
     CommitBatch,
     CommitRequest,
+    FingerprintedShare,
     PrepareRequest,
     Release,
     decode_any,
@@ -184,7 +185,9 @@ REQUEST_RULES: Final[dict[type, Rule]] = {
 BATCH_RULES: Final[dict[type, Rule]] = {
     PutBatch: DataRules.puts,
     CommandBatch: DataRules.commands,
+    FingerprintedBatch: DataRules.commands,
     PrepareRequest: DataRules.share,
+    FingerprintedShare: DataRules.share,
     CommitRequest: DataRules.commit,
     CommitBatch: DataRules.commits,
     Release: DataRules.own_operation,

@@ -25,4 +25,5 @@ def log_failure(operation: str, failure: Failure, address: str) -> None:
     if level is not None and monotonic() >= _quiet_until.get(failure.code, 0):
         _quiet_until[failure.code] = monotonic() + INTERVAL_S
         client = address or "a local client"
-        log.log(level, "%s of %s failed with %s: %s", operation, client, failure.code, printable(failure.message))
+        message = printable(failure.message.encode())
+        log.log(level, "%s of %s failed with %s: %s", operation, client, failure.code, message)

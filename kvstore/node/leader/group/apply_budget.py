@@ -34,19 +34,19 @@ _NO_KEYS: Final[frozenset[bytes]] = frozenset()
 
 
 def range_rows(batches: Iterable[LogBatch]) -> int:
-    return sum([each.range_rows for each in batches if type(each) is PrepareRequest and each.ranges])
+    return sum([each.range_rows for each in batches if isinstance(each, PrepareRequest) and each.ranges])
 
 
 def may_take_long(batch: LogBatch) -> TypeGuard[CommandBatch | PrepareRequest]:
-    if type(batch) is CommandBatch:
+    if isinstance(batch, CommandBatch):
         values = (command.value for command in batch.commands if command.kind == _UPDATE)
         return any(updates.decode(value).rewrites_collection for value in values)
-    return type(batch) is PrepareRequest and bool(batch.ranges)
+    return isinstance(batch, PrepareRequest) and bool(batch.ranges)
 
 
 def rows_of(write: QueuedWrite) -> int:
     """Return the work of a write that `may_take_long`."""
-    if type(write.batch) is not CommandBatch:
+    if not isinstance(write.batch, CommandBatch):
         return range_rows([write.batch])
     rows = 0
     addressed = write.partition

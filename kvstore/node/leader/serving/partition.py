@@ -11,13 +11,22 @@ locked keys, so that the client sends the others again.
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import Command, Kind
-from kvstore.core.errors import Corruption, KvError, NotReady, OperationExpired, TransactionConflict, WrongPartition
+from kvstore.core.commands import Command, Kind, WriteBatch
+from kvstore.core.errors import (
+    Corruption,
+    KvError,
+    NotReady,
+    OperationExpired,
+    OperationReused,
+    TransactionConflict,
+    WrongPartition,
+)
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, stamp_at, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.ranges import KeySet
@@ -78,6 +87,17 @@ def _with_writes(write: QueuedWrite, state: PartitionState, wall: Millis) -> Que
     commands = [replace(_aged(command, age_ms), sequence=place) for place, command in enumerate(prepared.writes)]
     decision = replace(decision, commands=commands)
     return write._replace(data=encode(decision), batch=decision, stamps=len(decision))
+
+
+def _check_retry(state: PartitionState, batch: WriteBatch, stamp: int) -> None:
+    """Raise OperationExpired or OperationReused.
+
+    The log refuses a reused id, too. But once the answers are forgotten, a change feed cannot tell that it has.
+    """
+    state.client_table.check_retry(batch.client, batch.first, stamp)
+    with suppress(Corruption):  # found again when the batch is applied
+        if state.client_table.is_reused(batch.client, batch.first, batch.fingerprint, stamp):
+            raise OperationReused()
 
 
 class LeaderPartition(LeaderPartitionReads):
@@ -186,8 +206,8 @@ class LeaderPartition(LeaderPartitionReads):
                 elif state is None:
                     pass  # the entry that opens it is not applied yet
                 elif batch.first <= state.client_table.new_after(batch.client):
-                    state.client_table.check_retry(batch.client, batch.first, max(stamp_at(out.now.wall), state.stamp))
-            except (NotReady, OperationExpired, TransactionConflict, WrongPartition) as error:
+                    _check_retry(state, batch, max(stamp_at(out.now.wall), state.stamp))
+            except (NotReady, OperationExpired, OperationReused, TransactionConflict, WrongPartition) as error:
                 self.fail(out, [write.handle], error)
             else:
                 taken.append(write)
@@ -247,7 +267,7 @@ class LeaderPartition(LeaderPartitionReads):
 
         The log answers, because another copy of the request may have committed, or may still arrive.
         """
-        query = DecisionQuery(share.client, share.sequence)
+        query = DecisionQuery(share.client, share.sequence, share.fingerprint)
         self.write(out, handle, WriteRequest(self.group, encode(query), acks), query)
 
     @property

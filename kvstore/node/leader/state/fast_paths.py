@@ -102,7 +102,9 @@ def has_valid_puts(state: PartitionState, share: PrepareRequest) -> bool:
 
     The state must be neither ahead nor redoing, and have no prepared transactions.
     """
-    if share.snapshot or share.ranges or share.sequence <= state.client_table.window(share.client).sequence_max:
+    if share.snapshot or share.ranges or share.fingerprint:
+        return False
+    if share.sequence <= state.client_table.window(share.client).sequence_max:
         return False
     for command in share.commands:
         if command.kind != _PUT or command.ttl_ms:

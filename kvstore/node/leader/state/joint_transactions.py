@@ -16,7 +16,13 @@ from kvstore.core.commands import Command, Status
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.transaction_messages import PrepareRequest
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.state.transactions import missing_writes, validated_writes, write_commands
+from kvstore.node.leader.state.transactions import (
+    earlier_answer,
+    missing_writes,
+    record_share,
+    validated_writes,
+    write_commands,
+)
 from kvstore.node.storage.answers import DECIDED, STATUS, Answer
 from kvstore.txn.locks import TransactionId
 from kvstore.txn.validation import ValidationFailure
@@ -67,7 +73,7 @@ def _without_validation(shares: list[JointShare]) -> list[Answer | None] | None:
     locks = [(each.state.open.locks, each.share) for each in shares]
     if any(transaction in held.prepared for held, _ in locks):
         return [None] * len(shares)
-    known = [each.state.client_table.known_answer(*transaction, each.stamp) for each in shares]
+    known = [earlier_answer(each.state, each.share, each.stamp) for each in shares]
     earlier = next((answer for answer in known if answer is not None), None)
     if earlier is not None:
         return [earlier if answer is None else answer for answer in known]
@@ -86,7 +92,7 @@ def _finish_share(each: JointShare, writes: list[Command] | ValidationFailure, c
         answer = (_WRITTEN, committed, each.stamp)
     else:
         answer = (_ABORTED, 0, each.stamp)
-    each.state.client_table.window(each.share.client).record_answer(each.share.sequence, answer)
+    record_share(each.state, each.share, answer)
     return answer
 
 

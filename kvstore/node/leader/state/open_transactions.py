@@ -28,6 +28,7 @@ class Decided(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="d"):
     sequence: int
     committed: int
     participants: list[int]
+    fingerprint: int = 0
 
     @property
     def id(self) -> TransactionId:

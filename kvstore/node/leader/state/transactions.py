@@ -19,13 +19,14 @@ was lost, gets the first answer and is not validated again. An answer ends with 
     (WRITTEN, stamp)             the share was written or prepared
     (WRITTEN, committed, stamp)  the transaction took effect at the stamp `committed`, in all its partitions
     (ABORTED, 0, stamp)          it was aborted
+    (REUSED, 0, stamp)           its id belongs to an operation with another fingerprint; this is not recorded
     (status, place, stamp)       validation has failed at the check or command with that number
 
 After a crash during a flush, entries are applied again (*redone*): their answers are recorded already, and the writes
 may be in the rows. A write is repeated if the row is older.
 """
 
-from kvstore.core.commands import Command, Status
+from kvstore.core.commands import Command, Status, fingerprints_differ
 from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, PrepareRequest
 from kvstore.node.leader.state.open_transactions import Decided
 from kvstore.node.leader.state.partition_state import PartitionState
@@ -35,6 +36,7 @@ from kvstore.txn.validation import ValidationFailure, find_conflict, writes_of
 
 _WRITTEN = Status.WRITTEN.value
 _ABORTED = Status.ABORTED.value
+_REUSED = Status.REUSED.value
 
 
 def apply_prepare(state: PartitionState, share: PrepareRequest, stamp: int) -> Answer | None:
@@ -45,15 +47,32 @@ def apply_prepare(state: PartitionState, share: PrepareRequest, stamp: int) -> A
     locks = state.open.locks
     prepared = locks.prepared.get(TransactionId(share.client, share.sequence))
     if prepared is not None:  # even if an interrupted flush has recorded a later answer
+        if fingerprints_differ(prepared.fingerprint, share.fingerprint):
+            return (_REUSED, 0, stamp)
         return (_WRITTEN, prepared.stamp)
-    known = state.client_table.known_answer(share.client, share.sequence, stamp)
+    known = earlier_answer(state, share, stamp)
     if known is not None:
         return known
     if share.is_single_partition and locks and locks.conflicts_with(share):
         return None
     answer = _validate_and_accept(state, share, stamp)
-    state.client_table.window(share.client).record_answer(share.sequence, answer)
+    record_share(state, share, answer)
     return answer
+
+
+def earlier_answer(state: PartitionState, request: PrepareRequest | DecisionQuery, stamp: int) -> Answer | None:
+    """Return the answer for a transaction whose id is known; None for a new one."""
+    known = state.client_table.known_answer(request.client, request.sequence, stamp)
+    if known is not None and state.client_table.is_reused(request.client, request.sequence, request.fingerprint, stamp):
+        return (_REUSED, 0, stamp)
+    return known
+
+
+def record_share(state: PartitionState, share: PrepareRequest, answer: Answer) -> None:
+    """Record the answer to a share that was validated."""
+    state.client_table.window(share.client).record_answer(share.sequence, answer)
+    if share.fingerprint:
+        state.client_table.record_fingerprint(share.client, share.sequence, share.fingerprint, answer[DECIDED])
 
 
 def validated_writes(state: PartitionState, share: PrepareRequest, stamp: int) -> list[Command] | ValidationFailure:
@@ -79,11 +98,11 @@ def _accept(state: PartitionState, share: PrepareRequest, writes: list[Command],
         changed = {command.key for command in writes}
         reads = [key for key in share.keys if key not in changed]  # a delete of a missing key depends on that, too
         ranges = [(each.start, each.end) for each in share.ranges]
-        state.open.locks.add(Prepared(*transaction, share.anchor, stamp, reads, ranges, writes))
+        state.open.locks.add(Prepared(*transaction, share.anchor, stamp, reads, ranges, writes, share.fingerprint))
         return
     write_commands(state, writes, stamp, stamp)
     if share.participants:  # this is the anchor, which keeps the decision until they all have it
-        state.open.decided[transaction] = Decided(*transaction, stamp, share.participants)
+        state.open.decided[transaction] = Decided(*transaction, stamp, share.participants, share.fingerprint)
 
 
 def write_commands(state: PartitionState, writes: list[Command], stamp: int, committed: int) -> None:
@@ -119,7 +138,10 @@ def _was_aborted_later(state: PartitionState, share: PrepareRequest, answer: Ans
 def apply_decision(state: PartitionState, decision: Decision, stamp: int) -> Answer:
     """Apply a decision. Whatever the answer is, the transaction is finished for this participant."""
     transaction = TransactionId(decision.client, decision.sequence)
-    prepared = state.open.locks.remove(transaction)
+    prepared = state.open.locks.prepared.get(transaction)
+    if prepared is not None and fingerprints_differ(prepared.fingerprint, decision.fingerprint):
+        return (_REUSED, 0, stamp)  # the prepared transaction is another one, and may have committed
+    state.open.locks.remove(transaction)
     if not decision.committed:
         answer = (_ABORTED, 0, stamp)
         if not state.is_redoing and (
@@ -141,10 +163,12 @@ def apply_decision_query(state: PartitionState, query: DecisionQuery, stamp: int
     transaction = TransactionId(query.client, query.sequence)
     decided = state.open.decided.get(transaction)
     if decided is not None:
+        if fingerprints_differ(decided.fingerprint, query.fingerprint):
+            return (_REUSED, 0, stamp)
         return (_WRITTEN, decided.committed, stamp)
     if state.is_redoing:
         return (_ABORTED, 0, stamp)  # no participant waits for it
-    answer = state.client_table.known_answer(*transaction, stamp)
+    answer = earlier_answer(state, query, stamp)
     if answer is None:
         answer = (_ABORTED, 0, stamp)
         state.client_table.window(transaction.client).record_answer(transaction.sequence, answer)

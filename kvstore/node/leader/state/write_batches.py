@@ -31,6 +31,11 @@ def apply_batch(state: PartitionState, batch: WriteBatch, stamp: int) -> Answers
     window = state.client_table.window(batch.client)
     if isinstance(batch, PutBatch) and batch.first > window.sequence_max and state.uses_fast_paths:
         return apply_put_batch(state, batch, window, stamp)
+    if batch.fingerprint:
+        if state.client_table.known_answer(batch.client, batch.first, stamp) is None:
+            state.client_table.record_fingerprint(batch.client, batch.first, batch.fingerprint, stamp)
+        elif state.client_table.is_reused(batch.client, batch.first, batch.fingerprint, stamp):
+            return [(Status.REUSED.value, 0, stamp)]
     if batch.atomic:
         return _apply_atomic(state, batch, window, stamp)
     state.replies.drop_answered(batch.client, batch.answered_below)

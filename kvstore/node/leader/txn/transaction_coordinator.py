@@ -27,10 +27,11 @@ from typing import Final, NamedTuple
 
 from msgspec.msgpack import encode
 
-from kvstore.core.commands import Result, Status, decode_results
+from kvstore.core.commands import Result, Status, decode_results, fingerprints_differ
 from kvstore.core.errors import (
     DeadlineExceeded,
     KvError,
+    NotReady,
     OutcomeUnknown,
     TransactionConflict,
     UnknownKeyspace,
@@ -122,10 +123,12 @@ class TransactionCoordinators:
     def begin(
         self, out: StepOutput, handle: int, anchor: LeaderPartition, commit: CommitRequest, deadline: Millis, acks: int
     ) -> None:
-        """Run a transaction, and answer when it is decided. Raises MalformedFrame, InvalidRequest or OutcomeUnknown."""
+        """Run a transaction, and answer when it is decided. Raises InvalidRequest, NotReady or OutcomeUnknown."""
         with before_any_change:
             coordinator = Coordinator.of(anchor.group, commit)
-        known = self._running.get(coordinator.id)
+        known = self._running.get(coordinator.id) or self._queued.get(coordinator.id)
+        if known is not None and fingerprints_differ(known.coordinator.fingerprint, coordinator.fingerprint):
+            raise NotReady("another transaction with this operation id is running")  # the logs decide which is first
         if known is not None and known.coordinator.is_resumed and (acks == Acks.ALL or anchor.waits_for_all_replicas):
             raise OutcomeUnknown("the transaction is committed, but not known to be on all replicas")
         if anchor.state is not None and anchor.keyspace.revision < anchor.state.revision:
@@ -345,7 +348,9 @@ class TransactionCoordinators:
             if decided.id not in self._running and self._is_overdue(
                 out, partition.group, decided.id, decided.committed
             ):
-                coordinator = Coordinator.resume(decided.id, partition.group, decided.committed, decided.participants)
+                coordinator = Coordinator.resume(
+                    decided.id, partition.group, decided.committed, decided.participants, decided.fingerprint
+                )
                 self._running[decided.id] = RunningTransaction(coordinator, 0, until, partition.receipt())
                 self._send_requests(out, coordinator, coordinator.notify(decided.committed))
 
@@ -365,7 +370,8 @@ class TransactionCoordinators:
             self._queried.discard(transaction)
 
         def send_decision(out: StepOutput, committed: int) -> None:
-            request = WriteRequest(partition, encode(Decision(*transaction, committed)), Acks.MAJORITY)
+            decision = Decision(*transaction, committed, fingerprint=prepared.fingerprint)
+            request = WriteRequest(partition, encode(decision), Acks.MAJORITY)
             self._send(out, InternalRequest(request, done, failed, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
 
         def on_result(out: StepOutput, result: Result, receipt: Receipt) -> None:
@@ -377,7 +383,9 @@ class TransactionCoordinators:
             else:
                 failed(out, error)
 
-        query = WriteRequest(GroupId(prepared.anchor), encode(DecisionQuery(*transaction)), Acks.MAJORITY)
+        query = WriteRequest(
+            GroupId(prepared.anchor), encode(DecisionQuery(*transaction, prepared.fingerprint)), Acks.MAJORITY
+        )
         self._send(out, InternalRequest(query, on_result, on_error, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
 
 
