@@ -7,7 +7,8 @@ WORKDIR /source
 COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY kvstore kvstore
 COPY chaos chaos
-RUN python -m venv /opt/kvstore && /opt/kvstore/bin/pip install --no-cache-dir .
+# s3fs is for backups to S3.
+RUN python -m venv /opt/kvstore && /opt/kvstore/bin/pip install --no-cache-dir . "s3fs>=2024.3"
 
 FROM python:3.13-slim
 COPY --from=build /opt/kvstore /opt/kvstore

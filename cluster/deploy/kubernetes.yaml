@@ -42,6 +42,8 @@ metadata:
   name: kvstore
 spec:
   serviceName: kvstore-peers
+  # Change the size only here. After `kubectl scale`, the next `kubectl apply` would stop the further pods together.
+  # Before you lower it, run `kvstore cluster leave` for those pods.
   replicas: 3
   podManagementPolicy: Parallel  # no pod is ready alone; updates still replace one at a time
   minReadySeconds: 10
@@ -71,7 +73,9 @@ spec:
                   app.kubernetes.io/name: kvstore
       containers:
         - name: kvstore
-          image: kvstore:0.1.0  # replace it with the name in your registry
+          image: kvstore:local  # replace it with the name in your registry
+          envFrom:
+            - secretRef: {name: kvstore-backups, optional: true}  # the credentials for S3
           env:
             - name: NAMESPACE
               valueFrom:

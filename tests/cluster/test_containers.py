@@ -114,6 +114,15 @@ def test_compose_bootstraps_and_replaces_a_disk():
             replace_disk(engine, services[1])
 
 
+def test_the_commands_of_the_manual_agree_with_the_files():
+    page = (ROOT / "docs" / "operate" / "containers.md").read_text()
+    assert "kubectl scale statefulset" not in page, "the next apply would undo it"
+    (container,) = objects("StatefulSet")["kvstore"]["template"]["spec"]["containers"]
+    secret = re.search(r"secret generic (\S+) --from-env-file", page)[1]
+    assert container["envFrom"] == [{"secretRef": {"name": secret, "optional": True}}]
+    assert re.search(r"pip install .*s3fs", (FOLDER / "Dockerfile").read_text())
+
+
 def test_what_only_an_engine_would_notice():
     stateful_set = objects("StatefulSet")["kvstore"]
     labels = stateful_set["template"]["metadata"]["labels"]
