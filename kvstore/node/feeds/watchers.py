@@ -21,6 +21,7 @@ from kvstore.core.causality import encode_context
 from kvstore.core.change_feed import encode_feed
 from kvstore.core.errors import KvError, NotReady, WrongMode
 from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
+from kvstore.core.request_failures import before_any_change
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.feeds.causal_feeds import CausalFeed
 from kvstore.node.feeds.change_search import BEHIND_MS_MAX, FoundChanges
@@ -146,7 +147,8 @@ class Feeds:
         is_cheap = position == watched.position and not request.expirations
         if not is_cheap and self.backlog.defers((handle, request, now), is_step_full=self.examined >= STEP_WRITES_MAX):
             return
-        changes = watched.search.find(now, position, key_filter)
+        with before_any_change:
+            changes = watched.search.find(now, position, key_filter)
         self.examined += changes.examined
         found = self._answer_with(watched, changes, key_filter)
         if found.behind_ms:

@@ -11,18 +11,19 @@ from itertools import count
 from random import Random
 
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from kvstore.core import edits
-from kvstore.core.commands import encode
+from kvstore.core.commands import CommandBatch, FingerprintedBatch, encode
 from kvstore.core.errors import WrongType
 from kvstore.core.format_levels import CLIENT_LEVEL
-from kvstore.core.transaction_messages import CommitBatch, decode_any
+from kvstore.core.transaction_messages import CommitBatch, CommitRequest, FingerprintedShare, PrepareRequest, decode_any
 from kvstore.core.vectors import Vector
 from kvstore.testing import SimCluster
 from kvstore.testing.sim_transport import SimSession
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.node.changed_calls import change_call
+from tests.support.node.raw_writes import restart_all
 
 KEYSPACES = {
     "leader": {"history_versions": 3},
@@ -150,6 +151,18 @@ def record_calls(cluster, db, kind):
     return list(calls)
 
 
+def with_fingerprint(batch):
+    """Return the batch as the gateway for gRPC would send it."""
+    match batch:
+        case CommandBatch(commands=[_]):
+            return FingerprintedBatch(*astuple(batch), 5)
+        case PrepareRequest():
+            return FingerprintedShare(*astuple(batch), 5)
+        case CommitRequest(shares=shares):
+            return replace(batch, shares=[(n, encode(with_fingerprint(decode_any(each)))) for n, each in shares])
+    return batch
+
+
 def renewed(recorded, number):
     """Return a copy of a call that is no retry and has not expired."""
     call = pb.Call()
@@ -162,7 +175,7 @@ def renewed(recorded, number):
             batch = CommitBatch([{n: replace(s, client=number) for n, s in t.items()} for t in batch.transactions])
         else:
             batch = replace(batch, client=number)
-        call.write.commands = encode(batch)
+        call.write.commands = encode(batch if number % 7 else with_fingerprint(batch))
         call.write.expires_at = 0
     return call
 
@@ -211,10 +224,7 @@ def run(kind, seed, changes):
         codes = Counter(each.code for each in failures)
         assert codes[""] > changes / 4, codes
         assert codes["MalformedFrame"], codes
-        cluster.kill(*cluster.nodes)
-        for node in cluster.nodes:
-            cluster.start(node, wait=False)
-        cluster.wait_ready()
+        restart_all(cluster)
         check_every_key_is_usable(db.keyspace("tested").with_options(read=3 if "leaderless" in kind else None), kind)
         for machine in cluster._cluster.machines.values():
             assert not machine.node.damage

@@ -43,6 +43,7 @@ def test_all_replicas_know_the_fingerprint_of_a_deleted_write_after_restarts_and
                 assert write(cluster, node, group, numbered(1, is_crdt=is_crdt)) == "WRITTEN"
             assert db.get("k") is None
 
+        cluster.sleep(1)
         assert write(cluster, "n1", db.where("k").group, numbered(1, is_crdt=is_crdt)) == "WRITTEN"
         cluster.sleep(0.2)
         assert db.delete("k")
