@@ -79,6 +79,7 @@ nav:
       - reference/metrics.md
       - reference/redis.md
       - reference/rights.md
+      - reference/features.md
       - reference/limits.md
       - reference/data-loss.md
       - reference/benchmarks.md

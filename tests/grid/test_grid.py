@@ -1,0 +1,57 @@
+"""The conformance grid: in each kind of keyspace a scenario passes, or is refused with advice that works.
+
+The scenarios are in tests/support/grid, from which docs/reference/features.md is generated.
+"""
+
+import inspect
+from contextlib import closing
+
+import pytest
+
+from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.sync.space import Space
+from kvstore.testing import SimCluster
+from tests.support.grid.cell import Cell
+from tests.support.grid.features import KINDS
+from tests.support.grid.rows import FEATURES
+
+SCENARIOS = [pytest.param(feature, each, id=each.__name__) for feature in FEATURES for each in feature.scenarios]
+WITHOUT_DATA = {"space", "with_options", "info", "begin_transaction"}
+"""Public calls of a space that read and write no key."""
+
+
+@pytest.mark.parametrize("kind", KINDS, ids=str)
+@pytest.mark.parametrize(("feature", "scenario"), SCENARIOS)
+def test_cell(feature, scenario, kind, tmp_path):
+    refusal = feature.refusal_in(kind)
+    with SimCluster(seed=f"{scenario.__name__} {kind}") as cluster, closing(Cell(cluster, kind, tmp_path)) as cell:
+        if refusal is None:
+            scenario(cell)
+        else:
+            with pytest.raises(refusal.error, match=refusal.advice) as raised:
+                scenario(cell)
+            assert not raised.value.maybe_applied
+
+
+def test_the_advice_of_each_refusal_is_a_cell_that_passes():
+    for feature in FEATURES:
+        for kind in KINDS:
+            if refusal := feature.refusal_in(kind):
+                alternative = refusal.instead or feature
+                assert alternative.scenarios
+                assert alternative.refusal_in(refusal.elsewhere or kind) is None, (feature.title, kind)
+
+
+def test_each_public_data_call_has_a_row():
+    members = [*inspect.getmembers(Space), *inspect.getmembers(AsyncSpace)]
+    calls = {name for name, member in members if inspect.isfunction(member) or isinstance(member, property)}
+    public = {name for name in calls if not name.startswith("_")}
+    assert public - {call for feature in FEATURES for call in feature.calls} == WITHOUT_DATA
+
+
+def test_each_scenario_makes_the_calls_that_it_stands_for():
+    for feature in FEATURES:
+        assert feature.scenarios, feature.title
+        for scenario, calls in feature.scenarios.items():
+            source = inspect.getsource(scenario)
+            assert [call for call in calls if f".{call}(" not in source and f".{call}." not in source] == []

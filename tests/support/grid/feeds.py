@@ -1,0 +1,81 @@
+"""Scenarios of the conformance grid for watches and consumer groups."""
+
+import asyncio
+
+from tests.support.grid.cell import bulk_rows, keys_of
+from tests.support.grid.features import NO_LEADER, Feature, Refusal
+
+WATCHES = Feature("Watches")
+GROUPS = Feature("Consumer groups")
+EXPIRY_EVENTS = Feature("Events for expired keys", (Refusal(NO_LEADER, "watch without expirations", instead=WATCHES),))
+
+
+@WATCHES.scenario("watch")
+def a_watch_has_a_snapshot_and_continues_at_its_cursor(cell):
+    cell.add(cell.here, "old", 1)
+    with cell.here.watch(snapshot=True) as events:
+        assert next(events).value == 1
+        cell.add(cell.there, "new", 2)
+        cursor = next(event for event in events if event.key == b"new").cursor
+    cell.here.delete("old")
+    list(cell.restart_each_node())
+    changes = cell.follow(cell.home, since=cursor)
+    cell.until(lambda: any(event.kind == "delete" and event.key == b"old" for event in changes))
+
+
+@WATCHES.scenario()
+def watches_outlast_a_write_of_20_mb(cell):
+    rows = bulk_rows()
+    related = cell.follow("n2", prefix="bulk:")
+    unrelated = cell.follow(cell.home, key="config")
+    cell.add_bulk(rows)
+    cell.add(cell.there, "config", 1)
+    cell.until(lambda: unrelated and keys_of(related) == rows.keys())
+
+
+@WATCHES.scenario()
+def a_watch_outlasts_a_rolling_restart_and_a_crash(cell):
+    changes = cell.follow(cell.home)
+    for node in cell.restart_each_node():
+        cell.add(cell.there, node, 1)
+    cell.cluster.kill("n1")
+    cell.add(cell.there, "crash", 1)
+    cell.until(lambda: keys_of(changes) == {b"n1", b"n2", b"n3", b"crash"})
+
+
+@GROUPS.scenario()
+def slow_consumers_that_join_and_leave_skip_no_job(cell):
+    jobs = {b"job:%d" % number: number for number in range(40)}
+    handled = set()
+
+    async def consume():
+        async with cell.async_space(cell.home).watch(prefix="job:", group="workers") as events:
+            async for event in events:
+                await asyncio.sleep(0.4)
+                handled.add(event.key)
+
+    cell.background(consume())
+    cell.cluster.sleep(2)
+    cell.add_bulk(jobs)
+    visitor = cell.background(consume())
+    cell.cluster.sleep(6)
+    visitor.cancel()
+    cell.until(lambda: handled >= jobs.keys())
+
+
+@GROUPS.scenario()
+def a_stopped_group_gets_20_mb_after_a_rolling_restart(cell):
+    rows = bulk_rows()
+    with cell.here.watch(group="workers"):
+        cell.cluster.sleep(2)
+    cell.add_bulk(rows)
+    list(cell.restart_each_node())
+    changes = cell.follow(cell.home, group="workers")
+    cell.until(lambda: keys_of(changes) == rows.keys())
+
+
+@EXPIRY_EVENTS.scenario()
+def an_expiry_is_reported(cell):
+    changes = cell.follow(cell.home, expirations=True)
+    cell.here.put("a", 1, ttl=1)
+    cell.until(lambda: [event.kind for event in changes] == ["put", "expire"])

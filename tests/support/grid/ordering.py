@@ -1,0 +1,162 @@
+"""Scenarios of the conformance grid that depend on one order of the writes. Each begins with the call that it is about,
+so that the grid sees the refusal of that call.
+"""
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from kvstore import edits, errors
+from tests.support.grid.features import NEEDS_LEADER, NO_LEADER, Feature, Refusal
+from tests.support.grid.values import DELETES, READS
+
+CONDITIONS = Feature("Conditional writes (`if_absent`, `if_version`)", (NEEDS_LEADER,))
+TRANSACTIONS = Feature("Transactions", (NEEDS_LEADER,))
+LOCKS = Feature("Locks", (NEEDS_LEADER,))
+EDITS = Feature("Atomic edits", (NEEDS_LEADER,))
+EXPIRY_CHANGES = Feature("Changing an expiry", (NEEDS_LEADER,))
+EXACT_COUNTERS = Feature("Counters with bounds or a `ttl`", (NEEDS_LEADER,))
+DOCUMENTS = Feature("Documents with indexes", (NEEDS_LEADER,))
+PARAMETERS = Feature("Parameter server", (NEEDS_LEADER,))
+RANGE_DELETES = Feature("Deleting a range", (Refusal(NO_LEADER, "scan and delete", instead=DELETES),))
+HISTORY = Feature("History and `as_of`", (Refusal(NO_LEADER, "read the key", instead=READS),))
+
+
+@CONDITIONS.scenario()
+def one_of_two_clients_gets_a_name(cell):
+    async def claim(space, number):
+        try:
+            return await space.put("name", number, if_absent=True)
+        except errors.PreconditionFailed:
+            return None
+
+    assert cell.race(claim).count(None) == 1
+
+
+@CONDITIONS.scenario()
+def an_outdated_version_deletes_nothing(cell):
+    first = cell.add(cell.here, "a", 1)
+    cell.store(cell.here, "a", 2)
+    with pytest.raises(errors.PreconditionFailed):
+        cell.here.delete("a", if_version=first)
+
+
+@TRANSACTIONS.scenario("transaction")
+def a_transaction_commits_while_a_node_is_down(cell):
+    cell.cluster.kill("n3")
+    with cell.here.transaction() as tx:
+        tx.put("a", 1)
+        tx.put("b", 2)
+    assert dict(cell.there.scan()) == {b"a": 1, b"b": 2}
+
+
+@TRANSACTIONS.scenario("run_transaction", "transactional")
+def concurrent_transactions_lose_no_update(cell):
+    async def increment(tx):
+        await tx.put("count", await tx.get("count", 0) + 1)
+
+    async def count(space, number):
+        for _ in range(5):
+            await (space.run_transaction(increment) if number else space.transactional(increment)())
+
+    cell.race(count)
+    assert cell.here.get("count") == 10
+
+
+@LOCKS.scenario("lock")
+def a_lock_has_one_holder(cell):
+    holders = []
+
+    async def hold(space, number):
+        async with space.lock("report", ttl=10):
+            holders.append(number)
+            await asyncio.sleep(0.2)
+            holders.append(number)
+
+    cell.race(hold)
+    assert holders in ([0, 0, 1, 1], [1, 1, 0, 0])
+
+
+@EDITS.scenario("increment", "append", "swap", "pop", "edit")
+def edits_follow_each_other(cell):
+    assert sorted(cell.race(lambda space, number: space.increment("a"))) == [1, 2]
+    assert cell.here.append("a", b"0") == 2
+    assert cell.here.swap("a", 5) == 20
+    assert cell.here.edit("a", edits.Assign(b"6", if_present=True)).changed
+    assert cell.there.pop("a") == 6
+
+
+@EDITS.scenario("hash", "members", "read_stored")
+def hashes_and_sets_take_concurrent_members(cell):
+    assert cell.here.hash("hash").value() == {}
+    cell.race(lambda space, number: space.hash("hash").update({str(number): "x"}))
+    cell.race(lambda space, number: space.members("set").add(str(number)))
+    assert cell.here.hash("hash").value().keys() == cell.here.members("set").value() == {b"0", b"1"}
+    assert cell.here.read_stored("set") == cell.there.read_stored("set") != cell.here.read_stored("other")
+
+
+@EXPIRY_CHANGES.scenario("expire", "persist")
+def an_expiry_is_set_and_removed(cell):
+    cell.add_bulk({"a": 1, "b": 2})
+    assert cell.here.expire("a", 1) and cell.here.expire("b", 1)
+    assert cell.there.persist("b")
+    cell.cluster.sleep(2)
+    assert dict(cell.here.scan()) == {b"b": 2}
+
+
+@EXACT_COUNTERS.scenario()
+def a_counter_stays_within_its_bounds(cell):
+    cell.here.counter("stock").add(1, at_least=0)
+    with pytest.raises(errors.PreconditionFailed):
+        cell.there.counter("stock").add(-2, at_least=0)
+
+
+@EXACT_COUNTERS.scenario()
+def a_counter_expires(cell):
+    assert cell.here.counter("hits", ttl=1).increment() == 1
+    cell.cluster.sleep(3)
+    assert cell.here.counter("hits").value() == 0
+
+
+@dataclass
+class Customer:
+    city: str
+
+
+@DOCUMENTS.scenario("documents")
+def a_document_is_found_by_its_field(cell):
+    customers = cell.here.documents("customers/", Customer)
+    customers.create_index("city")
+    customers.put("ada", Customer("London"))
+    assert customers.find(city="London") == {b"ada": Customer("London")}
+
+
+@PARAMETERS.scenario("parameters")
+def a_worker_adds_to_an_array(cell):
+    numpy = pytest.importorskip("numpy")
+    weights = cell.here.parameters("weights", shape=(2,), workers=1)
+    weights.worker(0).push(numpy.array([1.0, 2.0]))
+    assert weights.pull().tolist() == [1.0, 2.0]
+
+
+@RANGE_DELETES.scenario("delete_range")
+def a_range_is_deleted(cell):
+    cell.add_bulk({"old:1": 1, "old:2": 2, "other": 3})
+    assert cell.here.delete_range("old:") == 2
+    assert dict(cell.there.scan()) == {b"other": 3}
+
+
+@HISTORY.scenario("history")
+def the_history_has_old_values(cell):
+    for value in (1, 2):
+        cell.store(cell.here, "a", value)
+    assert [record.value for record in cell.here.history("a")] == [2, 1]
+
+
+@HISTORY.scenario()
+def a_snapshot_has_old_values(cell):
+    cell.store(cell.here, "a", 1)
+    cell.cluster.sleep(2)
+    cell.store(cell.here, "a", 2)
+    assert dict(cell.here.scan(as_of="1s")) == {b"a": 1}
