@@ -56,6 +56,8 @@ COMMAND_MODULES = (
     "verbs.users",
     "verbs.roles",
     "verbs.deploy",
+    "verbs.apply",
+    "verbs.installed_node",
     "verbs.nodes",
     "verbs.compact",
     "verbs.cert",

@@ -48,6 +48,7 @@ _COMMANDS: tuple[tuple[Scope, tuple[str, ...]], ...] = (
     (CLUSTER | CONNECTING, ("\\c", "\\login")),
     (DISPLAY, ("local up", "local ls", "local rm")),
     (DISPLAY, ("cluster init", "cluster install", "cluster add-host", "cluster renew")),
+    (DISPLAY, ("cluster apply", "cluster adopt", "cluster uninstall")),
 )
 SCOPES = {name: scope for scope, names in _COMMANDS for name in names}
 """The options that have an effect, by command or group of commands. A command without an entry uses no cluster."""

@@ -1,16 +1,15 @@
-"""Sets up a cluster on real hosts (layer 5). `docs/operate/deploy.md` is the manual.
+"""Sets up and changes a cluster on real hosts (layer 5). `docs/operate/deploy.md` is the manual.
 
-On the administrator's machine:
+The administrator's machine decides:
 
     cluster_folder.py   the folder of a cluster: creates it, adds a host, renews its certificates
     host_folder.py      the files of one host in it
     profile.py          the administrator's profile
-    ssh.py              copies a host's folder to the host, and runs install.sh there
     wheel.py            packs this installation of kvstore for the hosts
+    change.py           compares a host with its folder
+    rollout.py          makes the changes, one machine at a time
+    live_cluster.py     what it asks the running nodes meanwhile
+    ssh.py              calls `host/` on another machine
 
-On a host:
-
-    installation.py     puts the folder in place
-    layout.py           the paths and the account of an installed node
-    service.py          starts and stops it: with the unit kvstore.service, or as a background process
+The package `host/` executes each step on a host.
 """

@@ -1,5 +1,6 @@
 """The folder of one host. A node can run from it as it is, or `kvstore node install` puts it in place."""
 
+import hashlib
 import re
 import tomllib
 from collections.abc import Collection, Mapping, Sequence
@@ -12,27 +13,35 @@ from typing import Final
 import msgspec
 
 from kvstore.core.errors import ConfigError
-from kvstore.node.config import ClusterConfig, MemberConfig
+from kvstore.deploy.host.layout import (
+    CA_FILE,
+    CERTIFICATE_FILE,
+    CONFIG_FILE,
+    CREDENTIAL_FILES,
+    DATA_FOLDER,
+    ENVIRONMENT_FILE,
+    KEY_FILE,
+    PASSWORD_FILE,
+    UNIT_FILE,
+    read_variables,
+    text_of,
+)
+from kvstore.node.config import ClusterConfig, MemberConfig, NodeConfig, parse_tables
 from kvstore.node.config.schema import split_address
+from kvstore.node.config.variables import settings_in
 from kvstore.server.config_file import read_config, read_text
+from kvstore.server.process.shared_machine import configs_on_machine
 from kvstore.system.files import replace_file
 
-CONFIG_FILE: Final = "node.toml"
-CA_FILE: Final = "ca.pem"
-CERTIFICATE_FILE: Final = "node.pem"
-KEY_FILE: Final = "node.key"
-PASSWORD_FILE: Final = "root-password"
-"""Only founders have it. A node that joins gets the users from the cluster."""
-UNIT_FILE: Final = "kvstore.service"
-ENVIRONMENT_FILE: Final = "environment"
-"""Optional: variables of the node's process, such as the credentials of a backup target."""
-FILES: Final = (CA_FILE, KEY_FILE, CERTIFICATE_FILE, PASSWORD_FILE, ENVIRONMENT_FILE, CONFIG_FILE, UNIT_FILE)
-DATA_FOLDER: Final = "data"
+SETTINGS_FILE: Final = "settings.toml"
+"""Settings for all hosts. They take precedence over those in node.toml."""
+_COPIED_UNIT: Final = "d9844fe6ec6d914d8dd4435fd916ca5634e7a43d335b29a4d88dbd3e8c4f0218"
+"""The SHA-256 of the unit that released versions copied into each folder. Such a copy is no choice of the operator."""
 
 HTTP_OFFSET: Final = 100
 PEER_OFFSET: Final = 200
 FRAMED_OFFSET: Final = 300
-"""Distances from the client port. They leave room for the further ports of `node run --nodes`."""
+"""Distances from the client port. They leave room for the further ports of `node.processes`."""
 _HOST_NAME: Final = re.compile(r"\w[\w-]*(\.[\w-]+)*", re.ASCII)
 _OWN_SETTING: Final = re.compile(
     r"node\.(id|zone|address)|listen\.(client|http|peer)|tls\.(ca|cert|key)"
@@ -45,37 +54,59 @@ Settings = Mapping[str, object]
 
 
 class HostFolder:
-    """A folder that exists. Raises ConfigError if its configuration is not valid."""
+    """A folder that exists. `shared` has the files for all hosts. Raises ConfigError if a setting is not valid."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, shared: Path | None = None) -> None:
         self.path = path
-        self.config = read_config(path / CONFIG_FILE)
-        member = self.config.cluster.member(self.config.node.id)
-        assert member is not None, "a file describes a node with addresses"
-        self.member = member
-        self.host, self.port = split_address(member.client)
-
-    @property
-    def files(self) -> list[Path]:
-        return [self.path / name for name in FILES if (self.path / name).exists()]
+        self._shared = shared or path
+        layers = list(dict.fromkeys([path, self._shared]))
+        self.variables = {name: value for layer in layers for name, value in read_variables(layer).items()}
+        self.environment = "\n".join(filter(None, (_optional_text(layer / ENVIRONMENT_FILE) for layer in layers)))
+        self.config = self._read_config()
+        self.member = self.config.own_line
+        self.machine = self.member.machine or self.member.id
+        self.host, self.port = split_address(self.member.client)
+        self.nodes = [self.member]
+        if self.config.node.processes > 1:
+            self.nodes = [each.own_line for each in configs_on_machine(self.config, self.config.node.processes)]
 
     @property
     def is_founder(self) -> bool:
         return not self.config.cluster.join
 
+    @property
+    def settings(self) -> Settings:
+        return {**_read_settings(self.path / CONFIG_FILE), **_read_settings(self._shared / SETTINGS_FILE)}
+
+    def _read_config(self) -> NodeConfig:
+        file = self._shared / SETTINGS_FILE
+        shared = _read_settings(file)
+        for name in filter(_OWN_SETTING.fullmatch, shared):
+            raise ConfigError(f"{file}: {name} belongs in the {CONFIG_FILE} of each host")
+        overrides = {**shared, **settings_in(self.variables)}
+        try:
+            return read_config(self.path / CONFIG_FILE, overrides)
+        except ConfigError as error:
+            raise ConfigError(f"{file} with {error}" if shared else str(error)) from None
+
     def general_settings(self) -> Settings:
-        """Return the settings in the file that would suit another host, too."""
-        settings: dict[str, object] = {}
-        for name, content in tomllib.loads(read_text(self.path / CONFIG_FILE)).items():
-            if isinstance(content, dict):
-                settings |= {f"{name}.{key}": value for key, value in content.items()}
-            else:
-                settings[name] = content
+        """Return the settings in its own file that would suit another host, too."""
+        settings = _read_settings(self.path / CONFIG_FILE)
         return {name: value for name, value in settings.items() if not _OWN_SETTING.fullmatch(name)}
 
-    def environment(self) -> str:
-        file = self.path / ENVIRONMENT_FILE
-        return read_text(file) if file.exists() else ""
+    def own_environment(self) -> str:
+        return _optional_text(self.path / ENVIRONMENT_FILE)
+
+    def credentials(self) -> dict[str, str]:
+        files = [self.path / name for name in CREDENTIAL_FILES]
+        return {file.name: text_of(file) for file in files if file.exists()}
+
+    def unit(self) -> str:
+        for folder in (self._shared, self.path):
+            text = _optional_text(folder / UNIT_FILE)
+            if text and not is_standard_unit(text):
+                return text
+        return _standard_unit()
 
     def add_join(self, addresses: Sequence[str]) -> None:
         """Insert `cluster.join`, and keep the rest of the file as it is. Raises ConfigError or OSError."""
@@ -86,7 +117,34 @@ class HostFolder:
         if header is None or "join" in tomllib.loads(text)["cluster"]:
             raise ConfigError(f"{file}: set `{line}` in the table [cluster], and install it again")
         replace_file(file, f"{text[: header.end()]}{line}\n{text[header.end() :]}".encode(), 0o644)
-        self.config = read_config(file)
+        self.config = self._read_config()
+
+
+def _standard_unit() -> str:
+    return read_text(Path(__file__).with_name(UNIT_FILE))
+
+
+def is_standard_unit(text: str) -> bool:
+    return text == _standard_unit() or hashlib.sha256(text.encode()).hexdigest() == _COPIED_UNIT
+
+
+def _optional_text(file: Path) -> str:
+    return read_text(file) if file.is_file() else ""
+
+
+def _read_settings(file: Path) -> Settings:
+    return parse_settings(_optional_text(file), str(file))
+
+
+def parse_settings(text: str, source: str) -> Settings:
+    """Raises ConfigError only if the text is not TOML."""
+    settings: dict[str, object] = {}
+    for name, content in parse_tables(text, source).items():
+        if isinstance(content, dict):
+            settings |= {f"{name}.{key}": value for key, value in content.items()}
+        else:
+            settings[name] = content
+    return settings
 
 
 def member_for(word: str, port: int, taken: Collection[str], node_id: str | None = None) -> MemberConfig:
@@ -144,20 +202,23 @@ def config_text(member: MemberConfig, cluster: ClusterConfig, shared_hosts: Sequ
         settings["cluster.join"] = cluster.join
     else:
         settings["auth.root_password_file"] = PASSWORD_FILE
+    lines = [{key: value for key, value in asdict(node).items() if value} for node in cluster.nodes]
+    return settings_text({**settings, "cluster.nodes": lines})
+
+
+def settings_text(settings: Settings) -> str:
     tables = {"": "# Paths are relative to this file. `kvstore node show-config` prints all settings.\n"}
     for name, value in settings.items():
         table, _, key = name.rpartition(".")
         tables.setdefault(table, f"[{table}]\n")
         tables[table] += f"{key} = {toml_value(value)}\n"
-    nodes = "".join(f"  {_inline_table(node)},\n" for node in cluster.nodes)
-    tables["cluster"] += f"nodes = [\n{nodes}]\n"
     return "\n".join(tables.values())
-
-
-def _inline_table(member: MemberConfig) -> str:
-    return "{" + ", ".join(f"{key} = {toml_value(value)}" for key, value in asdict(member).items() if value) + "}"
 
 
 def toml_value(value: object) -> str:
     """Strings, numbers, booleans and their lists are written alike in JSON and TOML."""
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{key} = {toml_value(item)}" for key, item in value.items()) + "}"
+    if isinstance(value, list) and any(isinstance(item, dict) for item in value):
+        return "[\n" + "".join(f"  {toml_value(item)},\n" for item in value) + "]"
     return msgspec.json.encode(value).decode()

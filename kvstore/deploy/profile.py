@@ -7,7 +7,8 @@ from urllib.parse import quote
 
 from kvstore.client.config import config_path, read_config_file
 from kvstore.core.errors import ConfigError
-from kvstore.deploy.host_folder import CA_FILE, PASSWORD_FILE, toml_value
+from kvstore.deploy.host.layout import CA_FILE, PASSWORD_FILE
+from kvstore.deploy.host_folder import toml_value
 
 
 def profile_text(name: str, addresses: Sequence[str], admin: Path) -> str:
@@ -21,10 +22,14 @@ password_file = {toml_value(str(admin / PASSWORD_FILE))}
 """
 
 
+def has_profile(name: str) -> bool:
+    return name in read_config_file(config_path()).profiles
+
+
 def add_profile(name: str, text: str) -> None:
     """Append the profile to the file, whose other content stays as it is. Raises ConfigError or OSError."""
     file = config_path()
-    if name in read_config_file(file).profiles:
+    if has_profile(name):
         raise ConfigError(f"{file} has a profile {name} already: choose another name, or remove the profile")
     if file.exists():
         text = f"\n{text}"

@@ -11,7 +11,7 @@ import zipfile
 from base64 import urlsafe_b64encode
 from importlib.metadata import distribution
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.system import build
 
@@ -19,8 +19,15 @@ PACKAGES: Final = ("kvstore", "chaos")
 TAG: Final = "py3-none-any"
 
 
-def write_wheel(folder: Path) -> Path:
-    """Return the new file. Raises OSError."""
+class Wheel(NamedTuple):
+    name: str
+    content: bytes
+    record: bytes
+    """The digests of its files. Unlike the content, they do not depend on the time of packing."""
+
+
+def pack_wheel() -> Wheel:
+    """Raises OSError."""
     installed = distribution("kvstore")
     name = f"kvstore-{build.version()}"
     files = _package_files()
@@ -35,11 +42,11 @@ def write_wheel(folder: Path) -> Path:
     files[f"{name}.dist-info/WHEEL"] = f"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: {TAG}\n".encode()
     record = f"{name}.dist-info/RECORD"
     files[record] = _record_of(files) + f"{record},,\n".encode()
-    wheel = folder / f"{name}-{TAG}.whl"
-    with zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
+    packed = io.BytesIO()
+    with zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
         for path, content in files.items():
             archive.writestr(path, content)
-    return wheel
+    return Wheel(f"{name}-{TAG}.whl", packed.getvalue(), files[record])
 
 
 def _package_files() -> dict[str, bytes]:

@@ -31,7 +31,7 @@ def certificates(node):
 
 def test_secrets_are_private_and_never_overwritten(cluster):
     assert "kvstore cluster install shop" in cluster("init shop db.a.example db.b.example=b fd00::3").text
-    assert {folder.name for folder in Path("shop").iterdir()} == {"admin", "db", "db.b.example", "fd00__3"}
+    assert {folder.name for folder in Path("shop").glob("*/")} == {"admin", "db", "db.b.example", "fd00__3"}
     written = files()
     secrets = [file for file in written if file.suffix == ".key" or file.name == "root-password"]
     assert [file.stat().st_mode & 0o777 for file in secrets] == [0o600] * 8
@@ -90,8 +90,25 @@ def test_an_added_host_gets_the_settings_that_all_others_have(cluster):
     assert added.config.node.data == "/srv/volume"
     assert added.config.log.level == "info"
     assert not added.config.auth.root_password_file
-    assert added.environment() == "SECRET=1\n"
+    assert added.environment == "SECRET=1\n"
     assert Path("shop/db3/environment").stat().st_mode & 0o777 == 0o600
+
+
+def test_new_hosts_use_their_cores_and_volumes(cluster):
+    for mistake in ("0", "51"):
+        assert "1 to 100 nodes" in cluster("init shop db1 db2 --nodes", mistake).err
+    cluster("init shop db1 db2 --nodes 2")
+    cluster("add-host shop db3")
+    added = HostFolder(Path("shop/db3"))
+    assert [(node.client, node.machine) for node in added.nodes] == [("db3:7401", "db3"), ("db3:7402", "db3")]
+    assert added.config.storage.map_bytes_max == 0
+
+
+@pytest.mark.parametrize("line", ['node.id = "x"', "log.level = 5", "node.processes = 0", "no.such = 1", "["])
+def test_a_mistake_in_the_shared_settings_names_their_file(cluster, line):
+    cluster("init shop db1")
+    Path("shop/settings.toml").write_text(line)
+    assert "shop/settings.toml" in cluster("renew shop").err
 
 
 def test_the_host_of_a_removed_node_returns_under_a_new_id(cluster):
@@ -111,7 +128,7 @@ def test_a_lone_founder_stops_bootstrapping_once_another_node_is_ready(cluster, 
         installed.extend((each.host, HostFolder(each.path).config.cluster.join) for each in folders)
 
     monkeypatch.setattr(deploy, "_install_over_ssh", install)
-    monkeypatch.setattr(deploy, "_wait_until_ready", lambda folder, deadline: None)
+    monkeypatch.setattr(deploy, "_wait_until_ready", lambda cluster, folders, wait_s: None)
     cluster("init shop db1")
     cluster("add-host shop db2")
     cluster("install shop db1")

@@ -11,11 +11,14 @@ from pathlib import Path
 import pytest
 
 from kvstore.core.errors import ConfigError
-from kvstore.deploy import installation
-from kvstore.deploy.cluster_folder import ClusterFolder
-from kvstore.deploy.layout import Layout
-from kvstore.deploy.service import service_of
-from kvstore.deploy.wheel import write_wheel
+from kvstore.deploy.change import Change
+from kvstore.deploy.cluster_folder import ClusterFolder, host_folder_at
+from kvstore.deploy.host import installation
+from kvstore.deploy.host.installation import Installation, check_config
+from kvstore.deploy.host.layout import DATA_ENTRIES, user_layout
+from kvstore.deploy.host.service import service_of
+from kvstore.deploy.wheel import pack_wheel
+from kvstore.server.storage import address_file, data_directory
 from kvstore.tls.authority import make_authority
 from tests.support.cluster.examples import ExampleRunner
 from tests.support.private_system import run_in_private_system
@@ -34,46 +37,103 @@ def new_host(tmp_path, monkeypatch):
 
 @pytest.fixture
 def layout(tmp_path, monkeypatch):
-    monkeypatch.setattr(installation, "check_installed", lambda layout: [])  # it takes a process
-    home = tmp_path / "home"
-    return Layout(settings=home, state=home, backups=home / "backups", is_system=False)
+    monkeypatch.setattr(installation, "check_config", lambda *arguments, **variables: [])  # it takes a process
+    return user_layout(tmp_path / "home")
+
+
+def install(folder, layout):
+    host = Installation(layout, sys.executable)
+    with host.locked():
+        notes = Change(host_folder_at(folder.path), host, host.describe(), None).install(None)
+    return [note for note in notes if "cores" not in note]
 
 
 def test_a_repeated_installation_loses_nothing(new_host, layout):
     host = new_host("first")
-    assert installation.install(host, layout) == installation.install(host, layout) == []
-    with pytest.raises(ConfigError, match="another CA"):
-        installation.install(new_host("second"), layout)
+    assert install(host, layout) == install(host, layout) == []
+    with pytest.raises(ConfigError, match=r"another CA.*cluster adopt"):
+        install(new_host("second"), layout)
     text = layout.config_file.read_text()
-    layout.config_file.write_text(f"{text}# edited")
-    assert "node restart" in installation.install(host, layout)[0]
+    layout.config_file.write_text(f"{text}[log]\nlevel = 'error'  # edited")
+    assert "node restart" in install(host, layout)[0]
     assert (layout.settings / "node.toml.previous").read_text().endswith("# edited")
     (layout.state / "data/data").mkdir(parents=True)
     (host.path / "node.toml").write_text(text.replace('"data"', '"elsewhere"'))
     with pytest.raises(ConfigError, match="move it"):
-        installation.install(host, layout)
+        install(host, layout)
 
 
 def test_variables_stay_text(new_host, layout):
     host = new_host("shop")
     (host.path / "environment").write_bytes(b"\xef\xbb\xbfA=$(x)=\r\n# note\r\nB = 'y z'\r\n")
-    installation.install(host, layout)
-    assert layout.process_options()["env"].items() >= {"A": "$(x)=", "B": "y z"}.items()
+    install(host, layout)
+    assert layout.process_options(layout.settings)["env"].items() >= {"A": "$(x)=", "B": "y z"}.items()
     assert (layout.settings / "environment").stat().st_mode & 0o777 == 0o600
+
+
+def test_refused_files_never_reach_the_node(new_host, layout, monkeypatch):
+    host = new_host("shop")
+    install(host, layout)
+    before = layout.read_files()
+    monkeypatch.setattr(installation, "check_config", check_config)
+    (host.path / "environment").write_text("KVSTORE_NODE_TLS_KEY=missing.key")
+    with pytest.raises(ConfigError, match=r"missing\.key"):
+        install(host, layout)
+    assert layout.read_files() == before
+
+
+def test_a_faulty_environment_on_the_host_is_deleted(new_host, layout):
+    host = new_host("shop")
+    install(host, layout)
+    (layout.settings / "environment").write_text("export A")
+    install(host, layout)
+    assert "environment" not in layout.read_files()
+
+
+def test_one_command_at_a_time_changes_a_host(new_host, layout):
+    with Installation(layout, sys.executable).locked(), pytest.raises(ConfigError, match="another command"):
+        install(new_host("shop"), layout)
+
+
+def test_uninstalling_keeps_backups_wherever_they_are(new_host, layout):
+    install(new_host("shop"), layout)
+    backups = {"backups/b", "data/backups/b", "nightly/b", "data-2026/manifest.json"}
+    data = {"data/data/data.mdb", "data-2/manifest.json"}
+    for name in (*backups, *data, "venv/bin/kvstore", "venv/backups/b"):
+        (layout.state / name).parent.mkdir(parents=True, exist_ok=True)
+        (layout.state / name).write_text('{"node": "127.0.0.1-2"}')
+
+    def left_after_uninstall(deletes_data):
+        Installation(layout, sys.executable).uninstall(deletes_data)
+        return {str(file.relative_to(layout.state)) for file in layout.state.rglob("*") if file.is_file()}
+
+    with pytest.raises(ConfigError, match="venv/backups would be lost"):
+        left_after_uninstall(deletes_data=True)
+    shutil.rmtree(layout.environment / "backups")
+    assert left_after_uninstall(deletes_data=False) == backups | data | {"node.toml", "ca.pem"}
+    assert left_after_uninstall(deletes_data=True) == backups
+
+
+def test_uninstalling_knows_the_files_of_a_data_directory():
+    names = vars(data_directory) | vars(address_file)
+    files = {value for name, value in names.items() if name.endswith(("_FILE", "_FOLDER"))}
+    assert set(DATA_ENTRIES) == files - {data_directory.JOURNAL_FILE, data_directory.DATA_FILE}
 
 
 @pytest.mark.cluster
 def test_a_failed_start_shows_its_cause(new_host, layout):
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        installation.install(new_host("shop", taken.getsockname()[1] - 200), layout)
+        install(new_host("shop", taken.getsockname()[1] - 200), layout)
         with pytest.raises(ConfigError, match=r"listen\.peer: cannot listen"):
-            service_of(layout).start()
+            service_of(layout, sys.executable).start()
 
 
 def test_pip_installs_the_wheel(tmp_path):
     pytest.importorskip("pip")
+    wheel = pack_wheel()
+    (tmp_path / wheel.name).write_bytes(wheel.content)
     options = ["--no-deps", "--no-index", "--no-compile", "--disable-pip-version-check", "--target", tmp_path / "site"]
-    subprocess.run([sys.executable, "-m", "pip", "install", *options, write_wheel(tmp_path)], check=True)
+    subprocess.run([sys.executable, "-m", "pip", "install", *options, tmp_path / wheel.name], check=True)
     for file in ("bin/kvstore", "kvstore/deploy/kvstore.service", "kvstore/v1/kv_pb2.py"):
         assert (tmp_path / "site" / file).exists()
 
@@ -89,9 +149,10 @@ mount -t tmpfs none /srv
 INSTALL = """
 from pathlib import Path
 from kvstore.cli import main
-from kvstore.deploy import installation
+from dataclasses import replace
+from kvstore.deploy.host import installation, layout
 installation.HIDDEN_BY_UNIT = ()  # the checkout may be in a home folder
-installation.COMMAND_LINK = Path("link")
+layout.SYSTEM = replace(layout.SYSTEM, command_link=Path("link"), builds=Path("/var/builds"))
 raise SystemExit(main(["node", "install", "shop/127.0.0.1"]))
 """
 AS_ROOT = f"""
@@ -119,4 +180,4 @@ def test_root_installs_a_hardened_service(new_host, tmp_path):
     for line in ("node.key kvstore 600", "node.toml root 644", "kvstore kvstore 700", "manifest.json kvstore 600"):
         assert line in output
     calls = [line.split()[0] for line in Path(tmp_path, "calls").read_text().splitlines()]
-    assert calls == ["daemon-reload", "enable", "is-active", "start"]
+    assert [call for call in calls if call != "show"] == ["daemon-reload", "enable", "start"]

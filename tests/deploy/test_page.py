@@ -1,7 +1,7 @@
 """Runs the commands of "Deploy three machines" as a user without root.
 
 All hosts are addresses of loopback in one private network, and a stand-in for ssh gives each its own home folder.
-kvstore is installed there already, because pip would need a package index; test_installation.py installs the wheel.
+Their builds are the environment of the tests, because pip would need a package index. test_hosts.py has real ones.
 """
 
 import shlex
@@ -18,10 +18,25 @@ SSH = """#!/bin/sh
 export HOME="$HOME/hosts/$3"
 cd "$HOME" && exec sh -c "$4"
 """
+PYTHON = f"""#!/bin/sh
+case "$1 $2" in
+    "-m venv") mkdir -p "$4/bin" && cp "$0" "$4/bin/python" ;;
+    "-m pip") ;;
+    *) exec {shlex.quote(sys.executable)} "$@" ;;
+esac
+"""
 AFTERWARDS = """
 cmp shop/db4/node.pem hosts/db4/kvstore-node/node.pem
+mv shop lost
+kvstore cluster adopt shop db1 db2 db3 db4
+cmp shop/admin/ca.pem hosts/db4/kvstore-node/ca.pem
+echo 'raft.lease_reads = false' >> shop/settings.toml
+kvstore cluster apply shop db2 --yes
 ssh -T -- db1 'kvstore node restart'
 kvstore -c shop cluster members -o json
+kvstore cluster uninstall shop db3 --yes && exit 1
+kvstore cluster uninstall shop --delete-data --yes
+test -z "$(find hosts -type f)"
 """
 
 
@@ -29,21 +44,22 @@ kvstore -c shop cluster members -o json
 @pytest.mark.timeout(600)
 def test_the_page_sets_up_four_hosts(tmp_path):
     shell = ExampleRunner(tmp_path)
-    (tmp_path / "bin/ssh").write_text(SSH)
-    (tmp_path / "bin/ssh").chmod(0o700)
+    for name, text in {"ssh": SSH, "python3": PYTHON}.items():
+        (tmp_path / "bin" / name).write_text(text)
+        (tmp_path / "bin" / name).chmod(0o700)
     steps = PAGE.read_text(encoding="utf-8").partition("## 2.")[2].partition("## Change a setting")[0]
     script = ""
     for block in examples_of(steps.replace(" --sudo", "")):
         script += block.text if block.language == "bash" else f"{shlex.join([sys.executable, '-Pc', block.text])}\n"
     for number in range(1, 5):
         script = script.replace(f"db{number}", f"127.0.1.{number}")
-        programs = tmp_path / f"hosts/127.0.1.{number}/kvstore-node/venv/bin"
-        programs.mkdir(parents=True)
-        (programs / "kvstore").symlink_to(tmp_path / "bin/kvstore")
+        (tmp_path / f"hosts/127.0.1.{number}").mkdir(parents=True)
     shell.environment["KVSTORE_TIMEOUT"] = "60s"
     script += AFTERWARDS.replace("db", "127.0.1.")
     user = ["unshare", "--map-user=12000", "--map-group=12000", "bash", "-ec", script]
     output = run_in_private_system(shell, shlex.join(user))
     assert "OK  ready: 127.0.1.1, 127.0.1.2, 127.0.1.3" in output
     assert "b'hello'" in output
-    assert "127.0.1.4" in output.rpartition("the node has started")[2]
+    assert "127.0.1.4" in output.rpartition("the node has started")[2].partition("error")[0]
+    assert "127.0.1.2: raft.lease_reads default -> false; restart" in output
+    assert "still relies on 127.0.1.3" in output

@@ -15,7 +15,7 @@ from packaging.version import Version
 
 import kvstore
 from chaos.mixed_versions.revisions import ROOT, extract
-from kvstore.deploy.wheel import write_wheel
+from kvstore.deploy.wheel import pack_wheel
 from kvstore.system.build import RELEASE, STAMP_FILE
 
 MODULE = "kvstore/system/build.py"
@@ -83,4 +83,6 @@ def test_a_copy_inside_another_repository_has_the_time_of_its_files(source):
 
 
 def test_hosts_get_the_version_of_the_running_code(tmp_path):
-    assert version_of_wheel(write_wheel(tmp_path)) == kvstore.__version__
+    wheel = pack_wheel()
+    (tmp_path / wheel.name).write_bytes(wheel.content)
+    assert version_of_wheel(tmp_path / wheel.name) == kvstore.__version__

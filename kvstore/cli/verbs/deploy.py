@@ -1,10 +1,10 @@
-"""Verbs that set up a cluster on real hosts, and that start and stop the node which is installed on this one."""
+"""Verbs that write the folder of a cluster on real hosts, and that install and uninstall its nodes over SSH."""
 
 import os
 import shlex
-import time
+import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,19 +12,22 @@ from typing import TYPE_CHECKING
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count
 from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.passwords import ask_password
 from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, ReportResult, StyledLine
-from kvstore.core.errors import KvError
+from kvstore.core.errors import ConfigError, KvError
 from kvstore.system import require_posix
 
 if TYPE_CHECKING:
+    from kvstore.deploy.change import Sources
     from kvstore.deploy.cluster_folder import ClusterFolder
     from kvstore.deploy.host_folder import HostFolder
-    from kvstore.deploy.layout import Layout
+    from kvstore.deploy.ssh import Ssh
+    from kvstore.deploy.wheel import Wheel
 
 SECTION = "deployment"
 PORTS = range(1024, 65_001)
-READY_POLL_S = 0.3
+UNSUPERVISED = "systemd does not manage this node: after a reboot or a crash, run `kvstore node start`"
 
 
 @contextmanager
@@ -42,15 +45,27 @@ def _deploying() -> Iterator[None]:
         os.umask(umask)
 
 
-def _report(text: str, **facts: object) -> ReportResult:
+def deployment_commands(*commands: CliCommand) -> tuple[CliCommand, ...]:
+    return tuple(
+        replace(
+            command,
+            run=_deploying()(command.run),
+            where=Availability.CLI,
+            advice={"ConfigError": f"see: kvstore help {command.name}"},
+        )
+        for command in commands
+    )
+
+
+def report(text: str, **facts: object) -> ReportResult:
     return ReportResult(blocks=[StyledLine(line) for line in text.splitlines()], document=facts)
 
 
-def _texts(parsed: Parsed, name: str) -> list[str]:
+def texts(parsed: Parsed, name: str) -> list[str]:
     return [str(word) for word in parsed.words(name)]
 
 
-def _cluster_folder(path: str) -> "ClusterFolder":
+def cluster_folder(path: str) -> "ClusterFolder":
     from kvstore.deploy.cluster_folder import ClusterFolder
 
     return ClusterFolder(Path(path))
@@ -76,8 +91,15 @@ def init(context: Context, parsed: Parsed) -> CliResult:
     if key and not ca:
         raise CommandRefused("--ca-key needs --ca, the certificate of this key")
     authority = KeyPair.read(ca, key or ca) if ca else make_authority()
-    cluster = _cluster_folder(parsed.text("dir") or name)
-    cluster.create(name, _texts(parsed, "hosts"), port=port, shared_hosts=_texts(parsed, "host"), authority=authority)
+    cluster = cluster_folder(parsed.text("dir") or name)
+    cluster.create(
+        name,
+        texts(parsed, "hosts"),
+        port=port,
+        shared_hosts=texts(parsed, "host"),
+        authority=authority,
+        processes=parsed.number("nodes") or 0,
+    )
     nodes = [folder.member.id for folder in cluster.hosts()]
     if len(nodes) < 3:
         context.warn(f"a cluster of {format_count(len(nodes), 'host')} does not survive the loss of one")
@@ -93,36 +115,36 @@ Next, install the nodes over SSH. Without root on the hosts, leave --sudo out.
 
 Without SSH, copy each host's folder to it, and run this there:
   sudo kvstore node install FOLDER"""
-    return _report(text, cluster=name, dir=str(cluster.path), nodes=nodes)
+    return report(text, cluster=name, dir=str(cluster.path), nodes=nodes)
 
 
 def install_hosts(context: Context, parsed: Parsed) -> CliResult:
-    cluster = _cluster_folder(parsed.word("dir"))
-    return _start_hosts(context, parsed, cluster, cluster.hosts(_texts(parsed, "hosts")))
+    cluster = cluster_folder(parsed.word("dir"))
+    return _start_hosts(context, parsed, cluster, cluster.hosts(texts(parsed, "hosts")))
 
 
 def add_host(context: Context, parsed: Parsed) -> CliResult:
-    cluster = _cluster_folder(parsed.word("dir"))
+    cluster = cluster_folder(parsed.word("dir"))
     differences = cluster.differences()
     folder = cluster.add_host(str(parsed.word("host")), parsed.text("id"))
     if differences:
         context.warn(f"not copied to {folder.path}, because the other hosts differ: {', '.join(differences)}")
     if parsed.flag("install"):
         return _start_hosts(context, parsed, cluster, [folder])
-    _warn_of_lone_founder(context, cluster)
+    warn_of_lone_founder(context, cluster)
     node = folder.member.id
-    return _report(f"Wrote {folder.path}. Next: {_install_command(cluster, node)} [--sudo]", nodes=[node])
+    return report(f"Wrote {folder.path}. Next: {_install_command(cluster, node)} [--sudo]", nodes=[node])
 
 
 def renew(context: Context, parsed: Parsed) -> CliResult:
-    cluster = _cluster_folder(parsed.word("dir"))
-    cluster.renew(_texts(parsed, "host"))
+    cluster = cluster_folder(parsed.word("dir"))
+    cluster.renew(texts(parsed, "host"))
     nodes = [folder.member.id for folder in cluster.hosts()]
     renewed = f"Renewed the certificates of {', '.join(nodes)}."
     if not parsed.flag("install"):
-        return _report(f"{renewed} Next: {_install_command(cluster)} [--sudo]", nodes=nodes)
+        return report(f"{renewed} Next: {_install_command(cluster)} [--sudo]", nodes=nodes)
     _install_over_ssh(context, parsed, cluster, cluster.hosts(), starts=False)
-    return _report(f"{renewed} Running nodes load them within seconds.", nodes=nodes)
+    return report(f"{renewed} Running nodes load them within seconds.", nodes=nodes)
 
 
 def _start_hosts(
@@ -133,21 +155,25 @@ def _start_hosts(
     wait_s = parsed.seconds("wait")
     may_lack_founders = any(peer.id not in nodes for folder in folders for peer in folder.config.peers)
     if not wait_s or may_lack_founders:
-        _warn_of_lone_founder(context, cluster)
-        return _report(f"OK  started: {', '.join(nodes)}", nodes=nodes, ready=False)
+        warn_of_lone_founder(context, cluster)
+        return report(f"OK  started: {', '.join(nodes)}", nodes=nodes, ready=False)
     context.note("waiting until the nodes are ready ...")
-    deadline = time.monotonic() + wait_s
-    for folder in folders:
-        _wait_until_ready(folder, deadline)
-    joined = [folder.member.client for folder in folders if not folder.is_founder]
+    _wait_until_ready(cluster, folders, wait_s)
+    end_lone_founding(context, parsed, cluster, folders)
+    return report(f"OK  ready: {', '.join(nodes)}", nodes=nodes, ready=True)
+
+
+def end_lone_founding(
+    context: Context, parsed: Parsed, cluster: "ClusterFolder", ready: Sequence["HostFolder"]
+) -> None:
+    joined = [folder.member.client for folder in ready if not folder.is_founder]
     if joined and (founder := cluster.lone_founder()):  # any earlier, it might not have bootstrapped yet
         context.note(f"{founder.member.id} gets cluster.join, so that it forms no second cluster if it loses its disk")
         founder.add_join(joined)
         _install_over_ssh(context, parsed, cluster, [founder], starts=False)
-    return _report(f"OK  ready: {', '.join(nodes)}", nodes=nodes, ready=True)
 
 
-def _warn_of_lone_founder(context: Context, cluster: "ClusterFolder") -> None:
+def warn_of_lone_founder(context: Context, cluster: "ClusterFolder") -> None:
     if founder := cluster.lone_founder():
         context.warn(
             f"{founder.member.id} began alone, so its file needs cluster.join once another node is ready. "
@@ -159,97 +185,154 @@ def _install_over_ssh(
     context: Context, parsed: Parsed, cluster: "ClusterFolder", folders: Sequence["HostFolder"], *, starts: bool
 ) -> None:
     """A host that fails does not keep the others from getting their files."""
-    from tempfile import TemporaryDirectory
+    from kvstore.deploy.change import Change
 
-    from kvstore.deploy.ssh import SshInstaller
-    from kvstore.deploy.wheel import write_wheel
-
+    sources = sources_of(cluster)
+    ssh = ssh_of(parsed, sources.wheel)
     failed = []
-    with TemporaryDirectory() as scratch:
-        python = str(parsed.text("python"))
-        ssh = SshInstaller(
-            wheel=write_wheel(Path(scratch)), python=python, uses_sudo=parsed.flag("sudo"), starts=starts
-        )
-        for folder in folders:
-            context.note(f"== {folder.host}")
-            if not ssh.install(folder):
-                failed.append(folder.member.id)
+    for folder in folders:
+        context.note(f"== {folder.host}")
+        try:
+            with ssh.connect(folder.host) as host:
+                state = host.describe()
+                change = Change(folder, host, state, state.build or sources.build_for(state))
+                if change.changes_build:
+                    context.note("installing kvstore ...")
+                for note in change.install(sources):
+                    context.note(note)
+                if starts:
+                    host.start()
+                    if not state.has_systemd:
+                        context.note(UNSUPERVISED)
+        except ConfigError as error:
+            context.terminal.print_note(f"error: {error}")
+            failed.append(folder.member.id)
     if failed:
         again = _install_command(cluster, *failed) + (" --sudo" if ssh.uses_sudo else "")
         raise CommandRefused(f"not installed: {', '.join(failed)}", f"correct the cause above, then: {again}", 1)
 
 
-def _wait_until_ready(folder: "HostFolder", deadline: float) -> None:
-    from kvstore.local.process import readiness_problem
+def sources_of(cluster: "ClusterFolder") -> "Sources":
+    from kvstore.deploy.change import Sources
+    from kvstore.deploy.wheel import pack_wheel
 
-    while problem := readiness_problem(folder.member.http, ca=folder.config.tls.ca):
-        if time.monotonic() > deadline:
-            remedy = "read its log, and check that the ports in its node.toml are open"
-            raise CommandRefused(f"{folder.member.id} is installed, but at {folder.member.http}: {problem}", remedy, 1)
-        time.sleep(READY_POLL_S)
+    return Sources(pack_wheel(), cluster.further_sources())
 
 
-def _own_layout() -> "Layout":
-    from kvstore.deploy.layout import own_layout
+def ssh_of(parsed: Parsed, wheel: "Wheel") -> "Ssh":
+    from kvstore.deploy.ssh import Ssh
 
-    return own_layout()
-
-
-def install_node(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.deploy.host_folder import HostFolder
-    from kvstore.deploy.installation import install
-
-    layout = _own_layout()
-    source = HostFolder(Path(parsed.word("dir")))
-    for note in install(source, layout):
-        context.note(note)
-    installed = f"node {source.member.id} is installed in {layout.settings}"
-    if parsed.flag("no_start"):
-        return _report(installed, dir=str(layout.settings))
-    context.note(installed)
-    result = start(context, parsed)
-    if not layout.has_systemd:
-        result.notes.append("systemd does not manage this node: after a reboot or a crash, run `kvstore node start`")
-    return result
+    python = str(parsed.text("python"))
+    return Ssh(wheel=wheel.content, python=python, uses_sudo=parsed.flag("sudo"), ask_password=_ask_sudo_password)
 
 
-def start(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.deploy.service import service_of
-
-    service = service_of(_own_layout())
-    state = "was running already" if service.is_running else "has started"
-    service.start()
-    return _report(f"the node {state}; its log: {service.log}", running=True, log=str(service.log))
+def _ask_sudo_password(host: str) -> str:
+    if not sys.stdin.isatty():
+        raise ConfigError("sudo asks for a password, but standard input is not a terminal")
+    return ask_password(f"Password for sudo on {host}: ")
 
 
-def stop(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.deploy.service import service_of
+def _wait_until_ready(cluster: "ClusterFolder", folders: Sequence["HostFolder"], wait_s: float) -> None:
+    from kvstore.deploy.live_cluster import LiveCluster
+    from kvstore.deploy.rollout import wait_for
 
-    service_of(_own_layout()).stop()
-    return _report("the node is stopped", running=False)
-
-
-def restart(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.deploy.installation import check_installed
-    from kvstore.deploy.service import service_of
-
-    layout = _own_layout()
-    service = service_of(layout)
-    for warning in check_installed(layout):
-        context.note(warning)
-    service.stop()
-    return start(context, parsed)
+    live = LiveCluster(cluster)
+    if problem := wait_for(lambda: next(filter(None, map(live.readiness_problem, folders)), ""), wait_s):
+        remedy = "read its log, and check that the ports in its node.toml are open"
+        raise CommandRefused(f"installed, but not ready: {problem}", remedy, 1)
 
 
-_FOLDER = Argument("dir", ArgumentType.FOLDER, "DIR", help="the folder that `cluster init` has written")
+def adopt(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.deploy.change import naming_host
+    from kvstore.deploy.host.layout import CA_FILE, CERTIFICATE_FILE, CONFIG_FILE
+    from kvstore.deploy.wheel import pack_wheel
+    from kvstore.tls.authority import make_authority
+
+    name = str(parsed.word("name"))
+    cluster = cluster_folder(parsed.text("dir") or name)
+    ssh = ssh_of(parsed, pack_wheel())
+    installed = []
+    sources: dict[str, bytes] = {}
+    for address in texts(parsed, "hosts"):
+        with naming_host(address), ssh.connect(address) as host:
+            files = host.describe().files
+            if not files.keys() >= {CONFIG_FILE, CA_FILE, CERTIFICATE_FILE}:
+                raise ConfigError("no node is installed there")
+            installed.append(files)
+            sources = sources or host.further_sources()
+    cluster.adopt(name, installed, sources, make_authority())
+    context.note(f"Wrote the folder {cluster.path} with a new CA. The hosts get it beside their present one.")
+    _install_over_ssh(context, parsed, cluster, cluster.hosts(), starts=False)
+    _warn_of_other_members(context, cluster)
+    nodes = [folder.member.id for folder in cluster.hosts()]
+    text = f"""\
+OK  adopted: {", ".join(nodes)}
+Give {cluster.admin / CA_FILE} to all clients before the next `cluster renew` or `cluster add-host`."""
+    return report(text, cluster=name, dir=str(cluster.path), nodes=nodes)
+
+
+def _warn_of_other_members(context: Context, cluster: "ClusterFolder") -> None:
+    from kvstore.deploy.live_cluster import LiveCluster
+
+    with closing(LiveCluster(cluster)) as live:
+        try:
+            if others := live.members_elsewhere(cluster.hosts()):
+                context.warn(f"a renewal would cut off {', '.join(others)}: delete the folder, and adopt all hosts")
+        except KvError as error:
+            context.warn(f"the hosts could not be compared with the members: {error}")
+
+
+def uninstall_hosts(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.deploy.change import check_same_node, naming_host
+    from kvstore.deploy.wheel import pack_wheel
+
+    cluster = cluster_folder(parsed.word("dir"))
+    folders = cluster.hosts(texts(parsed, "hosts"))
+    if len(folders) < len(cluster.hosts()):
+        _refuse_members(cluster, folders)
+    deletes_data = confirm_uninstall(context, parsed, ", ".join(folder.host for folder in folders))
+    ssh = ssh_of(parsed, pack_wheel())
+    kept = {}
+    for folder in folders:
+        with naming_host(folder.host), ssh.connect(folder.host) as host:
+            check_same_node(folder, host.describe())
+            kept[folder.member.id] = host.uninstall(deletes_data)
+        context.note(f"{folder.host}: uninstalled; kept {', '.join(kept[folder.member.id]) or 'nothing'}")
+    return report(f"OK  uninstalled: {', '.join(kept)}", nodes=list(kept), kept=kept)
+
+
+def _refuse_members(cluster: "ClusterFolder", folders: Sequence["HostFolder"]) -> None:
+    from kvstore.deploy.live_cluster import LiveCluster
+
+    with closing(LiveCluster(cluster)) as live:
+        try:
+            if members := [name for folder in folders for name in live.members_on(folder)]:
+                remedy = "remove each with `kvstore cluster leave` first"
+                raise CommandRefused(f"the cluster still relies on {', '.join(members)}", remedy, 1)
+        except KvError as error:
+            remedy = "`kvstore node uninstall` on the host does not ask the cluster"
+            raise CommandRefused(f"the cluster may still rely on these hosts: {error}", remedy, 1) from error
+
+
+def confirm_uninstall(context: Context, parsed: Parsed, hosts: str) -> bool:
+    """Return whether the data is to be deleted."""
+    deletes_data = parsed.flag("delete_data")
+    context.confirm(f"Uninstall kvstore from {hosts}, and {'DELETE' if deletes_data else 'keep'} the data?")
+    return deletes_data
+
+
+FOLDER = Argument("dir", ArgumentType.FOLDER, "DIR", help="the folder that `cluster init` has written")
+HOSTS = Argument("hosts", metavar="HOST", many=True, required=False, help="default: all")
+_NEW_FOLDER = Option("dir", kind=ArgumentType.FOLDER, metavar="DIR", help="the new folder (default: NAME)")
+DELETE_DATA = Option("delete_data", kind=ArgumentType.FLAG, help="also delete the data, but no backups")
 _SHARED_HOST = Option("host", metavar="HOST", many=True, help="a further name of every node, such as a load balancer")
 _INSTALL = Option("install", kind=ArgumentType.FLAG, help="also install the files, as `cluster install` does")
-_WAIT = Option("wait", kind=ArgumentType.DURATION, default=60, help="seconds for the nodes to become ready")
-_SSH_OPTIONS = (
+WAIT = Option("wait", kind=ArgumentType.DURATION, default=60, help="seconds for the nodes to become ready")
+SSH_OPTIONS = (
     Option("sudo", kind=ArgumentType.FLAG, help="install a system service, instead of a node of the login user"),
     Option("python", metavar="PROGRAM", default="python3", help="Python 3.11 or later on the hosts"),
 )
-_COMMANDS = (
+COMMANDS = deployment_commands(
     CliCommand(
         ("cluster", "init"),
         "write all files for a cluster on your hosts",
@@ -261,13 +344,14 @@ _COMMANDS = (
         ),
         options=(
             _SHARED_HOST,
-            Option("dir", kind=ArgumentType.FOLDER, metavar="DIR", help="the new folder (default: NAME)"),
+            _NEW_FOLDER,
+            Option("nodes", kind=ArgumentType.NUMBER, default=1, help="nodes on each host; each uses about one core"),
             Option("port", kind=ArgumentType.NUMBER, default=7401, help="the port for clients; the others follow it"),
             Option("ca", kind=ArgumentType.FILE, metavar="FILE", help="sign with this CA instead of a new one"),
             Option("ca_key", kind=ArgumentType.FILE, metavar="FILE", help="the key of that CA"),
         ),
         examples=(Example("cluster init shop db1 db2 db3 --host lb.example.com"),),
-        about="Each host gets a folder with its configuration, certificates and systemd unit. The folder admin has\n"
+        about="Each host gets a folder with its configuration and certificates. The folder admin has\n"
         "the CA and the password of root. Nothing is overwritten, and no host is contacted.",
     ),
     CliCommand(
@@ -275,26 +359,49 @@ _COMMANDS = (
         "install and start the nodes over SSH",
         install_hosts,
         SECTION,
-        arguments=(_FOLDER, Argument("hosts", metavar="HOST", many=True, required=False, help="default: all")),
-        options=(*_SSH_OPTIONS, _WAIT),
+        arguments=(FOLDER, HOSTS),
+        options=(*SSH_OPTIONS, WAIT),
         examples=(
             Example("cluster install shop --sudo"),
             Example("cluster install shop db2", "without root"),
         ),
-        about="Installs this version of kvstore on hosts that have none, and runs `kvstore node install` there.\n"
-        "It can be repeated, and never restarts or upgrades a node.",
+        about="Installs this version of kvstore on hosts that have none, and checks and replaces their files.\n"
+        "It can be repeated, and never restarts or upgrades a node: `cluster apply` does that.",
+    ),
+    CliCommand(
+        ("cluster", "adopt"),
+        "write the lost folder of a cluster again, from its hosts",
+        adopt,
+        SECTION,
+        arguments=(
+            Argument("name", help="the name of the cluster"),
+            Argument("hosts", metavar="HOST", many=True, help="all its hosts"),
+        ),
+        options=(_NEW_FOLDER, *SSH_OPTIONS),
+        examples=(Example("cluster adopt shop db1 db2 db3 --sudo"),),
+        about="The hosts then trust a new CA beside the lost one. No node restarts, and the data stays.",
+    ),
+    CliCommand(
+        ("cluster", "uninstall"),
+        "stop and uninstall the nodes over SSH",
+        uninstall_hosts,
+        SECTION,
+        arguments=(FOLDER, HOSTS),
+        options=(DELETE_DATA, *SSH_OPTIONS),
+        examples=(Example("cluster uninstall shop db4 --sudo --delete-data", "db4 has left the cluster"),),
+        about="Backups are never deleted. Unless all hosts are uninstalled, their nodes must have left the cluster.",
     ),
     CliCommand(
         ("cluster", "add-host"),
         "write the files of one more host, which joins the cluster",
         add_host,
         SECTION,
-        arguments=(_FOLDER, Argument("host", help="a host name or an IP address; or HOST=ZONE")),
+        arguments=(FOLDER, Argument("host", help="a host name or an IP address; or HOST=ZONE")),
         options=(
             Option("id", metavar="NAME", help="the id of its node (default: the host name)"),
             _INSTALL,
-            *_SSH_OPTIONS,
-            _WAIT,
+            *SSH_OPTIONS,
+            WAIT,
         ),
         examples=(
             Example("cluster add-host shop db4 --install --sudo"),
@@ -307,32 +414,9 @@ _COMMANDS = (
         "renew the certificates of all hosts for a year",
         renew,
         SECTION,
-        arguments=(_FOLDER,),
-        options=(_SHARED_HOST, _INSTALL, *_SSH_OPTIONS),
+        arguments=(FOLDER,),
+        options=(_SHARED_HOST, _INSTALL, *SSH_OPTIONS),
         examples=(Example("cluster renew shop --install --sudo"),),
         about="The certificates keep their names and their CA. No node is started or restarted.",
     ),
-    CliCommand(
-        ("node", "install"),
-        "put the folder of this host in place, and start its node",
-        install_node,
-        SECTION,
-        arguments=(replace(_FOLDER, help="the folder of this host from `cluster init`"),),
-        options=(Option("no_start", kind=ArgumentType.FLAG, help="only install the files"),),
-        examples=(Example("node install db1"),),
-        about="As root it creates the account kvstore, /etc/kvstore, /var/lib/kvstore and a systemd service.\n"
-        "Other users get ~/kvstore-node. Without root or systemd, the node runs as a background process.",
-    ),
-    CliCommand(("node", "start"), "start the installed node, unless it runs", start, SECTION),
-    CliCommand(("node", "stop"), "stop the installed node", stop, SECTION),
-    CliCommand(("node", "restart"), "check the installed node's configuration, and restart it", restart, SECTION),
-)
-COMMANDS = tuple(
-    replace(
-        command,
-        run=_deploying()(command.run),
-        where=Availability.CLI,
-        advice={"ConfigError": f"see: kvstore help {command.name}"},
-    )
-    for command in _COMMANDS
 )

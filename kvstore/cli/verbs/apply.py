@@ -1,0 +1,117 @@
+"""kvstore cluster apply: upgrades a cluster on real hosts, or changes its settings, while it serves."""
+
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.parameters import ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
+from kvstore.cli.results import CliResult
+from kvstore.cli.verbs.deploy import (
+    FOLDER,
+    HOSTS,
+    SECTION,
+    SSH_OPTIONS,
+    WAIT,
+    cluster_folder,
+    deployment_commands,
+    end_lone_founding,
+    report,
+    sources_of,
+    ssh_of,
+    texts,
+    warn_of_lone_founder,
+)
+from kvstore.core.errors import ConfigError
+
+if TYPE_CHECKING:
+    from kvstore.deploy.change import Change, Sources
+    from kvstore.deploy.host_folder import HostFolder
+    from kvstore.deploy.rollout import Rollout
+
+
+def apply(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.deploy.live_cluster import LiveCluster
+    from kvstore.deploy.rollout import Rollout
+
+    cluster = cluster_folder(parsed.word("dir"))
+    folders = cluster.hosts(texts(parsed, "hosts"))
+    sources = sources_of(cluster)
+    with ExitStack() as connections, closing(LiveCluster(cluster)) as live:
+        try:
+            changes = _find_changes(parsed, folders, sources, connections)
+            rollout = Rollout(
+                changes=changes,
+                cluster=live,
+                sources=None if parsed.flag("rollback") else sources,
+                wait_s=parsed.seconds("wait") or 0,
+                is_forced=parsed.flag("force"),
+                note=context.note,
+            )
+            rollout.review()
+            _confirm_plan(context, rollout)
+            rollout.run()
+        except ConfigError as error:
+            raise CommandRefused(str(error), "correct the cause, and repeat the command", 1) from error
+    if rollout.wait_s:
+        end_lone_founding(context, parsed, cluster, [each.folder for each in changes if not each.state.is_running])
+    warn_of_lone_founder(context, cluster)
+    nodes = [change.folder.member.id for change in changes]
+    text = f"OK  changed: {', '.join(nodes)}" if nodes else "OK  nothing to change"
+    if rollout.held_level:
+        text += f"""
+Format level {rollout.held_level} is held, so --rollback can take this back. To end that and get all new features:
+  kvstore -c {folders[0].config.cluster.id} cluster level release"""
+    return report(text, nodes=nodes, held_level=rollout.held_level or None)
+
+
+def _find_changes(
+    parsed: Parsed, folders: Sequence["HostFolder"], sources: "Sources", connections: ExitStack
+) -> list["Change"]:
+    from kvstore.deploy.change import Change, naming_host
+
+    ssh = ssh_of(parsed, sources.wheel)
+    changes = []
+    for folder in folders:
+        with naming_host(folder.host):
+            host = connections.enter_context(ssh.connect(folder.host))
+            state = host.describe()
+            build = state.former_build if parsed.flag("rollback") else sources.build_for(state)
+            if build is None:
+                raise ConfigError("it has no former build that runs: name the other hosts to leave it out")
+            changes.append(Change(folder, host, state, build))
+    return [change for change in changes if change.steps()]
+
+
+def _confirm_plan(context: Context, rollout: "Rollout") -> None:
+    if rollout.changes:
+        context.note("The plan:")
+    if rollout.held_level:
+        context.note(f"  hold format level {rollout.held_level}")
+    for change in rollout.changes:
+        context.note(f"  {change.folder.host}: {'; '.join(change.steps())}")
+    if not all(change.is_new for change in rollout.changes):
+        context.confirm("Apply this plan?")
+
+
+COMMANDS = deployment_commands(
+    CliCommand(
+        ("cluster", "apply"),
+        "bring this version and the folder's settings to the hosts, one at a time",
+        apply,
+        SECTION,
+        arguments=(FOLDER, HOSTS),
+        options=(
+            *SSH_OPTIONS,
+            Option("rollback", kind=ArgumentType.FLAG, help="use the build from before the last upgrade"),
+            Option("force", kind=ArgumentType.FLAG, help="restart hosts even if that interrupts the service"),
+            replace(WAIT, default=300, help="seconds until a host may stop, and until it is ready again"),
+        ),
+        examples=(Example("cluster apply shop --sudo"), Example("cluster apply shop --sudo --rollback")),
+        about="Shows a plan, and checks the build and the files on all hosts. Then each host restarts when it may\n"
+        "stop. One that does not become ready is put back, and the command ends with code 1. It can be\n"
+        "interrupted and repeated. An upgrade holds the format level until `cluster level release`.",
+    ),
+)

@@ -1,0 +1,10 @@
+"""The steps that run on a host. They need only the standard library, so they work before kvstore is installed there,
+and with any installed version. Failures raise ConfigError or OSError.
+
+    installation.py   describes the host, checks new files, switches to them, and goes back
+    builds.py         the virtual environments of kvstore, side by side
+    layout.py         the paths and the account of an installed node
+    service.py        starts and stops it: with the unit kvstore.service, or as a background process
+    removal.py        uninstalls it
+    remote_calls.py   executes the calls that arrive over SSH
+"""

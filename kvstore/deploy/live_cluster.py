@@ -1,0 +1,83 @@
+"""Asks the running nodes of a cluster's folder, as `root`. Failures raise KvError."""
+
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final
+
+from kvstore.client.sync.client import Client, connect
+from kvstore.core.errors import ConfigError, InvalidRequest, Unauthenticated, Unavailable
+from kvstore.deploy.cluster_folder import ClusterFolder
+from kvstore.deploy.host.layout import CA_FILE, PASSWORD_FILE
+from kvstore.deploy.host_folder import HostFolder
+from kvstore.local.process import readiness_problem
+from kvstore.placement.cluster_plan import Member
+from kvstore.placement.nodes import MembershipState
+
+CALL_S_MAX: Final = 15
+_REMOVED: Final = (MembershipState.DEAD, MembershipState.GONE)
+
+
+def _runs_on(member: Member, host: HostFolder) -> bool:
+    return member.node == host.member.id or member.machine == host.machine
+
+
+class LiveCluster:
+    """It connects at the first question, because the nodes may not exist before."""
+
+    def __init__(self, folder: ClusterFolder) -> None:
+        self._folder = folder
+        self._ca = str(folder.admin / CA_FILE)
+        self._connected: Client | None = None
+
+    @property
+    def _client(self) -> Client:
+        if self._connected is None:
+            url = f"kvs://{','.join(host.member.client for host in self._folder.hosts())}"
+            file = self._folder.admin / PASSWORD_FILE
+            try:
+                self._connected = connect(url, tls_ca=self._ca, user="root", password_file=file, timeout=CALL_S_MAX)
+            except Unauthenticated as error:
+                raise ConfigError(f"{file} must have the present password of root: {error}") from error
+        return self._connected
+
+    def close(self) -> None:
+        if self._connected is not None:
+            self._connected.close()
+
+    def level(self) -> int:
+        levels = [report["format_level"]["level"] for report in self._client.status().nodes if "format_level" in report]
+        if not levels:
+            raise Unavailable("no node has reported its format level")
+        return int(max(levels))
+
+    def hold_level(self) -> None:
+        silent = self._client.hold_level(True)
+        if not any(report.get("format_level", {}).get("held") for report in self._client.status().nodes):
+            raise Unavailable(f"the format level could not be held: no answer from {', '.join(silent)}")
+
+    def removed_nodes(self) -> set[str]:
+        return {each.node for each in self._client.cluster.plan().members if each.state in _REMOVED}
+
+    def members_on(self, host: HostFolder) -> list[str]:
+        return [each.node for each in self._members() if _runs_on(each, host)]
+
+    def members_elsewhere(self, hosts: Collection[HostFolder]) -> list[str]:
+        return [each.node for each in self._members() if not any(_runs_on(each, host) for host in hosts)]
+
+    def _members(self) -> list[Member]:
+        return [each for each in self._client.cluster.plan().members if each.state not in _REMOVED]
+
+    def stop_obstacles(self, host: HostFolder) -> list[str]:
+        """Ask for the machine, and for each of its nodes, because the node that answers may not know machines."""
+        obstacles = []
+        for name in {host.machine, *self.members_on(host)}:
+            with suppress(InvalidRequest):  # it is no member
+                obstacles += self._client.cluster.stop_obstacles(name)
+        return sorted(set(obstacles))
+
+    def readiness_problem(self, host: HostFolder, removed: Collection[str] = ()) -> str:
+        """Return why a node of the host is not ready; empty if all are. This needs no login and raises nothing."""
+        for node in host.nodes:
+            if node.id not in removed and (problem := readiness_problem(node.http, ca=host.config.tls.ca)):
+                return f"{node.id} at {node.http}: {problem}"
+        return ""

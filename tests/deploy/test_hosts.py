@@ -1,0 +1,136 @@
+"""The life of a cluster on hosts with a real systemd, sshd, sudo and pip. tests/hosts.sh runs it."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from kvstore import __version__
+from kvstore.deploy.wheel import pack_wheel
+from tests.support.cluster import writers
+from tests.support.cluster.systemd_hosts import systemd_hosts
+from tests.support.releases import LEVEL_3
+
+ROOT = Path(__file__).parents[2]
+IMAGE = os.environ.get("HOST_IMAGE")
+APPLY = "kvstore cluster apply shop --sudo --yes"
+REBOOT = """for host in db1 db2 db3; do
+    kvstore -c shop cluster may-stop $host --wait 5min
+    ssh $host 'sudo touch /run/old && sudo reboot' || true
+    until ssh -q $host 'test ! -e /run/old && systemctl -q is-active kvstore'; do sleep 2; done
+done"""
+INTERRUPTED = f"""{APPLY} 2> log &
+until grep -qsE 'db2: restarting|^error' log; do sleep 0.2; done; sleep 0.5; kill -9 $!; cat log
+ssh db2 sudo flock /opt/kvstore-builds/lock true"""
+REPORTS = "import json, kvstore; print(json.dumps(kvstore.connect('shop', timeout=30).status().nodes))"
+
+pytestmark = [
+    pytest.mark.heavy,
+    pytest.mark.cluster,
+    pytest.mark.timeout(3600),
+    pytest.mark.skipif(not IMAGE, reason="tests/hosts.sh prepares the hosts"),
+]
+
+
+class Workstation:
+    def __init__(self, host):
+        self._host = host
+
+    def _command(self, script):
+        return self._host.command(f"PATH=~/kv/bin:$PATH; {script}")
+
+    def run(self, script, code=0):
+        print(f"$ {script}", flush=True)
+        command = self._command(f"exec 2>&1; {script}")
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        print(done.stdout, end="", flush=True)
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout
+
+    def versions(self):
+        reports = json.loads(subprocess.check_output(self._command(f'python -c "{REPORTS}"')))
+        versions = [report.get("version", LEVEL_3) for report in reports if "groups" in report]
+        print(f"# the nodes report: {', '.join(versions)}")
+        return versions
+
+    @contextmanager
+    def writing(self):
+        command = self._command("KVSTORE_URL=shop exec python /shared/writers.py")
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+            assert process.stdout.readline() == "writing\n"
+            yield
+            results = json.loads(process.communicate()[0])
+        print(f"# the writers report: {results}")
+        for mode in writers.MODES:
+            assert results[mode]["acknowledged"]
+            assert not results[mode]["missing"]
+
+
+@pytest.fixture
+def workstation(tmp_path):
+    with systemd_hosts(IMAGE, tmp_path, ["ws", "db1", "db2", "db3"]) as hosts:
+        shared = tmp_path / "shared"
+        archive = subprocess.check_output(["git", "archive", "--prefix=released/", LEVEL_3], cwd=ROOT)
+        subprocess.run(["tar", "-x"], input=archive, cwd=shared, check=True)
+        subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", "wheel"], cwd=shared / "released", check=True)
+        wheel = pack_wheel()
+        (shared / wheel.name).write_bytes(wheel.content)
+        shutil.copy(writers.__file__, shared)
+        yield Workstation(hosts["ws"])
+
+
+def test_a_released_cluster_is_changed_while_it_serves(workstation):
+    run = workstation.run
+    run("python3 -m venv kv; pip install -q /shared/released/dist/*.whl")
+    run("kvstore cluster init shop db1 db2 db3 > /dev/null; kvstore cluster install shop --sudo")
+    run("pip install -q --upgrade /shared/*.whl")
+    with workstation.writing():
+        upgrade_and_roll_back(workstation)
+        change_settings(workstation)
+        run(REBOOT)
+        run("kvstore -c shop cluster level release; until kvstore -c shop status > /dev/null; do sleep 2; done")
+        run("rm -r shop; kvstore cluster adopt shop db1 db2 db3 --sudo; grep fsspec shop/requirements.txt")
+        run("kvstore cluster renew shop --install --sudo")
+        run(f"echo 'node.processes = 2' >> shop/settings.toml; {APPLY}")
+        assert workstation.versions() == [__version__] * 6
+        assert "the way back is a backup" in run(f"{APPLY} --rollback", code=1)
+    uninstall(run)
+
+
+def upgrade_and_roll_back(workstation):
+    run = workstation.run
+    run("ssh db1 sudo /opt/kvstore/bin/pip install -q fsspec")
+    run("echo fsspec > shop/requirements.txt")
+    for options, version in (("", __version__), (" --rollback", LEVEL_3), ("", __version__)):
+        run(APPLY + options)
+        assert workstation.versions() == [version] * 3
+    assert __version__ in run("ssh db3 kvstore --version; ssh db3 /opt/kvstore/bin/pip show -q fsspec")
+
+
+def change_settings(workstation):
+    run = workstation.run
+    run("echo 'storage.map_bytes_max = 0' > shop/settings.toml")
+    run(INTERRUPTED)
+    assert "changed: db2, db3" in run(APPLY)
+    assert "900GiB" in run(f"echo KVSTORE_NODE_STORAGE_MAP_BYTES_MAX=900GiB > shop/environment; {APPLY}", code=2)
+    failure = run(f"""rm shop/environment; echo 'listen.redis = "0.0.0.0:22"' >> shop/settings.toml; {APPLY}""", code=1)
+    assert "put back as it was" in failure
+    assert "nothing to change" in run(f"sed -i /redis/d shop/settings.toml; {APPLY}")
+    assert workstation.versions() == [__version__] * 3
+
+
+def uninstall(run):
+    run("ssh db1 sudo touch /var/backups/kvstore/backup")
+    run("ssh -tt db1 sudo kvstore node uninstall --yes; ssh db1 sudo ls /var/lib/kvstore")
+    run("kvstore cluster install shop --sudo; kvstore -c shop --node db1 -k multileader get 0; echo")
+    run("ssh db3 'echo op:secret | sudo chpasswd; sudo sed -i s/NOPASSWD:// /etc/sudoers.d/op'")
+    assert "sudo asks for a password" in run(APPLY, code=1)
+    typing = "while sleep 3; do echo secret; done | script -E never -qec"
+    run(f"{typing} 'kvstore cluster uninstall shop --sudo --delete-data --yes' /dev/null")
+    assert not run("for host in db1 db2; do ssh $host sudo find /etc /opt /usr/local /var/lib -name 'kvstore*'; done")
+    assert run("ssh db2 sudo ls /var/backups/kvstore") == "backup\n"

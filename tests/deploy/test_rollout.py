@@ -1,0 +1,262 @@
+"""`cluster apply` on hosts whose files are real, and whose processes, pip and cluster are fakes."""
+
+import sys
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from kvstore.core.errors import ConfigError
+from kvstore.core.format_levels import NEWEST_LEVEL
+from kvstore.deploy import live_cluster, rollout, wheel
+from kvstore.deploy.host import builds, installation
+from kvstore.deploy.host.builds import Build, Builds
+from kvstore.deploy.host.layout import user_layout
+from kvstore.deploy.ssh import Ssh
+from tests.support.cli.fake_client import CommandLine
+
+HOSTS = ["db1", "db2", "db3"]
+
+
+class Killed(BaseException):
+    pass
+
+
+class FakeService:
+    """A word in the file `environment` makes the node fail."""
+
+    def __init__(self, world, name):
+        self.world = world
+        self.name = name
+        self.layout = user_layout(Path(name).absolute())
+        self.run_id = ""
+        self.variables = ""
+        self.code = ""
+
+    def start(self):
+        if self.run_id:
+            return
+        self.world.step()
+        self.variables = self.layout.read_files().get("environment", "")
+        if "crash" in self.variables:
+            raise ConfigError("the node has not started")
+        self.code = Path(self.layout.python).read_text()
+        self.world.starts.append(self.name)
+        self.run_id = "" if "ends" in self.variables else str(next(self.world.run_ids))
+        self.world.step()
+
+    def stop(self):
+        self.world.step()
+        self.run_id = ""
+        assert sum(not each.run_id for each in self.world.services.values()) == 1, "two hosts are down"
+        self.world.step()
+
+    def log_tail(self):
+        return "its log"
+
+
+class World:
+    """Also stands in for LiveCluster. Only the code "old" lacks the newest level."""
+
+    def __init__(self):
+        self.services = {name: FakeService(self, name) for name in HOSTS}
+        self.code = "old"
+        self.starts = []
+        self.run_ids = count()
+        self.steps_left = -1
+        self.needed = set()
+        self.is_held = False
+        self.format_level = NEWEST_LEVEL - 1
+
+    def step(self):
+        if not self.is_held and "old" not in self.codes() and all(self.codes()):
+            self.format_level = NEWEST_LEVEL
+        self.steps_left -= 1
+        if self.steps_left == 0:
+            raise Killed
+
+    def codes(self):
+        return [each.run_id and each.code for each in self.services.values()]
+
+    def files(self):
+        return [each.layout.read_files() for each in self.services.values()]
+
+    def run(self, line):
+        self.starts.clear()
+        return CommandLine(unreachable=True)("cluster", *line.split())
+
+    def apply(self, options=""):
+        return self.run(f"apply shop --yes --wait 10ms {options}")
+
+    @contextmanager
+    def connect(self, name):
+        host = installation.Installation(self.services[name].layout, sys.executable)
+        with host.locked():
+            yield host
+
+    def run_tool(self, words, **options):
+        if words[2] == "venv":
+            Path(words[-1], "bin").mkdir(parents=True)
+            Path(words[-1], "bin/python").write_text(self.code)
+        if "--requirement=requirements.txt" in words:
+            add_package(options["cwd"].parent, (options["cwd"] / "requirements.txt").read_text())
+
+    def level(self):
+        return self.format_level
+
+    def hold_level(self):
+        self.is_held = True
+
+    def removed_nodes(self):
+        return set()
+
+    def members_on(self, host):
+        return [host.host, f"{host.host}-2"]
+
+    def stop_obstacles(self, host):
+        return ["a quorum needs it"] if host.host in self.needed else []
+
+    def readiness_problem(self, host, removed=()):
+        return "not ready" if "hangs" in self.services[host.host].variables else ""
+
+    def close(self):
+        pass
+
+
+def add_package(environment, name):
+    folder = Path(environment, f"lib/python3/site-packages/{name}-1.0.dist-info")
+    folder.mkdir(parents=True)
+    (folder / "METADATA").touch()
+    (folder / "REQUESTED").touch()
+
+
+def probe(self, name):
+    python = Path(self.python(name))
+    return Build(name, python.read_text(), NEWEST_LEVEL - (python.read_text() == "old")) if python.exists() else None
+
+
+def check_config(layout, python, folder, **variables):
+    if any("refused" in file.read_text() for file in folder.glob("environment")):
+        raise ConfigError("refused")
+    return []
+
+
+@pytest.fixture
+def world(tmp_path, monkeypatch):
+    """Three running hosts, whose environments are folders and not yet links."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    world = World()
+    monkeypatch.setattr(Ssh, "connect", world.connect)
+    monkeypatch.setattr(Builds, "probe", probe)
+    monkeypatch.setattr(builds, "run_tool", world.run_tool)
+    monkeypatch.setattr(installation, "check_config", check_config)
+    monkeypatch.setattr(installation, "service_of", lambda layout, python: world.services[layout.state.name])
+    monkeypatch.setattr(live_cluster, "LiveCluster", lambda folder: world)
+    monkeypatch.setattr(wheel, "pack_wheel", lambda: wheel.Wheel("kvstore.whl", b"", world.code.encode()))
+    monkeypatch.setattr(rollout, "POLL_S", 0.001)
+    for name in HOSTS:
+        world.run_tool(["python", "-m", "venv", f"{name}/venv"])
+    world.run("init shop db1 db2 db3 --nodes 2")
+    assert world.run("install shop").code == 0
+    world.code = "new"
+    return world
+
+
+def test_an_upgrade_can_be_taken_back_until_the_level_rises(world):
+    assert "kvstore old -> " in world.run("apply shop").err
+    assert not world.starts and not world.is_held
+    for options, code in (("", "new"), ("--rollback", "old"), ("", "new")):
+        assert world.apply(options).code == 0
+        assert world.starts == HOSTS
+        assert "nothing to change" in world.apply(options).text
+        assert world.codes() == [code] * 3
+    world.format_level = NEWEST_LEVEL
+    assert "the way back is a backup" in world.apply("--rollback --force").err
+    assert not world.starts
+
+
+def test_a_rollback_of_half_an_upgrade_leaves_the_other_half(world):
+    world.apply()
+    world.code = "newer"
+    world.needed = {"db2"}
+    assert "db2: it may not stop" in world.apply().err
+    assert world.codes() == ["newer", "new", "new"]
+    assert world.apply("--rollback").code == 0
+    assert world.codes() == ["new"] * 3
+    world.apply("--force")
+    assert world.codes() == ["newer"] * 3
+    assert len(list(Path("db1/builds").glob("*/bin"))) == 2
+
+
+@pytest.mark.parametrize("fault", ["crash", "hangs", "ends"])
+@pytest.mark.parametrize("is_installed", [False, True])
+def test_a_failing_host_is_put_back_and_ends_the_rollout(world, fault, is_installed):
+    before = world.files()
+    Path("shop/environment").write_text(f"FAULT={fault}")
+    if is_installed:
+        world.run("install shop db1")
+    outcome = world.apply()
+    assert outcome.code == 1
+    assert "put back as it was" in outcome.err
+    assert world.files() == before
+    assert world.codes() == ["old"] * 3
+    assert set(world.starts) == {"db1"}
+
+
+def test_all_hosts_are_checked_before_the_first_changes(world):
+    Path("shop/db3/environment").write_text("FAULT=refused")
+    assert "db3: refused" in world.apply().err
+    assert not world.starts and not world.is_held
+
+
+@pytest.mark.parametrize("steps", range(1, 9))
+@pytest.mark.parametrize(("fault", "code"), [("none", "new"), ("hangs", "old")])
+def test_a_killed_rollout_is_finished_by_the_next(world, steps, fault, code):
+    Path("shop/environment").write_text(f"FAULT={fault}")
+    world.steps_left = steps
+    with pytest.raises(Killed):
+        world.apply()
+    world.apply()
+    assert world.codes() == [code] * 3
+    assert not list(Path().glob("*/undo.json"))
+
+
+def test_only_what_a_node_reads_at_its_start_restarts_it(world):
+    world.apply()
+    world.run("renew shop")
+    assert "write node.pem" in world.apply().err
+    assert not world.starts
+    Path("shop/settings.toml").write_text("raft.lease_reads = false")
+    world.run("install shop db2")
+    assert not world.starts
+    world.apply()
+    assert world.starts == HOSTS
+    assert all("lease_reads = false" in files["node.toml"] for files in world.files())
+
+
+def test_a_package_that_was_installed_by_hand_is_not_dropped(world):
+    add_package("db2/venv", "s3fs")
+    assert "would lack s3fs" in world.apply().err
+    Path("shop/requirements.txt").write_text("s3fs")
+    assert world.apply().code == 0
+    Path("shop/requirements.txt").unlink()
+    assert world.apply().code == 0
+    world.apply("--rollback")
+    assert world.codes() == ["old"] * 3
+
+
+def test_members_are_not_dropped_with_their_processes(world):
+    Path("shop/settings.toml").write_text("node.processes = 1")
+    assert "remove db1-2" in world.apply().err
+    assert "not installed: db1, db2, db3" in world.run("install shop").err
+
+
+def test_unused_cores_and_space_are_named(world, monkeypatch):
+    monkeypatch.setattr("os.cpu_count", lambda: 16)
+    monkeypatch.setattr(installation.Installation, "volume_bytes", lambda self, data: 1 << 40)
+    Path("shop/settings.toml").write_text(f"storage.map_bytes_max = {64 << 30}")
+    notes = world.apply().err
+    assert "2 of 16 cores" in notes
+    assert "128 of 1024 GiB" in notes

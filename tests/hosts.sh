@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Operates a cluster on Debian containers with systemd, sshd and sudo. Arguments go to pytest; -s shows the transcript.
+# Needs root, debootstrap, overlayfs and cgroup2. Debian and the wheels are downloaded once into .venv/hosts.
+set -euo pipefail
+
+source "$(dirname "${BASH_SOURCE[0]}")/../cluster/venv.sh"
+cd "$kvstore_root"
+if [ "$(id -u)" != 0 ] || ! command -v debootstrap >/dev/null; then
+    echo "this suite needs root and debootstrap" >&2
+    exit 1
+fi
+kvstore_venv dev
+
+export HOST_IMAGE="$kvstore_root/.venv/hosts"
+if [ ! -d "$HOST_IMAGE/debian" ]; then
+    packages=systemd-sysv,systemd-container,dbus,libpam-systemd,openssh-server,sudo,python3-venv
+    debootstrap --variant=minbase --include="$packages" bookworm "$HOST_IMAGE/incomplete"
+    mv "$HOST_IMAGE/incomplete" "$HOST_IMAGE/debian"
+fi
+"$kvstore_bin/python" -m pip download -qq --python-version 3.11 --only-binary :all: --dest "$HOST_IMAGE/wheels" ".[fsspec]"
+"$kvstore_bin/python" -m pytest -m heavy tests/deploy/test_hosts.py "$@"
