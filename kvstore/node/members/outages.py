@@ -29,7 +29,7 @@ class _PeerHistory:
     met_with_data: bool = False
     """Whether the peer has been up while this node had all its data."""
     replicated_ms: dict[KeyspaceId, int] = field(default_factory=dict)
-    """For each altered keyspace: how long the peer has been up since the write quorum is above one."""
+    """For each keyspace: how long the peer has been up since the write quorum is above one."""
 
 
 class OutageTimer:
@@ -49,22 +49,25 @@ class OutageTimer:
             return None
         elapsed_ms = 0 if self._ticked_at is None else min(now - self._ticked_at, self._tick_ms_max)
         self._ticked_at = now
-        altered = [each.id for each in keyspaces.with_own_replicas if each.revision and each.settings.w > 1]
+        replicated = [each for each in keyspaces.with_own_replicas if each.settings.w > 1]
         for name in filter(self._liveness.is_up, self._liveness.peers):
             peer = self._peers[name]
             peer.down_ms = 0
             peer.met_with_data = peer.met_with_data or self._has_its_data()
-            peer.replicated_ms = {each: peer.replicated_ms.get(each, 0) + elapsed_ms for each in altered}
+            peer.replicated_ms = {each.id: peer.replicated_ms.get(each.id, 0) + elapsed_ms for each in replicated}
         lost = self._only_peer_down()
         if lost is None:
             return None
         peer = self._peers[lost]
         peer.down_ms += elapsed_ms
+        peer.replicated_ms = {each.id: peer.replicated_ms.get(each.id, 0) for each in replicated}
         return Outage(
             lost,
             due_in_s=max(0, ceil(self._after_s - peer.down_ms / 1000)),
             has_its_data=self._has_its_data() and not self._has_recovered_without(peer),
-            replicated=tuple(each for each, ms in peer.replicated_ms.items() if ms >= SETTLE_MS),
+            replicated=tuple(
+                each.id for each in replicated if each.revision and peer.replicated_ms[each.id] >= SETTLE_MS
+            ),
         )
 
     def _only_peer_down(self) -> NodeId | None:

@@ -27,6 +27,7 @@ from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.move_plan import MovePlan, plan_cluster
 from kvstore.placement.plan_review import losses, too_little_room
+from kvstore.placement.replica_change import ReplicaChange
 from kvstore.placement.ring import Ring
 
 REPORT_AGE_MS_MAX: Final = 3_000
@@ -148,9 +149,14 @@ def _work_of_operator(metadata: Metadata, node: NodeId) -> str:
         return "moves are paused; run `cluster resume`"
     if plan.staged:
         return "changes are staged; commit or clear them"
-    if plan.committed or metadata.changes or metadata.hand_over:
+    if plan.committed or metadata.hand_over or not all(_can_lose(change, node) for change in metadata.changes):
         return "another change is in progress; see `cluster plan`"
     return ""
+
+
+def _can_lose(change: ReplicaChange, node: NodeId) -> bool:
+    """Return whether a move may wait for the node, and its old and new replicas both have a majority without it."""
+    return node in change.before + change.after and min(len(change.before), len(change.after)) >= REPLICAS_DEFAULT
 
 
 def _missing_witnesses(metadata: Metadata, down: Collection[NodeId], outages: Mapping[NodeId, Outage]) -> str:
@@ -170,10 +176,12 @@ def _single_copies(metadata: Metadata, node: NodeId, outages: Mapping[NodeId, Ou
     """Name the keyspaces in which the node may have acknowledged writes alone. With a leader, such writes do not
     outlast the next election, whether the node is replaced or not.
     """
+    moving = {change.group for change in metadata.changes if node in change.before + change.after}
     held = [
         keyspace
         for keyspace in metadata.keyspaces.with_own_replicas
-        if keyspace.settings.mode != "leader" and any(node in row for row in keyspace.rows())
+        if keyspace.settings.mode != "leader"
+        and any(node in each.replicas or each.group in moving for each in keyspace.partitions)
     ]
     risk = "it may have the only copy of writes to"
     if names := [each.name for each in held if each.settings.w == 1]:
