@@ -142,7 +142,7 @@ class ClientRuntime:
 
     @property
     def latest_stamp(self) -> int:
-        """The largest stamp in any receipt. A snapshot that begins now must include it."""
+        """The largest stamp in a receipt of leader mode. A snapshot that begins now must include it."""
         return max(self.dispatched_stamp, self.direct_calls.latest_stamp)
 
     def on_fork(self) -> None:

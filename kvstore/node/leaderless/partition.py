@@ -333,7 +333,7 @@ class LeaderlessPartition(CausalPartition):
             acknowledged=replicas,
             on_disk=on_disk,
             index=self.replica.last.index,
-            stamp=self._clock.latest,
+            stamp=self._receipt_stamp(),
             sloppy=sloppy,
             siblings=siblings,
             repaired=len(repaired),

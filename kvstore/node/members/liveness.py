@@ -344,6 +344,11 @@ class Liveness:
         self._not_seen_yet = set()
         return never
 
+    @property
+    def awaits_clock_check(self) -> bool:
+        """Whether no heartbeat has confirmed this node's clock, but a peer may be about to send one."""
+        return not self.clocks.is_checked and not all(map(self.is_down, self.peers))
+
     def clock_ahead_ms(self) -> int:
         """Return the milliseconds by which this node's clock is ahead of most peers; 0 if it is not.
 

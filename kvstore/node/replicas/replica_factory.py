@@ -100,6 +100,7 @@ class ReplicaFactory:
             snapshots,
             self._limits,
             clock,
+            liveness,
             config.raft.lease_reads,
             self.archive_of,
             self.move_throttle,

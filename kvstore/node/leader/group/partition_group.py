@@ -42,6 +42,7 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.queued_writes import QueuedWrite
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.txn.joint_commit import JointCommitQueue
+from kvstore.node.members.liveness import Liveness
 from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.snapshots.history import LogSpan
@@ -57,6 +58,8 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive
 from kvstore.storage.group_metadata import GroupMetadata
 
+CLOCK_CHECK_POLL_MS = 20
+
 
 class GroupContext(NamedTuple):
     """What all groups of partitions on a node share."""
@@ -64,6 +67,7 @@ class GroupContext(NamedTuple):
     snapshots: SnapshotStore
     limits: LogLimits
     clock: HybridClock
+    liveness: Liveness
     lease_reads: bool
     archive_of: Callable[[GroupId], FeedArchive]
     move_throttle: MoveThrottle
@@ -87,6 +91,7 @@ class PartitionGroup(RaftGroup):
     ) -> None:
         super().__init__(group, raft, group_metadata, context.snapshots, context.limits, receiver)
         self.lease_reads = context.lease_reads
+        self._liveness = context.liveness
         self.archive = archive
         self.is_single_replica = raft.is_only_voter
         """Whether no other replica could repair this one."""
@@ -94,7 +99,7 @@ class PartitionGroup(RaftGroup):
         """Whether `reclaim` has found rows that only a later entry makes outdated."""
         self.queues = PartitionQueues()
         self.closed_timestamps = ClosedTimestamps(context.clock)
-        self.proposals = Proposals(self, context.clock)
+        self.proposals = Proposals(self, context.clock, context.liveness.clocks)
         self.joints = JointCommitQueue()
         self.reads = ReadConfirmation(self, self.queues, lease_reads=context.lease_reads)
         part_bytes = context.move_throttle.chunk_bytes(context.snapshots.chunk_bytes)
@@ -213,6 +218,8 @@ class PartitionGroup(RaftGroup):
         is_catching_up = self._is_catching_up
         if self._state is not None and not is_catching_up:
             wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, out.now.wall)
+        if self.is_single_replica and self._liveness.awaits_clock_check:  # it was elected without any message
+            wait_ms = CLOCK_CHECK_POLL_MS
         proposes_writes = may_propose and not wait_ms and not is_catching_up and self.has_collected_writes
         if self.changes.is_outdated and not wait_ms and not is_catching_up:
             proposes_writes = self.changes.propose(out) and proposes_writes

@@ -30,6 +30,7 @@ from kvstore.node.leader.group.apply_budget import ApplyBudget
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.queued_writes import QueuedWrite, refuse
+from kvstore.node.members.peer_clocks import PeerClocks
 from kvstore.node.requests.messages import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.answers import Answers
@@ -108,10 +109,11 @@ class ProposedEntry:
 class Proposals:
     """The entries that this leader has proposed, until their writes are answered."""
 
-    def __init__(self, group: "PartitionGroup", clock: HybridClock) -> None:
+    def __init__(self, group: "PartitionGroup", clock: HybridClock, peer_clocks: PeerClocks) -> None:
         self._group = group
         self._raft = group.raft
         self._clock = clock
+        self._peer_clocks = peer_clocks
         self.entries: dict[Index, ProposedEntry] = {}
         """Those that are not applied yet."""
         self.awaiting_all_replicas: deque[AppliedWrite] = deque()
@@ -201,7 +203,8 @@ class Proposals:
         if due == NEVER or due <= self.time or self._group.queues.writing:  # an entry with that time is on its way
             return None
         if not any(partition.has_blocked_reads for partition in self._group.queues.blocked.values()):
-            due = max(due, Millis(self.time + TIME_ENTRY_INTERVAL_MS))
+            is_trusted = self._peer_clocks.is_checked or self.is_clock_steady(out.now)  # the time never goes back
+            due = max(due, Millis((self.time if is_trusted else wall) + TIME_ENTRY_INTERVAL_MS))
         if due <= wall:
             self.propose_entry(out, [])
             due = Millis(wall + TIME_ENTRY_INTERVAL_MS)
