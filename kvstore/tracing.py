@@ -9,12 +9,13 @@ So the client has no code for tracing, and a program that does not trace pays no
 """
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sized
-from contextlib import ExitStack, aclosing, closing, contextmanager
+from contextlib import ExitStack, aclosing, closing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import wraps
 from importlib import import_module
 from inspect import iscoroutinefunction, signature
 from typing import Any, Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 from kvstore import __version__
 from kvstore.client.aio.batch import AsyncBatch
@@ -22,14 +23,15 @@ from kvstore.client.aio.crdt_values import AsyncCrdtHandle
 from kvstore.client.aio.documents import AsyncDocuments
 from kvstore.client.aio.edits import AsyncContainer
 from kvstore.client.aio.lock import AsyncLock
-from kvstore.client.aio.transaction import AsyncTransaction
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.sync.transaction import Transaction
+from kvstore.client.transactions.attempt import Attempt
 from kvstore.core.errors import KvError
 
 try:
-    from opentelemetry import trace
+    from opentelemetry import context, trace
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("kvstore.tracing needs OpenTelemetry: pip install opentelemetry-sdk") from error
 
@@ -73,6 +75,8 @@ _PARENTS: Final = frozenset({"update", "run_transaction", "transaction"})
 
 _is_within_call: Final = ContextVar("kvstore_is_within_call", default=False)
 """Set while a call has a span, so that the methods by which it is implemented get none."""
+_entered_blocks: Final = ContextVar[tuple[trace.Span, ...]]("kvstore_entered_blocks", default=())
+"""The spans of the transactions whose `with` blocks have begun in this context."""
 _wrapped_methods: Final = ExitStack()
 
 
@@ -137,6 +141,28 @@ class _Spans:
     def __init__(self, tracer: trace.Tracer, record_keys: bool) -> None:
         self._tracer = tracer
         self._record_keys = record_keys
+        self._blocks = WeakKeyDictionary[Attempt, trace.Span]()
+
+    @contextmanager
+    def transaction_block(self, call: _Call) -> Iterator[None]:
+        """Like `current`, for a block that may run and end in other contexts, as a dependency of FastAPI does."""
+        assert isinstance(call.view, AsyncTransactionSpace), "only transactions have blocks"
+        with self.detached(call) as span:
+            self._blocks[call.view._attempt] = span
+            entered = _entered_blocks.set((*_entered_blocks.get(), span))
+            attached = context.attach(trace.set_span_in_context(span))
+            try:
+                yield
+            finally:
+                self._blocks.pop(call.view._attempt, None)
+                with suppress(ValueError):  # another context has nothing to undo, and `detach` would log an error
+                    _entered_blocks.reset(entered)
+                    context.detach(attached)
+
+    def _parent_of(self, call: _Call) -> context.Context | None:
+        """Return the block of a call's transaction if that has begun in another context; None for the current span."""
+        block = self._blocks.get(call.view._attempt) if isinstance(call.view, AsyncTransactionSpace) else None
+        return None if block is None or block in _entered_blocks.get() else trace.set_span_in_context(block)
 
     @contextmanager
     def current(self, call: _Call) -> Iterator[None]:
@@ -156,7 +182,7 @@ class _Spans:
         """Record a block as a span. Of an error only the type is recorded: its message may quote keys and values."""
         kind = trace.SpanKind.INTERNAL if call.operation in _PARENTS else trace.SpanKind.CLIENT
         name = f"{call.operation} {call.view._keyspace}"
-        span = self._tracer.start_span(name, kind=kind, attributes=self._attributes(call))
+        span = self._tracer.start_span(name, self._parent_of(call), kind=kind, attributes=self._attributes(call))
         try:
             yield span
         except GeneratorExit:  # the application has left a scan early
@@ -243,7 +269,7 @@ def _trace_transaction_blocks(spans: _Spans) -> None:
     def begin(tx: Any) -> Any:
         tx._span = ExitStack()
         if not _is_within_call.get():
-            tx._span.enter_context(spans.current(_describe("transaction", tx, {})))
+            tx._span.enter_context(spans.transaction_block(_describe("transaction", tx, {})))
         return tx
 
     @contextmanager

@@ -4,6 +4,7 @@ import asyncio
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from dataclasses import dataclass
 
 import pytest
@@ -114,6 +115,15 @@ async def test_tasks_keep_their_parents(url, recorder):
     async with kvstore.AsyncClient(url) as db:
         await asyncio.gather(request("task:1"), request("task:2"))
     assert recorder.tree() == " ".join(["request(transaction(put commit) scan get)"] * 2)
+
+
+def test_a_transaction_may_begin_run_and_end_in_three_contexts(db, recorder):
+    with recorder.span("request"):
+        tx = copy_context().run(db.transaction().__enter__)
+        copy_context().run(tx.put, "order", b"tea")
+        copy_context().run(tx.__exit__, None, None, None)
+        db.get("order")
+    assert recorder.tree() == "request(transaction(put commit) get)"
 
 
 def test_each_attempt_of_a_transaction_has_a_span(db, recorder):
