@@ -1,12 +1,13 @@
 """The client's event loop in a process whose threads gevent or eventlet has replaced by greenlets.
 
-uvloop and gRPC's core wait in C, which would stop all greenlets. So the client runs asyncio's own loop in a greenlet,
-with the selector of the library, and uses `rpc/pure_python_channel.py`.
+uvloop waits in C, which would stop all greenlets. So the client runs asyncio's own loop in a greenlet, with the
+selector of the library. If only sockets are patched, the loop has its native thread, and callers wait at a socket.
 """
 
 import _thread
 import asyncio
 import os
+import socket
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -26,6 +27,32 @@ def green_library() -> str | None:
     if (eventlet := sys.modules.get("eventlet.patcher")) and eventlet.is_monkey_patched("thread"):
         return "eventlet"
     return None
+
+
+def has_green_sockets() -> bool:
+    """Return whether a greenlet that waits at a socket lets the others run."""
+    return socket.socket.__module__.partition(".")[0] in _SELECTORS
+
+
+class SocketSignal:
+    """Lets a greenlet wait once for a native thread, like a lock that is held at first."""
+
+    def __init__(self) -> None:
+        self._reader, self._writer = socket.socketpair()
+        self._closing = threading.Lock()
+
+    def acquire(self) -> None:
+        try:
+            self._reader.settimeout(None)
+            self._reader.recv(1)
+        finally:
+            with self._closing:
+                self._reader.close()
+                self._writer.close()
+
+    def release(self) -> None:
+        with self._closing, suppress(OSError):  # the greenlet has stopped waiting
+            self._writer.send(b".")
 
 
 class GreenLoopThread:

@@ -14,7 +14,7 @@ from threading import Lock, Thread, current_thread, get_ident
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 from weakref import WeakSet, finalize
 
-from kvstore.client.green_threads import GreenLoopThread, green_library
+from kvstore.client.green_threads import GreenLoopThread, SocketSignal, green_library, has_green_sockets
 from kvstore.client.rpc.runtime import ClientRuntime, never_finalize, register_fork_aware
 from kvstore.client.rpc.write_requests import NO_NUMBER
 from kvstore.core.errors import ClientClosed, KvError, OutcomeUnknown
@@ -76,13 +76,12 @@ class _CoroutineCall(Generic[T]):
     __slots__ = ("_context", "_task", "_work", "done")
 
     def __init__(
-        self, work: Coroutine[Any, Any, T], new_lock: Callable[[], Lock] = Lock, context: Context | None = None
+        self, work: Coroutine[Any, Any, T], done: "Lock | SocketSignal", context: Context | None = None
     ) -> None:
         self._context = context
         self._work = work
         self._task: asyncio.Task[T] | None = None
-        self.done = new_lock()
-        self.done.acquire()
+        self.done = done
 
     @property
     def has_started(self) -> bool:
@@ -130,7 +129,8 @@ class _RunningLoop:
         self._is_ending = False
         self._ended = Future[None]()
         # These must fit the kind of the thread. gevent and eventlet may replace them before or after this moment.
-        self.new_lock = threading.Lock
+        self._new_lock = threading.Lock
+        self._waits_at_sockets = has_green_sockets() and green_library() is None
         self.get_ident = threading.get_ident
         self.thread: Thread | GreenLoopThread
         self.loop: asyncio.AbstractEventLoop
@@ -142,7 +142,7 @@ class _RunningLoop:
             self.loop = fast_loop()
         self.thread.start()
         self.thread_id = self.thread.ident
-        self.has_direct_calls = _has_direct_calls()
+        self.has_direct_calls = _has_direct_calls() and not self._waits_at_sockets
         _running.add(self)
 
     def _run(self) -> None:
@@ -155,6 +155,14 @@ class _RunningLoop:
     def _close(self) -> None:
         self.loop.close()
         _running.discard(self)
+
+    def new_signal(self) -> "Lock | SocketSignal":
+        """Return a held lock at which a caller can wait for the loop."""
+        if self._waits_at_sockets:
+            return SocketSignal()
+        lock = self._new_lock()
+        lock.acquire()
+        return lock
 
     def run_call(self, call: _CoroutineCall[T]) -> None:
         """Start a call and wait for its end. It does not start if another thread has begun to end the loop."""
@@ -271,7 +279,7 @@ class LoopThread:
                 raise RuntimeError("a synchronous client cannot be used on its own event loop")
         except BaseException as error:
             _refuse(work, context, error)
-        call = _CoroutineCall(work, running.new_lock, context)
+        call = _CoroutineCall(work, running.new_signal(), context)
         try:
             running.run_call(call)  # a signal handler may raise here
         except BaseException:

@@ -1,6 +1,7 @@
 """Locks and pessimistic transactions leave nothing locked, whenever a timeout, an interrupt or an outage hits them."""
 
 import asyncio
+import threading
 from contextlib import suppress
 from itertools import count
 
@@ -132,7 +133,9 @@ def test_an_interrupt_before_the_first_step_of_a_call_leaves_no_lock(cluster, me
     async def scenario(db):
         tx = db.transaction(strategy="pessimistic")
         await tx.put("a", b"1")
-        call = _CoroutineCall(getattr(tx, method)())
+        done = threading.Lock()
+        done.acquire()
+        call = _CoroutineCall(getattr(tx, method)(), done)
         call.start(asyncio.get_running_loop())
         call.cancel()
         await db.put("a", b"free", timeout=2)

@@ -1,4 +1,4 @@
-"""The program of test_green_threads.py. Arguments: gevent or eventlet, patch-first or import-first, a URL."""
+"""The program of test_green_threads.py. Arguments: gevent or eventlet, how it is patched, a URL."""
 
 import os
 import sys
@@ -8,14 +8,15 @@ from importlib import import_module
 import kvstore
 
 LIBRARY, ORDER, URL = sys.argv[1:]
+HAS_GREEN_THREADS = ORDER != "native-threads"
 green = import_module(LIBRARY)
 
 
 def patch():
     if LIBRARY == "gevent":
-        import_module("gevent.monkey").patch_all()
+        import_module("gevent.monkey").patch_all(thread=HAS_GREEN_THREADS)
     else:
-        green.monkey_patch()
+        green.monkey_patch(all=True, thread=HAS_GREEN_THREADS)
 
 
 def result_of(thread):
@@ -82,9 +83,9 @@ def a_silent_node_ends_in_a_timeout():
         kvstore.connect(f"kv://127.0.0.1:{silent.getsockname()[1]}", timeout=0.2)
 
 
-if ORDER == "patch-first":
+if ORDER != "import-first":
     patch()
-space = kvstore.Client(URL, timeout=30).space(f"{LIBRARY}:{ORDER}:")  # it stays open until the exit
+space = kvstore.Client(URL.replace("127.0.0.1", "localhost"), timeout=30).space(f"{LIBRARY}:{ORDER}:")  # never closed
 if ORDER == "import-first":
     patch()
 greenlets_share_a_client(space)
@@ -93,6 +94,7 @@ a_lock_excludes_greenlets(space)
 the_loop_is_invisible_to_the_program_and_to_other_clients()
 a_child_leaves_the_replies_to_its_parent(space)
 a_silent_node_ends_in_a_timeout()
-with raises(kvstore.errors.InvalidRequest):
-    kvstore.open("embedded")
+if HAS_GREEN_THREADS:
+    with raises(kvstore.errors.InvalidRequest):
+        kvstore.open("embedded")
 print("done")

@@ -17,7 +17,7 @@ def cluster():
         yield cluster
 
 
-@pytest.mark.parametrize("order", ["patch-first", "import-first"])
+@pytest.mark.parametrize("order", ["patch-first", "import-first", "native-threads"])
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
 def test_a_patched_program_uses_the_client(cluster, tmp_path, library, order):
     pytest.importorskip("greenlet")
