@@ -20,6 +20,7 @@ from kvstore.client.config import Target, configured_target, parse_url
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.ignored_options import check_acks_apply, report_unmet_settings
 from kvstore.client.options import (
+    TIMEOUT_DEFAULT_S,
     AcksLevel,
     AsOf,
     ConflictHandling,
@@ -40,12 +41,13 @@ from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_rout
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.status_reports import fetch_reports
 from kvstore.client.rpc.transport import NetworkTransport, Transport
-from kvstore.core.errors import InvalidRequest, UnknownKeyspace
+from kvstore.core.errors import InvalidRequest, KvError, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.mode_names import MODE_ALIASES
 from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.core.text_format import format_names
 from kvstore.placement.nodes import NodeInfo
+from kvstore.system.host_names import awaits_name_server
 from kvstore.tls.certificates import ClientCertificates, FilePath
 from kvstore.tls.credentials import Authorization, ClientCredentials
 from kvstore.v1 import admin_pb2
@@ -54,6 +56,10 @@ if TYPE_CHECKING:
     from kvstore.client.backup.schedule import BackupSchedule
 
 T = TypeVar("T")
+
+SLOW_LOOKUP_S = 2.0
+SLOW_LOOKUP_TIMEOUT_S = 30.0
+"""If a lookup takes that long, `connect` has this default timeout. A dead name server costs 5 s per search domain."""
 
 
 def create_transport(address: str, tls: ClientCertificates | None = None) -> Transport:
@@ -148,9 +154,20 @@ class AsyncClient(AsyncSpace[bytes]):
 
     async def connect(self, *, timeout: float | str | None = None) -> Self:
         """Connect now. Raises NotConnected (exit code 8) as soon as every endpoint has failed. One that does not
-        respond is tried until the timeout.
+        respond is tried until the timeout. The default timeout is extended while a name server is slow.
         """
-        await self._runtime.ready(self._deadline(timeout), keeps_trying=False)
+        deadline = self._deadline(timeout)
+        if timeout is None and self._options.timeout_s == TIMEOUT_DEFAULT_S:
+            extended = self._deadline(SLOW_LOOKUP_TIMEOUT_S)
+            checked_at = self._deadline(SLOW_LOOKUP_S)
+            try:
+                await self._runtime.ready(checked_at, keeps_trying=False)
+            except KvError:
+                if self._runtime.clock() < checked_at:
+                    raise
+                if any(map(awaits_name_server, self._target.endpoints)):
+                    deadline = extended
+        await self._runtime.ready(deadline, keeps_trying=False)
         return self
 
     async def route_to(self, *, node: str = "", zone: str = "", timeout: float | str | None = None) -> None:

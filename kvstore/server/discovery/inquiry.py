@@ -16,8 +16,9 @@ from kvstore.node.config import NodeConfig
 from kvstore.node.config.schema import split_address
 from kvstore.node.members.discovery import NoAnswer, NodeState
 from kvstore.node.members.liveness import Liveness
-from kvstore.server.peers.name_resolver import NameResolver, connect_to_any
+from kvstore.server.peers.dialling import connect_to_any
 from kvstore.server.tls.node_tls import NodeTls
+from kvstore.system.host_names import resolve
 from kvstore.tls.failures import explain
 from kvstore.wire.frames import FrameReader, encode_inquiry
 
@@ -39,12 +40,12 @@ def state_of_running_node(config: NodeConfig, liveness: Liveness) -> NodeState:
     )
 
 
-async def inquire(address: str, resolver: NameResolver, tls: NodeTls) -> NodeState | NoAnswer:
+async def inquire(address: str, tls: NodeTls) -> NodeState | NoAnswer:
     """Ask the node at this peer address."""
     host, port = split_address(address)
     try:
         async with asyncio.timeout(ANSWER_S_MAX):
-            connection = await connect_to_any(await resolver.resolve(host, port), ANSWER_S_MAX)
+            connection = await connect_to_any(await resolve(host), port, ANSWER_S_MAX)
             return await _exchange(connection, host, tls)
     except socket.gaierror:
         return NoAnswer(f"the name {host} does not resolve")

@@ -26,7 +26,6 @@ from kvstore.server.discovery.inquiry import ANSWER_S_MAX, inquire
 from kvstore.server.discovery.own_names import resolves, wait_for_listen_hosts
 from kvstore.server.exposure import check_new_node
 from kvstore.server.monitoring.metrics import Metrics
-from kvstore.server.peers.name_resolver import NameResolver
 from kvstore.server.preflight import check_writable
 from kvstore.server.process.systemd import notify_service_manager
 from kvstore.server.tls.listener import ProtocolFactory, close_server, port_error
@@ -70,7 +69,6 @@ class ClusterSearch:
         self._addresses = {line.id: line.peer for line in config.peers}
         """Whom to ask: the listed nodes, and those that have dialled this one."""
         self._tls = NodeTls(config, Metrics())
-        self._resolver = NameResolver()
         self._reason = "starting"
         self._remind_at = 0.0
 
@@ -78,7 +76,6 @@ class ClusterSearch:
         """Return the decision, with both ports closed again. Raises ConfigError if one is taken."""
         probes = web.Server(self._answer_probe, access_log=None)
         async with AsyncExitStack() as opened:
-            opened.callback(self._resolver.close)
             opened.push_async_callback(probes.shutdown, ROUND_PAUSE_S)
             opened.push_async_callback(self._tls.close)
             self._tls.start(on_checked=lambda: None)
@@ -103,7 +100,7 @@ class ClusterSearch:
         while True:
             listened_ms = int((time.monotonic() - reachable_at) * 1000)
             asked = dict(self._addresses)
-            replies = await asyncio.gather(*(inquire(each, self._resolver, self._tls) for each in asked.values()))
+            replies = await asyncio.gather(*(inquire(each, self._tls) for each in asked.values()))
             answers = dict(zip(asked, replies, strict=True))
             decision = decide(self._own, answers, listened_ms=listened_ms, may_bootstrap=self._may_bootstrap)
             if isinstance(decision, Wait):

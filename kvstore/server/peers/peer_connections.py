@@ -30,10 +30,11 @@ from kvstore.node.members.liveness import Liveness
 from kvstore.placement.nodes import is_address
 from kvstore.server.discovery.inquiry import state_of_running_node
 from kvstore.server.monitoring.metrics import Metrics
+from kvstore.server.peers.dialling import connect_to_any
 from kvstore.server.peers.duplicate_nodes import DuplicateDetector, Refusal
-from kvstore.server.peers.name_resolver import NameResolver, connect_to_any
 from kvstore.server.tls.listener import TlsListener, close_server
 from kvstore.server.tls.node_tls import NodeTls
+from kvstore.system.host_names import resolve
 from kvstore.system.sockets import set_tcp_options
 from kvstore.tls.failures import explain
 from kvstore.v1 import peer_pb2 as pb
@@ -95,7 +96,6 @@ class OutgoingPeerConnection(asyncio.Protocol):
         self._has_address = asyncio.Event()
         self._peer_runs = asyncio.Event()
         """Whether the peer has greeted since the last attempt to dial it began."""
-        self._resolver = NameResolver()
         self._reader = FrameReader()
         self._queue_bytes_max, self._metrics = queue_bytes_max, metrics
         self._transport: asyncio.WriteTransport | None = None
@@ -194,9 +194,10 @@ class OutgoingPeerConnection(asyncio.Protocol):
     async def _dial(self, host: str, port: int) -> None:
         """Open the connection. Raises OSError."""
         loop, tls = asyncio.get_running_loop(), self._tls
-        addresses = await self._resolver.resolve(host, port)
+        addresses = await resolve(host)
         if tls is not None and tls.certificates is not None:
-            connection, context = await connect_to_any(addresses, DIAL_S_MAX), tls.certificates.client_context()
+            connection = await connect_to_any(addresses, port, DIAL_S_MAX)
+            context = tls.certificates.client_context()
             try:
                 await loop.create_connection(lambda: self, sock=connection, ssl=context, server_hostname=host)
                 return
@@ -204,7 +205,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
                 if not tls.config.transitional:
                     tls.on_refused(self.peer, "it closed the connection in the handshake; does it have [tls]?")
                     raise
-        await loop.create_connection(lambda: self, sock=await connect_to_any(addresses, DIAL_S_MAX))
+        await loop.create_connection(lambda: self, sock=await connect_to_any(addresses, port, DIAL_S_MAX))
 
     def _report(self, error: Exception | None) -> None:
         if self._tls is not None and isinstance(error, ssl.SSLError):
@@ -248,7 +249,6 @@ class OutgoingPeerConnection(asyncio.Protocol):
     async def close(self) -> None:
         self._task.cancel()
         await asyncio.wait([self._task])
-        self._resolver.close()
         self.abort()
 
 

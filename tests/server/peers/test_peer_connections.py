@@ -17,7 +17,7 @@ from kvstore.node.config.schema import split_address
 from kvstore.node.effects import NODE_LEVEL, LinkLost, NodeHeartbeat
 from kvstore.replication.raft.messages import TimeoutNow, VoteRequest
 from kvstore.server.monitoring.metrics import Metrics
-from kvstore.server.peers import name_resolver, peer_connections
+from kvstore.server.peers import peer_connections
 from kvstore.server.peers.peer_connections import OutgoingPeerConnection
 from kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.v1 import peer_pb2 as pb
@@ -234,7 +234,7 @@ async def test_a_peer_that_does_not_answer_is_dialled_again_soon(monkeypatch: py
         tries.append(True)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(name_resolver, "start_connection", swallow)
+    monkeypatch.setattr(peer_connections, "connect_to_any", swallow)
     async with dialling("127.0.0.1:1"):
         await until(lambda: len(tries) > 2, "it waits for an answer for ever")
 
@@ -250,7 +250,7 @@ async def test_a_greeting_ends_the_pause_before_the_next_dial(monkeypatch: pytes
         connection.on_announced("127.0.0.1:1")
         raise ConnectionRefusedError
 
-    monkeypatch.setattr(name_resolver, "start_connection", refuse)
+    monkeypatch.setattr(peer_connections, "connect_to_any", refuse)
     async with dialling("127.0.0.1:1") as connection:
         await until(lambda: len(tries) > 30, "the pauses grow")
 
@@ -275,12 +275,11 @@ async def test_a_name_whose_first_addresses_swallow_packets_is_connected(monkeyp
     server = await asyncio.start_server(lambda _, writer: taken.append(writer), "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
 
-    async def resolve(host: str, port: int, **_: object) -> list[Any]:
+    async def resolve(host: str) -> list[str]:
         assert host == "peer.example"
-        addresses = [f"127.0.0.{last}" for last in (2, 3, 1)]
-        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (each, port)) for each in addresses]
+        return [f"127.0.0.{last}" for last in (2, 3, 1)]
 
-    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
+    monkeypatch.setattr(peer_connections, "resolve", resolve)
     with swallowing("127.0.0.2", port), swallowing("127.0.0.3", port):
         async with server, dialling(f"peer.example:{port}") as link:
             await until(lambda: link.connected, "only the first address is tried")
