@@ -155,7 +155,7 @@ class Housekeeping:
     def run(self, out: StepOutput) -> None:
         is_full = self._disk_space.is_full or self._disk_space.was_short
         # Only the clock of a peer can confirm that this one is right.
-        is_verified = any(map(self._liveness.is_up, self._liveness.peers)) and not self._clock_guard.is_ahead
+        is_verified = bool(self._liveness.peers) and self._liveness.clocks.is_checked and not self._clock_guard.is_ahead
         self._reclaimer.run(out, full=is_full, is_clock_verified=is_verified)
         self._lifecycle.on_heartbeat(out)
         self._disk_space.was_short = False

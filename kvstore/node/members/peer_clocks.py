@@ -33,7 +33,8 @@ class PeerClocks:
         self.correction_ms = 0
         """What was taken off the wall clock in this step."""
         self.is_checked = False
-        """Whether this clock is compared with that of a peer that is up, or there are no peers."""
+        """Whether the time of this step was compared with that of a peer that is up, or there are no peers."""
+        self._can_check = False
         self._has_majority = False
         """Whether a majority of the cluster confirms a correction. If not, the peers' clocks may be the wrong ones."""
         self._ahead_ms_max = self._limit_ms = ahead_ms_max
@@ -71,7 +72,7 @@ class PeerClocks:
         known = sorted(self._offsets[peer] for peer in peers if peer in self._offsets)
         recent = sorted(self._offsets[peer] for peer in up if peer in self._offsets)
         reference = max((each[len(each) // 2] for each in (known, recent) if each), default=inf)
-        self.is_checked = bool(recent) or not peers
+        self._can_check = bool(recent) or not peers
         self._has_majority = 2 * bisect_right(known, reference) > len(peers) + 1
         self._reference = reference if recent or self._has_majority else inf
         needed = majority(len(peers) + 1)
@@ -91,4 +92,5 @@ class PeerClocks:
         """Return the time for a step, and record its correction."""
         corrected = self.corrected(now)
         self.correction_ms = now.wall - corrected.wall
+        self.is_checked = self._can_check
         return corrected
