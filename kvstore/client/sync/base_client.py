@@ -33,7 +33,7 @@ class BaseClient(Space[bytes]):
 
     def connect(self, *, timeout: float | str | None = None) -> Self:
         """Connect now. Raises NotConnected (exit code 8) as soon as every endpoint has failed. One that does not
-        respond is tried until the timeout.
+        respond is tried until the timeout. The default timeout is extended while a name server is slow.
         """
         self._thread.run(self._inner.connect(timeout=timeout))
         return self

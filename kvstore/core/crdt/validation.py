@@ -4,7 +4,6 @@
 """
 
 from math import isfinite
-from typing import Final
 
 from kvstore.core.causality import Context
 from kvstore.core.crdt.data_types import Leaf
@@ -13,17 +12,19 @@ from kvstore.core.crdt.state import State, decode
 from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import Corruption
 
-ACTOR_MAX: Final = 1 << 63
-"""A context has some actors as negative numbers."""
-
 
 def checked_state(data: bytes) -> State:
     """Decode and check a state. Raises Corruption."""
     state = decode(data)
-    if not all(0 < actor <= ACTOR_MAX for actor in state.seen):
-        raise Corruption("a damaged CRDT: the number of a writer is out of range")
+    check_actors(state)
     _check_fields(state.fields, state.seen)
     return state
+
+
+def check_actors(state: State) -> None:
+    """Check that a merge keeps all actors of the state; the result could not be encoded otherwise."""
+    if min(state.seen, default=1) <= 0:
+        raise Corruption("a damaged CRDT: the number of a writer is out of range")
 
 
 def _check_fields(fields: Fields, seen: Context) -> None:

@@ -15,8 +15,8 @@ import msgspec
 from kvstore.core import causality
 from kvstore.core.causality import Sibling, Versions
 from kvstore.core.commands import check_key
-from kvstore.core.crdt import deltas
-from kvstore.core.crdt.validation import checked_state
+from kvstore.core.crdt import deltas, state
+from kvstore.core.crdt.validation import check_actors
 from kvstore.core.errors import Corruption, InvalidRequest
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.ids import CLIENT_ID_MAX
@@ -43,7 +43,7 @@ def checked_record(key: bytes, record: bytes, *, merges: bool) -> Versions:
     for sibling in versions.siblings:
         _check_sibling(sibling)
         if merges and sibling.value is not None:
-            checked_state(sibling.value)
+            check_actors(state.decode(sibling.value))
     return versions
 
 

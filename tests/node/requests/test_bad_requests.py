@@ -7,7 +7,7 @@ import pytest
 from kvstore.core.commands import Kind, encode
 from kvstore.core.crdt.state import MAGIC
 from kvstore.core.crdt.updates import Type, Verb
-from kvstore.core.errors import RequestFailed, WrongType
+from kvstore.core.errors import InvalidRequest, RequestFailed, WrongType
 from kvstore.sim.machine import NodeFailed
 from kvstore.testing import SimCluster
 from tests.support.node.changed_calls import nested
@@ -93,7 +93,7 @@ def test_a_log_with_a_deeply_nested_field_is_applied_and_opens(batch_with, monke
 def test_a_crdt_that_no_update_produces_is_refused(mode):
     counter = [[Type.COUNTER, [[0, 2, 5]]]]
     damaged = [
-        *([[dot], counter] for dot in ([0, 2], [-1, 2], [2**64 - 1, 2], [1, 1])),
+        *([[dot], counter] for dot in ([0, 2], [-1, 2], [1, 1])),
         [[[1, 2]], [[Type.MAP, [["empty", []]]]]],
         [[[1, 2]], [[Type.MAXIMUM, [[0, 2, float("nan")]]]]],
     ]
@@ -103,4 +103,13 @@ def test_a_crdt_that_no_update_produces_is_refused(mode):
             with pytest.raises(WrongType, match="damaged CRDT"):
                 db.put("k", MAGIC + encode(state))
         db.put("k", MAGIC + encode([[[1, 2]], counter]))
+        assert db.counter("k").value() == 5
+
+
+def test_a_crdt_whose_writer_has_no_further_dot_stays_readable():
+    with SimCluster(1, partitions=1) as cluster:
+        db = cluster.client()
+        db.put("k", MAGIC + encode([[[1, 2**63 - 1]], [[Type.COUNTER, [[0, 1, 5]]]]]))
+        with pytest.raises(InvalidRequest, match="64 bits"):
+            db.counter("k").add(1)
         assert db.counter("k").value() == 5
