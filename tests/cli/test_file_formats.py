@@ -369,7 +369,8 @@ def test_a_ttl_with_a_separator_is_refused_by_its_value() -> None:
     assert (
         isinstance(bad, BadLine)
         and isinstance(endless, BadLine)
-        and (bad.detail, endless.detail) == ("got inf", "got 1e300")
+        and (bad.detail, endless.detail)
+        == tuple(f"got {ttl}; if it is no expiry, add --no-expiry" for ttl in ("inf", "1e300"))
     )
 
 

@@ -11,4 +11,5 @@ sqlite_pairs.py    reads SQLite databases and their SQL
 parquet.py         reads and writes Parquet
 redis_commands.py  executes commands of Redis, and converts its keys to pairs
 redis_dump.py      decodes the dumps of Redis
+redis_checksum.py  computes their checksum
 """

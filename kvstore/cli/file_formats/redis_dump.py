@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import BinaryIO
 
+from kvstore.cli.file_formats.redis_checksum import Checksum
+
 Value = bytes | list[bytes] | dict[bytes, None] | dict[bytes, float] | dict[bytes, bytes]
 """A string, list, set, sorted set or hash."""
 
@@ -33,8 +35,6 @@ STRING_BYTES_MAX = 512 << 20
 _LISTS, _SETS, _SORTED_SETS, _HASHES = (1, 10, 14, 18), (2, 11, 20), (3, 5, 12, 17), (4, 9, 13, 16, 22, 24, 25)
 _STREAMS = (15, 19, 21, 26, 27)
 _MODULE = 7
-_POLYNOMIAL = 0x95AC9329AC4BC9B5
-"""CRC-64/Jones, with its bits reversed."""
 _WITHOUT_CHECKSUM = (b"REDIS0001", b"REDIS0002", b"REDIS0003", b"REDIS0004")
 _DATABASES_MAX = 1 << 31
 
@@ -47,32 +47,12 @@ class WrongChecksum(DamagedDump):
     """The dump was read to its end, but any of its keys may be wrong."""
 
 
-def _crc_of_byte(crc: int) -> int:
-    for _ in range(8):
-        crc = (crc >> 1) ^ _POLYNOMIAL if crc & 1 else crc >> 1
-    return crc
-
-
-_CRC_TABLE = [_crc_of_byte(byte) for byte in range(256)]
-
-
-def crc64(data: bytes, crc: int = 0) -> int:
-    """Continue the checksum of Redis.
-
-    >>> hex(crc64(b"123456789"))
-    '0xe9c6d914c4b8d9ca'
-    """
-    for byte in data:
-        crc = _CRC_TABLE[(crc & 0xFF) ^ byte] ^ (crc >> 8)
-    return crc
-
-
 class DumpReader:
     """Reads a dump from a stream. Afterwards, the stream stands behind it."""
 
     def __init__(self, stream: BinaryIO) -> None:
         self._stream = stream
-        self._crc = 0
+        self._checksum = Checksum()
         self.skipped: Counter[str] = Counter()
         """What is not read, with its number."""
         self.has_commands = False
@@ -126,7 +106,7 @@ class DumpReader:
                 case _:
                     raise DamagedDump(f"the record {kind} is from a newer version of Redis")
         if version not in _WITHOUT_CHECKSUM:
-            computed = self._crc
+            computed = self._checksum.value()
             if int.from_bytes(self._bytes(8), "little") not in (0, computed):  # 0: `rdbchecksum no`
                 raise WrongChecksum
 
@@ -255,7 +235,7 @@ class DumpReader:
         data = self._stream.read(count)
         if len(data) < count:
             raise EOFError
-        self._crc = crc64(data, self._crc)
+        self._checksum.update(data)
         return data
 
     def _byte(self) -> int:
