@@ -78,7 +78,7 @@ def recording_from(lines: Iterable[str]) -> Recording:
                 results.append(_check_result(fields))
             else:
                 history.append(operation_from(fields))
-        except (ValueError, TypeError, KeyError) as error:
+        except (ValueError, TypeError, KeyError, RecursionError) as error:
             raise MalformedHistory(number, f"not a line of a recording: {error}") from error
     if not facts:
         raise MalformedHistory(1, "the file is empty")

@@ -111,7 +111,7 @@ def parse(text: str, file: str = "schedule") -> Schedule:
     """Parse the text of a schedule file; `file` is its name, for messages. Raises ConfigError."""
     try:
         tables = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+    except (ValueError, RecursionError) as error:
         raise ConfigError(f"{file}: not TOML: {error}") from error
     tables.pop("simulator", None)  # only `chaos/shrinking/case.py` uses this table
     seconds, rows = tables.pop("seconds", 0.0), tables.pop("fault", [])

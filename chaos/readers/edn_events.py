@@ -28,6 +28,7 @@ _COMPLETIONS = {":ok": "ok", ":fail": "fail", ":info": "info"}
 def read(text: str) -> ParsedHistory:
     """Read all events. Raise MalformedHistory."""
     pairing = Pairing(interpret)
+    line = 1
     try:
         for line, event in EdnDocument(text).events():
             if not isinstance(event, dict):
@@ -35,6 +36,8 @@ def read(text: str) -> ParsedHistory:
             add_event(pairing, event, line)
     except EdnError as error:
         raise MalformedHistory(error.line, str(error)) from error
+    except RecursionError as error:
+        raise MalformedHistory(line, "the nesting is too deep") from error
     return pairing.reading("EDN events", start=0)
 
 

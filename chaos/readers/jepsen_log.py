@@ -50,8 +50,8 @@ def _add_event(pairing: Pairing, event: re.Match[str], number: int) -> None:
         raise MalformedHistory(number, f"a register has read, write and cas, not {kind}")
     try:
         value = hashable(parse(text))
-    except EdnError as error:
-        raise MalformedHistory(number, f"not a value, {text!r}: {error}") from error
+    except (EdnError, RecursionError) as error:
+        raise MalformedHistory(number, f"not a value, {text!r:.60}: {error}") from error
     if type_ == "invoke":
         pairing.invoke(int(process), kind, None, (None, None) if kind == "cas" and value is None else value, number)
     elif type_ in _TYPES:

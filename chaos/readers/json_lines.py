@@ -27,6 +27,8 @@ def documents(text: str) -> Iterator[tuple[int, object]]:
             value, end = decoder.raw_decode(text, offset)
         except json.JSONDecodeError as error:
             raise MalformedHistory(line, f"not JSON: {error.msg}") from error
+        except (ValueError, RecursionError) as error:
+            raise MalformedHistory(line, "a number is too long, or the nesting too deep") from error
         yield line, value
         offset = _after_space(text, end)
     if text.lstrip().startswith("[") and not text.rstrip().endswith("]"):
@@ -58,7 +60,7 @@ def read(text: str) -> ParsedHistory:
     for number, fields in documents(text.removesuffix(cut)):
         try:
             _add_line(fields, operations, lines, open_operations, number)
-        except (ValueError, TypeError) as error:
+        except (ValueError, TypeError, RecursionError) as error:
             raise MalformedHistory(number, str(error)) from error
     if cut:
         notes = (f"the last line (line {text.count(chr(10)) + 1}) is cut short, ignored",)
@@ -75,8 +77,8 @@ def _cut_line(text: str) -> str:
         return ""
     try:
         json.loads(last)
-    except json.JSONDecodeError:
-        return last
+    except (ValueError, RecursionError) as error:
+        return last if isinstance(error, json.JSONDecodeError) else ""
     return ""
 
 

@@ -120,6 +120,8 @@ READ_LEVELS = {
     Consistency.FOLLOWER: pb.READ_LEVEL_FOLLOWER,
 }
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+DIGITS_MAX = 20
+"""Longer texts are not converted to numbers: `int` refuses thousands of digits with an error of its own."""
 _STAMPS_FROM: Final = 1 << 48
 _SECONDS_MAX: Final = 1 << 37
 """About 4,000 years. A larger number is probably in milliseconds by mistake."""
@@ -159,7 +161,7 @@ def level_of(level: int | str, what: str) -> Level:
     words.
     """
     if isinstance(level, str):
-        if level.isdecimal():
+        if level.isdecimal() and len(level) <= DIGITS_MAX:
             return level_of(int(level), what)
         try:
             return Quorum(level)

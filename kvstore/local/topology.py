@@ -113,9 +113,11 @@ class Topology:
 def parse_topology(text: str, file: str) -> Topology:
     """Parse a cluster file. `file` is its name, for messages. Raises ConfigError."""
     try:
-        return _topology_from(tomllib.loads(text))
-    except tomllib.TOMLDecodeError as error:
+        tables = tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
         raise ConfigError(f"{file}: not TOML: {error}") from error
+    try:
+        return _topology_from(tables)
     except ConfigError as error:
         raise ConfigError(f"{file}: {error}") from error
 

@@ -121,7 +121,7 @@ def read_manifest(target: Target, name: str) -> Manifest:
         manifest = msgspec.json.decode(envelope.backup, type=Manifest)
     except msgspec.ValidationError as error:
         raise BackupError(f"{shown} is damaged, or is not the manifest of a kvstore backup: {error}") from error
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BackupError(f"{shown} is truncated or damaged: {error}") from error
     if manifest.name != name:
         raise BackupError(f"{shown} belongs to the backup {manifest.name}: its folder must have that name")

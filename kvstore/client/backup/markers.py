@@ -31,7 +31,7 @@ def read_marker(target: Target, name: str) -> Marker | None:
         return msgspec.json.decode(target.read(name + SUFFIX), type=Marker)
     except MissingFile:
         return None
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BackupError(f"{target.describe(name + SUFFIX)} is truncated or damaged: {error}") from error
 
 

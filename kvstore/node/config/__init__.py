@@ -173,7 +173,7 @@ def parse_tables(text: str, name: str) -> dict[str, Any]:
     """Parse TOML without checking its content. Raises ConfigError."""
     try:
         return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+    except (ValueError, RecursionError) as error:
         raise ConfigError(f"{name}: not TOML: {error}") from error
 
 

@@ -82,7 +82,7 @@ def _parse(variable: str, text: str, setting: _Setting) -> Any:
     if setting.name == "cluster.nodes":
         try:
             return tomllib.loads(f"nodes = {text}")["nodes"]
-        except tomllib.TOMLDecodeError as error:
+        except (ValueError, RecursionError) as error:
             raise ConfigError(f"{variable}: expected a list of tables, written as in the file: {error}") from error
     value = _converted(text, setting.form)
     check_value(variable, value, setting.form)
