@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Mapping
+from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -41,6 +42,8 @@ class Connection:
     tls: "TlsFiles | None" = None
     login: "CallMetadata" = field(default=(), repr=False)
     """The credentials, as headers for the HTTP ports of the nodes."""
+    resources: ExitStack = field(default_factory=ExitStack)
+    """What is closed after the client."""
     _destination: tuple[str | None, str | None] = (None, None)
     """The node and the zone of the last call of `route_to`."""
     _names: dict[str, str] = field(default_factory=dict)
@@ -103,7 +106,8 @@ class Connection:
         return health_from(report)
 
     def close(self) -> None:
-        self.client.close()
+        with self.resources:
+            self.client.close()
 
 
 def local_cluster_at(endpoints: tuple[str, ...]) -> str | None:
@@ -173,6 +177,18 @@ def open_folder(where: str) -> Connection:
         )
     note = "" if content else f"created a new database in {where}"
     return Connection(embedded.open_database(folder), folder=where, note=note)
+
+
+def open_read_only_folder(where: str) -> Connection | None:
+    """Open a copy of an embedded database if its folder cannot be written; else return None. Raises KvError."""
+    from kvstore.local.embedded_copy import is_read_only_database, open_copy
+
+    folder = Path(where).expanduser()
+    if not is_read_only_database(folder):
+        return None
+    resources = ExitStack()
+    note = f"{where} is read-only, so a temporary copy is read"
+    return Connection(resources.enter_context(open_copy(folder)), folder=where, note=note, resources=resources)
 
 
 def connect(settings: GlobalOptions, *, may_prompt: bool = True) -> Connection:

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kvstore.cli import formats
-from kvstore.cli.connection import Connection, require_database
+from kvstore.cli.connection import Connection, is_folder, open_read_only_folder, require_database
 from kvstore.cli.global_options import GlobalOptions
 from kvstore.cli.lexer import Word
 from kvstore.cli.registry import Registry
@@ -46,6 +46,8 @@ class Context:
     shell: "Shell | None" = None
     creates_database: bool = False
     """Whether the command in progress creates an embedded database if there is none in the folder."""
+    only_reads: bool = False
+    """Whether nothing is written until the connection is closed."""
     given: Mapping[str, Any] = field(default_factory=dict)
     """The global options on the line of the command in progress, without the defaults that `settings` also has."""
     deferred_notes: list[str] = field(default_factory=list)
@@ -81,6 +83,9 @@ class Context:
     def _connect(self, settings: GlobalOptions) -> Connection:
         if not self.creates_database:
             require_database(settings)
+        where = settings.cluster or ""
+        if self.only_reads and is_folder(where) and (copy := open_read_only_folder(where)):
+            return copy
         return self.connect(settings)
 
     def switch_cluster(self, settings: GlobalOptions) -> None:

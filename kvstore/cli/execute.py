@@ -23,6 +23,7 @@ def execute(context: Context, command: CliCommand, parsed: Parsed, given: Mappin
     """
     began, result = time.perf_counter(), None
     context.creates_database = command.creates_database
+    context.only_reads = context.shell is None and command.path in (("get",), ("scan",), ("export",))
     context.given = given
     try:
         check_global_options(context, command, parsed)

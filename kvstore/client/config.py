@@ -35,7 +35,7 @@ from urllib.parse import parse_qsl, unquote
 import msgspec
 
 from kvstore.client.discovery import RunningCluster, is_alive, registered
-from kvstore.client.options import Options, flag_of
+from kvstore.client.options import DIGITS_MAX, Options, flag_of
 from kvstore.core.errors import ConfigError, InvalidRequest
 from kvstore.tls.certificates import FilePath, TlsFiles
 from kvstore.tls.credentials import NO_CREDENTIALS, ClientCredentials, split_credentials
@@ -131,7 +131,7 @@ def endpoint_of(text: str) -> str:
     if found is None or (found["ipv6"] and not _is_ipv6(found["ipv6"])):
         raise InvalidRequest(f"{text!r} is not HOST or HOST:PORT (IPv6 goes in brackets: [::1]:{PORT_DEFAULT})")
     port = found["port"] if found["port"] is not None else str(PORT_DEFAULT)
-    if not port.isdecimal() or not 0 < int(port) < 65536:
+    if not port.isdecimal() or len(port) > DIGITS_MAX or not 0 < int(port) < 65536:
         shown = text if port.isdecimal() else f"{found['host']}:…"  # it may be a password whose @HOST is missing
         raise InvalidRequest(f"{shown!r}: the port must be a number from 1 to 65535")
     return f"{found['host']}:{int(port)}"
@@ -215,7 +215,7 @@ def read_config_file(path: Path) -> ConfigFile:
         return msgspec.convert(tomllib.loads(path.read_text(encoding="utf-8-sig")), ConfigFile)
     except FileNotFoundError:
         return ConfigFile()
-    except (OSError, UnicodeDecodeError, tomllib.TOMLDecodeError) as error:
+    except (OSError, ValueError, RecursionError) as error:
         raise ConfigError(f"{path}: not readable as TOML: {error}") from None
     except msgspec.ValidationError as error:
         raise ConfigError(f"{path}: {error}") from None
@@ -248,6 +248,22 @@ def configured_target(
     if url == chosen.url or not chosen.url:  # never for another cluster than that of the profile
         credentials = credentials.or_else(ClientCredentials(chosen.user, password_file=chosen.password_file))
     return replace(target, keyspace=keyspace, options=options, zone=zone, local=local, credentials=credentials)
+
+
+def target_of(url: str | Target | None) -> Target:
+    """Return the target for the argument of a client. A plain name is a host, unless a profile has it."""
+    if isinstance(url, Target):
+        return url
+    return configured_target(url) if url is None or _is_profile(url) else parse_url(url)
+
+
+def _is_profile(name: str) -> bool:
+    if not isinstance(name, str) or ":" in name:
+        return False
+    try:
+        return bool(read_config_file(config_path()).profiles.get(name, Profile()).url)
+    except (ConfigError, RuntimeError):  # a host name works without a usable file or home folder
+        return False
 
 
 def _url_of_profile(name: str, path: Path) -> str:

@@ -16,6 +16,7 @@ Start reading at `cluster.py`.
     own_cluster.py      lets the page of a node show and change them
     embedded.py         a node in this process, without ports; it may be an offline leader of a cluster
     embedded_channel.py the way of a calling thread to that node
+    embedded_copy.py    reads a database in a read-only folder
 
 Signals are only sent to processes that were started and recorded here. A process is identified by its id together with
 its start time.

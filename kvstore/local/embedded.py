@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from os import getpid
-from os.path import realpath
+from os.path import expanduser, isfile, realpath
 from pathlib import Path
 from typing import TypeVar
 from weakref import WeakValueDictionary
@@ -24,6 +24,7 @@ import grpc
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT, Target, parse_url
 from kvstore.client.green_threads import green_library
+from kvstore.client.ignored_options import log
 from kvstore.client.keys import encode_key_part
 from kvstore.client.rpc.grpc_transport import OPTIONS, call_error
 from kvstore.client.rpc.runtime import register_fork_aware
@@ -51,6 +52,7 @@ from kvstore.server.offline.home_cluster import HomeClusterClient
 from kvstore.server.offline.sync_status import SyncStatus
 from kvstore.server.opening import open_runtime
 from kvstore.server.runtime import NodeRuntime
+from kvstore.server.storage.data_directory import MANIFEST_FILE
 from kvstore.tls.channels import find_tls_error, open_channel
 from kvstore.tls.credentials import Authorization
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
@@ -173,7 +175,8 @@ class EmbeddedTransport(InProcessAdmin):
     `kvstore.client.rpc.transport`.
     """
 
-    def __init__(self, path: str | Path, merge_functions: Sequence[str] = ()) -> None:
+    def __init__(self, path: str | Path, merge_functions: Sequence[str] = (), *, may_sync: bool = True) -> None:
+        self._may_sync = may_sync
         config = NodeConfig.single(str(Path(path).absolute()))
         self._config = replace(config, merge=MergeConfig(functions=tuple(merge_functions)))
         self._folder = realpath(path)
@@ -207,7 +210,7 @@ class EmbeddedTransport(InProcessAdmin):
             return
         _open_folders[getpid(), self._folder] = self
         self._runtime = self.direct_channel.runtime = runtime
-        self._home_client = HomeClusterClient(runtime)
+        self._home_client = HomeClusterClient(runtime) if self._may_sync else None
         runtime.watch_ring(self._on_ring)
         runtime.ended.add_done_callback(self._on_ended)
 
@@ -328,6 +331,16 @@ class EmbeddedTransport(InProcessAdmin):
         return await work(AdminApi(self._open_runtime()), int(timeout_s * 1000))
 
 
+def _folder_of(path: str | Path) -> Path:
+    """Expand `~`, unless the database exists in a folder of that name: it must not appear to be empty."""
+    literal = Path(path).absolute()
+    expanded = Path(expanduser(path)).absolute()
+    if expanded != literal and isfile(literal / MANIFEST_FILE):
+        log.warning("the database is in %s: close it and move it to %s", literal, expanded)
+        return literal
+    return expanded
+
+
 class EmbeddedTransportFactory:
     """Creates the transport for a client and keeps a reference to it."""
 
@@ -341,14 +354,16 @@ class EmbeddedTransportFactory:
                 f"an embedded database needs native threads, which {library} has replaced; nothing was opened: start a "
                 "node (`kvstore local up`) and use kvstore.connect"
             )
-        self._path, self._merge_functions = path, merge_functions
+        self._path = _folder_of(path)
+        self._merge_functions = merge_functions
+        self.may_sync = True
         self._transport: EmbeddedTransport | None = None
         self._process = getpid()
 
     def __call__(self, _address: str) -> EmbeddedTransport:
         """Create the transport. Raises ClientClosed."""
         self._check_process()
-        self._transport = EmbeddedTransport(self._path, self._merge_functions)
+        self._transport = EmbeddedTransport(self._path, self._merge_functions, may_sync=self.may_sync)
         return self._transport
 
     @property

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from kvstore import Client
 from kvstore.client.config import config_path, configured_target, read_config_file
 from kvstore.client.options import Acks, Consistency, Quorum
 from kvstore.core.errors import ConfigError, WrongCluster
@@ -162,3 +163,11 @@ def test_the_default_location_of_the_file(monkeypatch: pytest.MonkeyPatch) -> No
     assert config_path({}) == Path("~/.config/kvstore/config.toml").expanduser()
     assert config_path({"XDG_CONFIG_HOME": "x"}) == Path("x/kvstore/config.toml")
     assert read_config_file(Path("no/such/file")).profiles == {}
+
+
+def test_a_client_takes_a_plain_name_for_a_profile_or_else_for_a_host(home, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", configure(home, '[profiles.shop]\nurl = "kv://db1"')["XDG_CONFIG_HOME"])
+    for name, host in {"shop": "db1", "kv://shop": "shop", "other": "other"}.items():
+        client = Client(name)  # it does not connect yet
+        assert f"{host}:7401" in repr(client)
+        client.close()

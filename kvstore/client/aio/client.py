@@ -16,7 +16,7 @@ from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.split_admin import AsyncSplitAdmin
 from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
-from kvstore.client.config import Target, configured_target, parse_url
+from kvstore.client.config import Target, target_of
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.ignored_options import check_acks_apply, report_unmet_settings
 from kvstore.client.options import (
@@ -121,7 +121,7 @@ class AsyncClient(AsyncSpace[bytes]):
         tls_key: FilePath | None = None,
         link: Callable[[str], Transport] = create_transport,
     ) -> None:
-        target = configured_target() if url is None else url if isinstance(url, Target) else parse_url(url)
+        target = target_of(url)
         options = target.options.changed(
             consistency=consistency,
             acks=acks,

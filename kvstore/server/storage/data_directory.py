@@ -34,7 +34,7 @@ import shutil
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from errno import ENOSPC
+from errno import ENOSPC, EROFS
 from pathlib import Path
 from stat import S_ISREG, S_IWUSR
 from types import TracebackType
@@ -110,7 +110,7 @@ def parse_manifest(content: bytes, where: str) -> Manifest:
                 "the data was made by a newer version, start that one"
             )
         manifest = _MANIFEST.decode(content)
-    except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise _corrupt(where, f"it is half-written or damaged: {error}") from error
     if manifest.checksum != _checksum(manifest):
         raise _corrupt(where, "its checksum does not match its content")
@@ -440,4 +440,5 @@ def translate_errors(path: Path) -> Iterator[None]:
             raise  # Unavailable is a ConnectionError: raised by this module, not by the system
         if error.errno == ENOSPC:
             raise StorageFull(f"{path}: the disk is full: {error}") from error
-        raise ConfigError(f"{path} cannot be used as a data directory: {error}") from None
+        advice = ". Copy it to a writable folder, or read it with `kvstore -c FOLDER export`" * (error.errno == EROFS)
+        raise ConfigError(f"{path} cannot be used as a data directory: {error}{advice}") from None

@@ -168,7 +168,7 @@ def verify_directory(path: Path | str, pages: bool = True) -> VerifyReport:
     rows = path / ENGINE_FOLDER
     if not (path / MANIFEST_FILE).exists() and not (rows / DATA_FILE).exists():
         raise ConfigError(f"{path} is not a data directory: it has neither {MANIFEST_FILE} nor {ENGINE_FOLDER}/")
-    with _locked(path):
+    with locked_for_reading(path):
         report = VerifyReport(path)
         _verify_manifest(report, path / MANIFEST_FILE)
         if not (rows / DATA_FILE).exists():
@@ -180,7 +180,7 @@ def verify_directory(path: Path | str, pages: bool = True) -> VerifyReport:
 
 
 @contextmanager
-def _locked(path: Path) -> Iterator[None]:
+def locked_for_reading(path: Path) -> Iterator[None]:
     """Lock the directory against nodes while it is read, without writing to it. Raises Unavailable or ConfigError.
 
     A directory without a lock file is a copy that no node has opened yet.

@@ -1,0 +1,41 @@
+"""An embedded database in the home folder, and in a folder that cannot be written."""
+
+import os
+
+import pytest
+
+import kvstore
+from kvstore.cli.connection import connect
+from kvstore.local import embedded
+from tests.support.cli.fake_client import CommandLine
+
+
+def test_a_tilde_is_the_home_folder_unless_the_database_is_in_a_folder_of_that_name(tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+    with kvstore.open("~/db") as db:
+        db.put("a", b"1")
+    assert os.listdir() == ["home"]
+    os.rename("home", "~")
+    with kvstore.open("~/db") as db:
+        assert db.get("a") == b"1"
+    assert "move it to" in caplog.text
+
+
+def test_a_read_only_database_is_read_from_a_copy_that_takes_no_writes(tmp_path, monkeypatch):
+    folder = tmp_path / "db"
+    access = os.access
+    monkeypatch.setattr(
+        os, "access", lambda path, mode: access(path, mode) and not (mode == os.W_OK and "manifest" in str(path))
+    )
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    line = CommandLine()
+    line.connect = connect
+    with kvstore.open(folder) as db:
+        db.put("a", b"1")
+        assert "in use" in line("-c", str(folder), "get", "a").err
+    assert line("-c", str(folder), "put", "a", "2").code == 0  # the folder only appears to be read-only
+    monkeypatch.setattr(embedded, "HomeClusterClient", lambda runtime: pytest.fail("the copy may connect"))
+    times = {file: file.stat().st_mtime_ns for file in tmp_path.rglob("*")}
+    assert line("-c", str(folder), "export").out == b'{"key":"a","value":"2"}\n'
+    assert {file: file.stat().st_mtime_ns for file in tmp_path.rglob("*")} == times
