@@ -275,7 +275,9 @@ class LeaderlessPartition(CausalPartition):
             self.step_replica(out, ReadRequested(handle, request.keys, needed, deadline))
         else:
             limit, bytes_max = page_limits(request)
-            page = PageRequested(handle, request.start, request.end, limit, bytes_max, needed, deadline)
+            page = PageRequested(
+                handle, request.start, request.end, limit, bytes_max, needed, deadline, self._engine.is_full()
+            )
             self.step_replica(out, page)
 
     def _answer_outcome(self, out: StepOutput, handle: int, request: OutcomeRequest) -> None:

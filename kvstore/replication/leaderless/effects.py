@@ -66,6 +66,8 @@ class PageRequested(NamedTuple):
     bytes_max: int
     needed: int
     deadline: Millis
+    is_disk_full: bool = False
+    """Whether the coordinator has no room for the records that it lacks."""
 
 
 class ReconciliationRequested(NamedTuple):

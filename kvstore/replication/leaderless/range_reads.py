@@ -8,7 +8,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from kvstore.core.causality import decode, encode, merged, newest_only
-from kvstore.core.errors import Corruption, KvError, QuorumNotMet
+from kvstore.core.errors import Corruption, KvError, NotReady, QuorumNotMet
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.leaderless.configuration import count_among, second_quorum
 from kvstore.replication.leaderless.effects import Effects, PageDone, PageRequested, Refused
@@ -226,6 +226,9 @@ class Pages:
             stores_twice = bool(replica.second_set) and (request.needed != 1 or not replica.peers)
             if page.needed == 1 and not stores_twice:
                 out.replies.append((request.handle, answer))
+            elif request.is_disk_full and any(replica.table.record(key) != record for key, record in records):
+                why = f"{replica.me} lacks records of this range, and its disk is full: free space, or scan with read=1"
+                out.replies.append((request.handle, Refused(NotReady(why))))
             else:
                 self._repair(replica, now, page, answer, _differing_keys(records, parts), out)
         except Corruption as error:

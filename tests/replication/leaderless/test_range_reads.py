@@ -4,6 +4,8 @@ import pytest
 
 from kvstore.core.causality import decode
 from kvstore.core.errors import QuorumNotMet
+from kvstore.sim.faults import FullDisk
+from kvstore.testing import SimCluster
 from tests.support.leaderless.cluster import LeaderlessCluster
 
 
@@ -52,3 +54,20 @@ def test_equal_pages_wait_for_the_disk_of_the_coordinator_and_send_nothing():
     cluster.sync("n1")
     assert len(cluster.answers[handle].records) == 1
     assert not cluster.in_flight
+
+
+def test_a_scan_succeeds_without_filling_the_reserve_of_a_full_disk():
+    with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
+        cluster.pause_repair()
+        cluster.kill("n1")
+        cluster.sleep(5)
+        rows = {b"%d" % number: b"value" for number in range(20)}
+        cluster.client(near="n2").put_many(rows)
+        cluster.sleep(3)
+        cluster.start("n1")
+        cluster.sleep(2)
+        cluster.inject(FullDisk("n1"))
+        (host,) = cluster._cluster.machines["n1"].node.replicas.leaderless_partitions()
+        assert not any(host.state.records(list(rows)))
+        assert dict(cluster.client(zone=cluster.zone_of("n1")).scan()) == rows
+        assert not any(host.state.records(list(rows)))
