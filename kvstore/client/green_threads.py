@@ -64,7 +64,7 @@ class GreenLoopThread:
 
     def __init__(self, library: str, on_end: Callable[[], None]) -> None:
         self.loop = asyncio.SelectorEventLoop(_selector_of(library))
-        self.loop.set_default_executor(_GreenExecutor())
+        self.loop.set_default_executor(QueuelessExecutor())
         self.ident: int | None = None
         self._on_end = on_end
         self._ended = threading.Event()
@@ -114,8 +114,8 @@ def _selector_of(library: str) -> Any:
     return selector
 
 
-class _GreenExecutor(ThreadPoolExecutor):
-    """Runs each function in a new greenlet. The queue of the base class may be one that blocks the process."""
+class QueuelessExecutor(ThreadPoolExecutor):
+    """Runs each function in a new greenlet or thread. The queue of the base class may be one for the other kind."""
 
     def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         future = Future[T]()

@@ -4,12 +4,14 @@ A lookup outlasts the attempt to dial: it takes 5 s if the first of two name ser
 own. One of asyncio's executor would delay the exit, and those of uvloop make forked children crash at theirs.
 """
 
+import _socket
 import _thread
 import asyncio
 import socket
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from inspect import isbuiltin
 from ipaddress import ip_address
 from ssl import SSLContext
 from typing import Any, Final, TypeVar
@@ -64,7 +66,7 @@ def _begin_lookup(host: str) -> Future[None]:
 
 def _look_up(host: str, lookup: Future[None]) -> None:
     try:
-        found: list[Any] = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        found = _getaddrinfo(host)
         _answers[host] = list(dict.fromkeys(_with_scope(*address) for *_, address in found))
     except ValueError:
         _answers[host] = socket.gaierror(socket.EAI_NONAME, "not a valid host name")
@@ -72,6 +74,12 @@ def _look_up(host: str, lookup: Future[None]) -> None:
         if error.errno != socket.EAI_AGAIN or host not in _answers:
             _answers[host] = error
     lookup.set_result(None)
+
+
+def _getaddrinfo(host: str) -> list[Any]:
+    """On a native thread, gevent's function would leave a hub with its files and threads behind."""
+    avoids_gevent = socket.socket.__module__.startswith("gevent") and isbuiltin(_thread.start_new_thread)
+    return (_socket.getaddrinfo if avoids_gevent else socket.getaddrinfo)(host, None, type=socket.SOCK_STREAM)
 
 
 def _with_scope(ip: str, port: int, flow: int = 0, scope: int = 0) -> str:

@@ -14,7 +14,13 @@ from threading import Lock, Thread, current_thread, get_ident
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 from weakref import WeakSet, finalize
 
-from kvstore.client.green_threads import GreenLoopThread, SocketSignal, green_library, has_green_sockets
+from kvstore.client.green_threads import (
+    GreenLoopThread,
+    QueuelessExecutor,
+    SocketSignal,
+    green_library,
+    has_green_sockets,
+)
 from kvstore.client.rpc.runtime import ClientRuntime, never_finalize, register_fork_aware
 from kvstore.client.rpc.write_requests import NO_NUMBER
 from kvstore.core.errors import ClientClosed, KvError, OutcomeUnknown
@@ -140,6 +146,8 @@ class _RunningLoop:
         else:
             self.thread = Thread(target=self._run, name="kvstore-client", daemon=True)
             self.loop = fast_loop()
+        if self._waits_at_sockets:
+            self.loop.set_default_executor(QueuelessExecutor())
         self.thread.start()
         self.thread_id = self.thread.ident
         self.has_direct_calls = _has_direct_calls() and not self._waits_at_sockets
