@@ -23,7 +23,7 @@ from chaos.runner.synchronous_worker import SynchronousWorker
 from chaos.schedules import ScheduledFault
 from chaos.workloads.workload import LEADER, READER, Workload, check_leaders_agree
 from kvstore.client.aio.client import AsyncClient
-from kvstore.core.errors import KvError, NotReady
+from kvstore.core.errors import KvError, NotReady, RequestFailed
 from kvstore.core.ids import NodeId
 from kvstore.sim.faults import Heal, SplitKeyspace
 
@@ -40,6 +40,7 @@ HAND_OVER_PAUSE_S: Final = 0.3
 """Mean time between two hand-overs."""
 
 CHECK_SERVING: Final = "every node serves again"
+CHECK_NO_FAILURES: Final = "no request meets an unexpected error"
 CHECK_CHANGES_END: Final = "every change ends"
 CHECK_SAME_READS: Final = "all leaders answer the same in the end"
 
@@ -137,6 +138,9 @@ class Run:
             *([CheckResult(check=CHECK_CHANGES_END, verdict=self._changes_end)] if self._changes_end else ()),
             *([CheckResult(check=CHECK_SAME_READS, verdict=check_leaders_agree(history))] if others else ()),
         )
+        if failures := self.calls.errors[RequestFailed.__name__]:
+            finding = f"{failures} calls ended with RequestFailed; the logs of the nodes have the cause"
+            seen += (CheckResult(check=CHECK_NO_FAILURES, verdict=Verdict(Answer.INVALID, (finding,))),)
         moved = [f"{self.hand_overs} hand-overs"] if self.hand_overs else []
         moved += [f"{count} {what}" for what, count in self.member_changes.ended.items() if count]
         notes = (*moved, *self.injector.refused, *testbed.crash_logs())

@@ -11,6 +11,7 @@ from chaos.runner import run
 from chaos.runner.run_config import RunPlan
 from chaos.runner.sim_run import run_simulated
 from chaos.simulation.command import sim
+from kvstore.replication.leaderless import writes
 
 
 @pytest.fixture(autouse=True)
@@ -75,13 +76,13 @@ def test_a_broken_rule_is_broken_for_that_run_only() -> None:
     assert CliRunner().invoke(sim, [*words, "--workload", "register"]).exit_code == 0
 
 
-def test_a_crashing_node_ends_the_run_with_a_verdict() -> None:
-    """Killed and started again, each of these nodes gives a write a name that it gave before."""
-    plan = RunPlan("sim", "leaderless", "register", "kill-several", seconds=4.0, seed=4, nodes=3, broken="dots-once")
-    recording, played = run_simulated(plan)
-    (broken,) = (each for each in recording.check_results if each.verdict.answer is Answer.INVALID)
-    assert broken.check == run.CHECK_SERVING and "is used already" in str(broken.verdict)
-    assert played.history and played.faults
+@pytest.mark.parametrize("function, check", [("_apply", run.CHECK_SERVING), ("_resolve", run.CHECK_NO_FAILURES)])
+def test_an_unexpected_error_in_a_node_makes_the_run_invalid(monkeypatch, function, check):
+    """An error while a write is applied ends the node. One while it is decided ends only the request."""
+    monkeypatch.setattr(writes, function, lambda *arguments: 1 / 0)
+    recording, played = run_simulated(RunPlan("sim", "leaderless", "atomic", "kill", seconds=1.0, seed=4, nodes=3))
+    assert [each.check for each in recording.check_results if each.verdict.answer is Answer.INVALID] == [check]
+    assert played.history
 
 
 def test_a_mode_without_workloads_is_refused() -> None:
