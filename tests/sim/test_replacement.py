@@ -57,6 +57,39 @@ def test_a_request_for_one_disk_is_not_lost_with_its_node(mode):
         assert write_while_cut_off(cluster, write=1) == "gone"
 
 
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+@pytest.mark.parametrize(
+    "role", ["leaving", *(pytest.param(each, marks=pytest.mark.heavy) for each in ("staying", "arriving"))]
+)
+def test_a_node_that_dies_during_a_move_is_replaced(mode, role):
+    quorum = {} if mode == "leader" else {"write_quorum": 2}
+    with SimCluster(6, settings=SETTINGS, mode=mode, replicas=3, partitions=1, **quorum) as cluster:
+        db = cluster.client()
+        group = db.write("key", b"value").receipt.group
+        leaving, *staying = (each.id for each in db.where("key").replicas)
+        [arriving] = {node for node in cluster.nodes if cluster.zone_of(node) == cluster.zone_of(leaving)} - {leaving}
+        db.cluster.move(group, [*staying, arriving])
+        victim = {"leaving": leaving, "staying": staying[0], "arriving": arriving}[role]
+        cluster.kill(victim)
+        db.put("later", b"value")
+        cluster.sleep(AFTER_S + 5)
+        db.cluster.wait(timeout=60)
+        assert states(db)[victim] == "gone"
+        assert db.get_many(["key", "later"]) == {"key": b"value", "later": b"value"}
+
+
+def test_a_quota_that_is_set_during_the_outage_does_not_prevent_the_replacement():
+    with SimCluster(4, settings=SETTINGS, mode="leaderless", replicas=3, partitions=1) as cluster:
+        db = cluster.client()
+        victim = db.where("key").replicas[0].id
+        cluster.sleep(31)
+        cluster.kill(victim)
+        cluster.sleep(2)
+        db.alter_keyspace("default", quota_bytes=1 << 30)
+        cluster.sleep(AFTER_S + 2)
+        assert states(db)[victim] != "up"
+
+
 def test_it_is_off_by_default_and_the_status_says_what_to_do():
     with SimCluster(3) as cluster:
         db = cluster.client()

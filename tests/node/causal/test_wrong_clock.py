@@ -92,3 +92,23 @@ def test_values_that_a_node_with_a_slow_clock_writes_do_not_expire_early(cluster
     cluster.inject(ClockJump("n1", AHEAD_MS))
     cluster.sleep(2)
     assert len(list(db.keyspace("site").scan())) == 20
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_a_group_with_one_replica_does_not_log_the_time_of_an_unchecked_clock(cluster, is_cut_off):
+    db = cluster.client()
+    db.create_keyspace("cache", replicas=1, partitions=8)
+    cache = db.keyspace("cache")
+    cache.put_many({f"key:{number}": b"1" for number in range(40)}, ttl="1h")
+    cluster.sleep(3)
+    cluster.kill("n1")
+    if is_cut_off:
+        cluster.partition(["n1"])
+    cluster.inject(ClockJump("n1", AHEAD_MS))
+    cluster.start("n1", wait=False)
+    if is_cut_off:
+        cluster.sleep(10)
+        cluster.heal()
+        cluster.sleep(3)
+    cache.put_many({f"later:{number}": b"1" for number in range(40)})
+    assert len(list(cache.scan("key:"))) == 40
