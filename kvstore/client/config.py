@@ -10,6 +10,7 @@ TLS, and the parameters `ca`, `cert` and `key` name PEM files. The variables are
     KVSTORE_KEYSPACE, KVSTORE_TIMEOUT; leader mode: KVSTORE_CONSISTENCY, KVSTORE_ACKS, KVSTORE_MAX_STALENESS;
     leaderless: KVSTORE_READ, KVSTORE_WRITE, KVSTORE_SLOPPY
     KVSTORE_ZONE           the zone of this client, whose replicas are preferred
+    KVSTORE_GRPC           `grpcio` selects that library's channel in place of the one in Python
     KVSTORE_USER, KVSTORE_PASSWORD, KVSTORE_PASSWORD_FILE, KVSTORE_TOKEN     unless the URL has USER:PASSWORD@
     KVSTORE_TLS_CA, KVSTORE_TLS_CERT, KVSTORE_TLS_KEY     the files that a kvs:// URL does not name
 

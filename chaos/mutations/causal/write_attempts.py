@@ -18,7 +18,7 @@ RULES = (
     ),
     Rule(
         "reads-wait-for-slow-writes",
-        "A client that leaves a slow leader reads the write which that leader has just acknowledged.",
+        "A client without a session changes only to a leader that has what it has written or read.",
         replace_with(SeenPositions, "add_requirement", do_nothing),
         mode="multileader",
     ),

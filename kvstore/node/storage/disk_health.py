@@ -9,7 +9,8 @@ that it needs had used up its reserve, and then could not even commit deletes. F
 refuses writes while its quorum depends on a full disk.
 
 A stall moves a leader only if the other disks are a quorum, because votes have to be written. Otherwise the group would
-lose a leader that still serves reads, and could not elect another.
+lose a leader that still serves reads, and could not elect another. In the other modes a stalled node forwards its
+requests (`requests/redirects.py`).
 
 The node calls `on_heartbeat`, and `WriteAdmission` calls `check_write`. A disk has two queues that can stall: *batches*
 of log entries and votes, and the *rows* of flushes. A *ticket* is the number of a write in its queue.

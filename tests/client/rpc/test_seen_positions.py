@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.sim.faults import NetworkFaults, Weather
-from kvstore.testing import SimCluster
+from kvstore.testing import LocalCluster, SimCluster
 
 
 def client_of(cluster, node, **options):
@@ -89,3 +89,13 @@ def test_a_program_can_choose_a_leader_without_its_write(cluster):
     db.put("key", b"only at n1")
     db.route_to(zone=cluster.zone_of(2))
     assert db.get("key") is None
+
+
+@pytest.mark.cluster
+def test_direct_calls_to_real_nodes_follow_their_writes(patient_clients):
+    with LocalCluster(mode="multileader", conflicts="lww", partitions=1) as cluster:
+        db = client_of(cluster, 1, write=2, timeout=60)
+        db.put("total", b"0", write="all")
+        cluster.partition([1], [2, 3])
+        count(cluster, db, 10)
+        assert db.get("total") == b"10"

@@ -126,7 +126,7 @@ def test_a_released_cluster_is_locked_node_by_node_under_writes(tmp_path):
 
 def put_in_child(url):
     with kvstore.connect(url, timeout=TIMEOUT_S) as db:
-        db.put("forked", b"over grpclib")
+        db.put("forked", b"from a child")
 
 
 @pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
@@ -150,7 +150,7 @@ def test_the_tools_work_on_a_local_cluster_with_tls(tmp_path):
             child = multiprocessing.get_context("fork").Process(target=put_in_child, args=(url,))
             child.start()
             child.join()
-            assert db.get("forked") == b"over grpclib"
+            assert db.get("forked") == b"from a child"
         assert run("get", "k", "-c", address, "--tls-ca", certificates / "ca.pem") == "v"
         refusal = run("get", "k", "-c", address, status=8)
         assert "unknown CA" in refusal and "ssl_transport" not in refusal
