@@ -1,4 +1,4 @@
-"""Unknown fields of newer clients and nodes are passed on unchanged."""
+"""Unknown fields of newer clients and nodes are accepted, but enter no log: the leader cannot check them."""
 
 import msgspec
 
@@ -11,7 +11,7 @@ from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
 from tests.support.node.three_nodes import SteppedCluster
 
 
-def test_a_batch_with_unknown_fields_reaches_every_log_as_it_was_sent() -> None:
+def test_a_batch_with_unknown_fields_reaches_every_log_without_them() -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)
     request = cluster.put(b"key", b"value")
@@ -26,4 +26,4 @@ def test_a_batch_with_unknown_fields_reaches_every_log_as_it_was_sent() -> None:
     group = cluster.nodes[follower].replicas.raft_group(request.group).group
     for engine in cluster.engines.values():
         entries = load(engine, group, 0)
-        assert newer in [batch for entry in entries if entry.payload for batch in batches_of(entry.payload)]
+        assert request.commands in [batch for entry in entries if entry.payload for batch in batches_of(entry.payload)]

@@ -21,7 +21,7 @@ them: it numbers its own writes, and tells the nodes which results they may forg
 
     single_writes.py   Put, Delete, Update, Increment, Expire
     transact.py        Transact
-    fingerprints.py    the hash by which a retry is told from a reused id
+    fingerprints.py    the hash that distinguishes a retry from a reused id
     versions.py        version tokens in conditions and results
     writer.py          submits these writes; retry.py repeats them while leaders change
 """
