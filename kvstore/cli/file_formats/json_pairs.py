@@ -104,15 +104,17 @@ def documents(
     """
     decoder = _Decoder()
     first = head.lstrip()[:1]
-    if records and first != b"{":
+    start = _NEXT_LINE.match(head)
+    if records and start is None:
         raise CommandRefused("--records needs a file that begins with an object", "leave it out", exit_code=REFUSED)
-    outline = outline_of(head if first == b"{" else b"")
+    from_object = head[start.end() - 1 :] if start else b""
+    outline = outline_of(from_object)
     is_document = not names.isdisjoint(map(str.lower, outline.names))
     if records == ".":
         yield from _fields(Scanner(stream), decoder)
-    elif path := records or known_list(head, outline):
+    elif path := records or known_list(from_object, outline):
         yield from _Answers(Scanner(stream), decoder, path)
-    elif outline.names and not is_document and _may_be_single(head, outline):
+    elif first == b"{" and outline.names and not is_document and _is_alone(from_object, outline, head):
         line, following = stream.readline(FIRST_LINE_BYTES_MAX), stream.read(HEAD_BYTES)
         stream = prepended(line + following, stream)
         if line.rstrip().endswith(b"}") and _NEXT_LINE.match(following):  # the first document exceeds the head
@@ -130,9 +132,10 @@ def _has_document_per_line(head: bytes, decoder: _Decoder) -> bool:
     return any(line[:1] == b"{" and isinstance(decoder.document(0, line), JsonDocument) for line in head.split(b"\n"))
 
 
-def _may_be_single(head: bytes, outline: Outline) -> bool:
+def _is_alone(from_object: bytes, outline: Outline, head: bytes) -> bool:
     """Return whether the first object of a file fills its head."""
-    return outline.length == len(head) or (len(head) < HEAD_BYTES and not head[outline.length :].strip())
+    rest = from_object[outline.length :]
+    return not rest or (len(head) < HEAD_BYTES and rest.isspace())
 
 
 def _lines(stream: BinaryIO, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
@@ -233,7 +236,7 @@ class _Answers:
 
 def _fields(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
     """Yield each field of one object."""
-    scanner.next_byte()
+    scanner.skip_remarks()
     scanner.skip(1)
     while first := scanner.next_byte():
         if first == b"}":

@@ -4,7 +4,7 @@ etcd        {"header": {…}, "kvs": [{…}], "more": true, "count": 5}
 DynamoDB    {"Items": [{…}], "Count": 1, "LastEvaluatedKey": {…}}
 CouchDB     {"total_rows": 5, "offset": 0, "rows": [{…}]}
 
-Other wrappers cannot be told from an object with a key in each field, so the user must choose.
+Other wrappers look like an object with a key in each field, so the user must choose.
 """
 
 import re

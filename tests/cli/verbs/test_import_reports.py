@@ -148,3 +148,7 @@ def test_a_malformed_record_is_refused_alone(good, bad):
 
 def test_a_command_for_another_type_of_collection_is_refused():
     assert "line 2: the key has a value of another type" in imported(b"ZADD a 1 m\nSADD a m\n")[0].err
+
+
+def test_an_answer_may_be_copied_from_markdown():
+    assert imported(f"```json\n{json.dumps(ETCD)}\n```\n".encode())[1] == {b"a": b"1"}
