@@ -110,8 +110,8 @@ def _parts(written: Any, read: Any, kind: Any) -> list[tuple[str, Any, Any, Any]
 
 def _differs(written: Any, read: Any) -> bool:
     """Return whether unequal values without parts are known to differ."""
-    kind: Any = type(written)
-    if kind is not type(read) or kind.__eq__ is object.__eq__:
+    compare: object = type(written).__eq__
+    if type(written) is not type(read) or compare is object.__eq__:
         return False
     if isinstance(written, datetime) and written.tzinfo and read.tzinfo:
         return bool(written.astimezone(UTC) != read.astimezone(UTC))  # a time that occurs twice equals no other zone's
