@@ -2,7 +2,6 @@
 
 import pytest
 
-from kvstore.sim.faults import NetworkFaults, Weather
 from kvstore.testing import LocalCluster, SimCluster
 
 
@@ -28,13 +27,14 @@ def cluster():
 @pytest.mark.detects("reads-wait-for-slow-writes")
 def test_a_client_returns_to_a_restarted_leader_when_that_has_caught_up(cluster, timeout):
     db = client_of(cluster, 1, timeout=timeout)
-    cluster.inject(Weather(NetworkFaults(delay_us_min=20_000, delay_us_max=20_000, bytes_per_s=2_000_000)))
+    count(cluster, db, 5)
     cluster.stop(1)
-    for number in range(60):
-        db.put(f"photo:{number}", bytes(50_000))
-    count(cluster, db, 30)
+    count(cluster, db, 5)
+    cluster.partition([1], [2, 3])
     cluster.start(1, wait=False)
-    count(cluster, db, 100)
+    count(cluster, db, 60)
+    cluster.heal()
+    count(cluster, db, 60)
     last = db.read("total")
     assert (last.value, last.receipt.node) == (b"130", "n1")
 
