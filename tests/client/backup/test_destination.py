@@ -8,6 +8,7 @@ import pytest
 from kvstore import errors
 from kvstore.client.backup import destination
 from kvstore.client.backup.destination import StagedDestination
+from kvstore.server.admin.drop_keyspace import DropPreparation
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2 as pb
 from tests.support.client.backups import MODES
@@ -203,6 +204,21 @@ def test_fences_grow_and_versions_end_at_the_switch(cluster, db, tmp_path, monke
         db.keyspace("leader").put("1", b"stale", if_version=last["version"])
     db.alter_keyspace("leaderless", partitions=4)
     assert dict(db.keyspace("leaderless").scan()) == SAVED
+
+
+def test_a_switch_whose_mark_was_removed_waits_for_transactions_again(db, tmp_path, monkeypatch):
+    wait = DropPreparation.wait_for_decisions
+    obstacles = []
+
+    async def wait_and_unmark_once(self):
+        obstacles.append(await wait(self))
+        if len(obstacles) == 1:
+            await self.unmark()
+        return obstacles[-1]
+
+    monkeypatch.setattr(DropPreparation, "wait_for_decisions", wait_and_unmark_once)
+    db.restore(tmp_path, replace=True)
+    assert obstacles == ["", ""]
 
 
 def test_many_keyspaces_are_switched_in_parts(db, tmp_path, monkeypatch):
