@@ -59,7 +59,7 @@ class Rights:
 
     def ranges(self, right: Right, keyspace: str) -> tuple[KeyRange, ...]:
         """Return the allowed keys of a keyspace, as ranges that are sorted and do not touch."""
-        if is_staged(keyspace):  # only for the users who may restore it
+        if is_staged(keyspace):  # any access needs the right to restore it
             return self.ranges(Right.ADMIN, final_name(keyspace))
         if keyspace == BACKUP_SCHEDULE and right != Right.READ:
             return self._ranges.get((Right.ADMIN, CLUSTER), ())
