@@ -25,7 +25,7 @@ from kvstore.client.results import EventKind
 from kvstore.core.errors import KvError
 
 GROUP: Final = "workers"
-HANDLER_S_MAX: Final = 0.1
+HANDLER_S_MAX: Final = 0.2
 VISITOR_HANDLER_S_MAX: Final = 2.0
 VISIT_S: Final = (2.0, 10.0)
 """The shortest and longest visit, and pause between two visits."""
@@ -80,7 +80,7 @@ class ConsumerGroups(Watches):
                     for value in values_of(event):
                         me.record_event("seen", event.key.decode(), value)
                         self._received[GROUP].add(value)
-                    if me.calls.now() >= leaves_at:
+                    if me.calls.now() >= leaves_at or (self._is_finishing and leaves_at < inf):
                         return
         except KvError as error:
             me.calls.errors[type(error).__name__] += 1

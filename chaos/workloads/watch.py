@@ -25,7 +25,7 @@ from chaos.checkers.verdict import Answer as Judgement
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Instant, Operation, Outcome
 from chaos.recording import CheckResult
-from chaos.runner.recording_client import CallResult, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient, Request
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from kvstore.client.results import Event, EventKind
 from kvstore.core.errors import FeedCompacted, KvError
@@ -87,7 +87,7 @@ class Watches(Workload):
                 return error
 
         values = [self._next_value(me) for _ in range(BULK_KEYS)]
-        requests = [("put", f"w{value}", value) for value in values]
+        requests = [Request("put", f"w{value}", value) for value in values]
         results = await me.call_many(requests, asyncio.gather(*map(put, values)), unordered=True)
         self._acknowledged.update(value for value, result in zip(values, results, strict=True) if result is not None)
 

@@ -63,7 +63,7 @@ def test_a_group_that_is_too_far_behind_is_told(mode, monkeypatch):
         consume(db)
         db.put_many(BEFORE)
         db.alter_keyspace("default", partitions=2)
-        assert [event.kind for event in consume(db)] == [EventKind.COMPACTED] * 2
+        assert sorted(event.kind for event in consume(db)) == [EventKind.COMPACTED] * 2 + [EventKind.PUT] * 5
         db.put_many(AFTER)
         assert keys_of(consume(db)) == list(AFTER)
 

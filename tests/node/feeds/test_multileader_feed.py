@@ -168,7 +168,7 @@ def test_compacted_logs_are_reported() -> None:
     notes = Notes(log_bytes_max=KIB)
     position = notes.request(N1).position
     for number in range(40):
-        notes.put(N1, b"%d" % number, b"v" * 100)
+        notes.put(N1, b"%d" % number, b"v" * 400)
         notes.cluster.run(50)
     notes.cluster.run(5_000)
     for node in notes.cluster.names:
