@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING
 import hypothesis
 import pytest
 
+from tests.support.skips import StrictSkips
+
 if TYPE_CHECKING:
     from xdist.remote import Producer
     from xdist.scheduler import Scheduling
@@ -32,9 +34,16 @@ hypothesis.settings.register_profile(
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--broken", metavar="RULE", help="Run the tests with this rule of chaos/mutations broken.")
+    parser.addoption("--strict-skips", action="store_true", help="Fail on a skip that tests/expected_skips.txt lacks.")
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("--strict-skips"):
+        config.pluginmanager.register(StrictSkips())
+    separate_ports()
+
+
+def separate_ports() -> None:
     """Give each worker its own ports: one could take a port that another has chosen for a node that is not up."""
     if worker := os.environ.get("PYTEST_XDIST_WORKER"):
         count = int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
