@@ -32,10 +32,10 @@ kvstore_venv() {
     return "$status"
 }
 
-# What a complete .venv of this kind is made from. A changed pyproject.toml and a moved checkout both change it.
+# What a complete .venv of this kind is made from. Other dependencies and a moved checkout both change it.
 _kvstore_stamp() {
     printf 'kind %s\nroot %s\n' "$1" "$kvstore_root"
-    cat "$kvstore_root/pyproject.toml"
+    cat "$kvstore_root/pyproject.toml" "$kvstore_root/constraints.txt"
 }
 
 _kvstore_is_fresh() {
@@ -65,7 +65,11 @@ _kvstore_install() {
     echo "installing kvstore and what it needs into .venv ..." >&2
     local installing="$kvstore_root/.venv/kvstore-installing" status=0
     : >"$installing"
-    (cd "$kvstore_root" && PIP_DISABLE_PIP_VERSION_CHECK=1 "$kvstore_bin/python" -m pip install -qq -e "$what") || status=$?
+    (
+        # Unlike -c, these variables also hold for the build. pip splits them at spaces, so the path is relative.
+        export PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt PIP_DISABLE_PIP_VERSION_CHECK=1
+        cd "$kvstore_root" && "$kvstore_bin/python" -m pip install -qq -e "$what"
+    ) || status=$?
     rm -f "$installing"
     if [ "$status" -ne 0 ]; then
         echo "could not install into $kvstore_root/.venv: pip's message is above. Run the script again to retry." >&2

@@ -4,7 +4,9 @@ import ast
 import tomllib
 from importlib.metadata import packages_distributions
 from pathlib import Path
-from re import match
+from re import findall, match
+
+from packaging.requirements import Requirement
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -38,6 +40,13 @@ def test_every_dependency_is_imported() -> None:
     roots = {module.partition(".")[0] for module in imported()}
     used = {distribution.lower().replace("_", "-") for root in roots for distribution in distributions.get(root, ())}
     assert len(names) > 10 and names - used == set()
+
+
+def test_the_constraints_pin_an_allowed_version_of_each_dependency() -> None:
+    pins = findall(r"(?m)^([\w-]+)==(\S+)", (ROOT / "constraints.txt").read_text())
+    for needed in map(Requirement, [*PROJECT["dependencies"], *EXTRAS["dev"]]):
+        versions = [version for name, version in pins if name == needed.name]
+        assert versions and all(version in needed.specifier for version in versions), needed
 
 
 def test_a_released_extra_stays() -> None:

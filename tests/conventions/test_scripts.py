@@ -35,6 +35,7 @@ class Checkout:
         self.programs.mkdir()
         (self.root / "cluster").mkdir(parents=True)
         shutil.copy(ROOT / "cluster" / "venv.sh", self.root / "cluster")
+        (self.root / "constraints.txt").touch()
         self.pyproject = self.root / "pyproject.toml"
         self.pyproject.write_text("version = 1\n")
         self.python = self.programs / "python3.14"
