@@ -25,12 +25,9 @@ from kvstore.sim.faults import MemberFault, MoveReplicas, SplitKeyspace
 SEARCH_TIMEOUT_S: Final = 60.0
 """Limit in real time, for all searches of a run together."""
 REPLICAS_MAX: Final = 3
-SETTINGS: Final = {
-    "leaderless": {"exchange_interval_ms": 2_000, "collect_after_ms": 3_000},
-    "multileader": {"log_bytes_max": 64 << 20},
-}
+SETTINGS: Final = {"leaderless": {"exchange_interval_ms": 2_000, "collect_after_ms": 3_000}}
 """Settings of clusters that are started for a run. They make periodic work with a default interval of half a minute
-happen during the run, and give multileader feeds the size of the others, which holds all bulk writes of a run.
+happen during the run.
 """
 SMALL_LIMITS: Final = {
     "raft": {"log_entries_max": 50, "snapshot_chunk_bytes": 4 << 10},

@@ -2,7 +2,7 @@
 
     row g(group) := record(msgpack [data_id, [term, index], voter_status, staging, [term, index], cursor, disk, joined,
                                     configuration, missing_keys, collected_stamp, stop_mark, retained_log,
-                                    confirmed_writes])
+                                    confirmed_writes, is_watched])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
 at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete snapshot
@@ -184,6 +184,8 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     """Leaderless mode: the entries that are kept for watches. They may begin before `log_start`."""
     confirmed_writes: dict[int, int] = {}
     """In an offline leader: by its actors, how many writes the cluster had confirmed at the last flush or close."""
+    is_watched: bool = False
+    """Multileader mode: whether the partition has had a watch, so that it keeps a longer log."""
 
     @property
     def is_recovering(self) -> bool:
@@ -213,6 +215,9 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
 
     def with_stop_mark(self, mark: StopMark | None) -> "GroupMetadata":
         return msgspec.structs.replace(self, stop_mark=mark)
+
+    def as_watched(self) -> "GroupMetadata":
+        return msgspec.structs.replace(self, is_watched=True)
 
     def with_retained_log(self, segments: tuple[LogSegment, ...]) -> "GroupMetadata":
         return msgspec.structs.replace(self, retained_log=segments)

@@ -405,7 +405,7 @@ class MultileaderConfig(Section):
     stuck_ms: Annotated[int, Meta(ge=10, le=HOUR_MS)] = 1_000
     """Writes that a leader lacks for this time without any progress are sent again, by any leader that has them."""
     log_bytes_max: Annotated[int, Meta(ge=KIB, le=16 * GIB)] = 16 * MIB
-    """Log that each partition keeps for leaders that are away. A leader that lacks more gets the state instead."""
+    """Log that each partition keeps for watches and absent leaders. A leader that lacks more gets the state."""
     defer_commits_ms: Annotated[int, Meta(ge=0, le=100)] = 10
     """A busy leader collects writes for up to this time before it sends them to the other leaders; 0: never.
 

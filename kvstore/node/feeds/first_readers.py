@@ -6,18 +6,25 @@ with a log entry, so that all replicas agree on it.
 
 The request router lets the first request of a watch wait here until that entry is applied; at the end of each step the
 node routes those of `pop_ready` again. A backup only calls `start_retention`.
+
+A multileader watch reads one leader, but may continue at any. So that leader regularly sends the others a request
+without a position, which starts their retention, too.
 """
 
-from typing import TypeGuard
+from typing import Final, TypeGuard
 
+from kvstore.core.ids import Millis
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.kinds import AnyPartition
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import FeedRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
+
+ANNOUNCE_INTERVAL_MS: Final = 30_000
 
 
 def lacks_retention(partition: AnyPartition | None) -> TypeGuard[LeaderPartition]:
@@ -43,6 +50,16 @@ class FirstReaders:
             self._replicas.touch(carrier.group)
         elif carrier.raft.leader is not None:
             self._forwards.notify(out, FeedRequest(partition.group), carrier.raft.leader)
+
+    def retain_at_leaders(self, out: StepOutput, partition: MultileaderPartition, *, is_announcement: bool) -> None:
+        """Retain a multileader feed here, and announce the watch to the other leaders unless one of them has."""
+        partition.retain_feed(out)
+        if is_announcement or partition.replica.is_offline_leader:
+            return
+        if out.now.monotonic >= partition.announces_watch_at:
+            partition.announces_watch_at = Millis(out.now.monotonic + ANNOUNCE_INTERVAL_MS)
+            for peer in partition.replica.up:
+                self._forwards.notify(out, FeedRequest(partition.group), peer)
 
     def wait(self, out: StepOutput, handle: int, request: FeedRequest, partition: LeaderPartition) -> None:
         self.start_retention(out, partition)

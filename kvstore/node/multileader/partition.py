@@ -94,7 +94,7 @@ from kvstore.storage import entry_log
 from kvstore.storage.group_metadata import GroupMetadata
 
 FEED_LOG_DIVISOR = 4
-"""One part in this many of the largest log size is kept for change feeds, if no leader needs it."""
+"""One part in this many of the largest log size is kept before the first watch, and on a full disk."""
 
 
 class _VectorAt(NamedTuple):
@@ -151,6 +151,8 @@ class MultileaderPartition(CausalPartition):
         self._opened_at = now
         self.reader_hold = ReaderHold(self.replica.log.start_index)
         self._is_log_held = False
+        self.announces_watch_at = Millis(0)
+        """From when on the next request of a watch is reported to the other leaders."""
         self._on_opened(now)
         self._kept_log = KeptLogReader(self._engine, partition_id, self.replica)
         self.session_waits = SessionWaits()
@@ -476,15 +478,18 @@ class MultileaderPartition(CausalPartition):
             self._store_confirmed_writes(out)
             self._shorten_log(out)
 
+    def retain_feed(self, out: StepOutput) -> None:
+        """Keep the whole `log_bytes_max` for watches from now on."""
+        if not self.group_metadata.is_watched:
+            self._store_metadata(out, self.group_metadata.as_watched())
+
     def reclaim_log(self, out: StepOutput, *, full: bool) -> bool:
         """Delete the entries that readers no longer hold. Return False, because one call deletes all of them."""
-        if full:
-            self.reader_hold = ReaderHold(self.replica.log.last)
-        if self._is_log_held:
-            self._shorten_log(out)
+        if self._is_log_held or (full and self.group_metadata.is_watched):
+            self._shorten_log(out, full=full)
         return False
 
-    def _shorten_log(self, out: StepOutput) -> None:
+    def _shorten_log(self, out: StepOutput, *, full: bool = False) -> None:
         """Drop entries that neither leaders nor change feeds need. Of the first one that stays, only the vector is
         needed.
         """
@@ -492,7 +497,7 @@ class MultileaderPartition(CausalPartition):
         flushed = Index(self.state.flushed.index)
         self.reader_hold.advance(out.now.monotonic, replica.log.last)
         try:
-            first_kept = min(log_needed_from(replica, flushed), self._feed_log_start(flushed))
+            first_kept = min(log_needed_from(replica, flushed), self._feed_log_start(flushed, full=full))
         except Corruption as error:
             out.damaged.append((self.group, str(error)))
             return
@@ -504,15 +509,15 @@ class MultileaderPartition(CausalPartition):
             self._store_metadata(out, self.group_metadata.with_log_start(LogPosition(LOG_TERM, before)))
             entry_log.compact(out.batch, self.group, before)
 
-    def _feed_log_start(self, flushed: Index) -> Index:
+    def _feed_log_start(self, flushed: Index, *, full: bool) -> Index:
         """Return the first entry that is kept for change feeds. Clients that were away for longer cannot continue."""
         log = self.replica.log
         limit = self.replica.settings.log_bytes_max
-        kept = limit // FEED_LOG_DIVISOR
+        kept = limit if self.group_metadata.is_watched and not full else limit // FEED_LOG_DIVISOR
         self._is_log_held = False
         start = log.start_index if log.bytes_kept <= kept else log.position_of_last(kept, flushed)
         held = Index(max(self.reader_hold.index, log.start_index))
-        if self.reader_hold.is_idle or held >= start:
+        if full or self.reader_hold.is_idle or held >= start:
             return start
         self._is_log_held = True
         if log.bytes_kept <= HELD_FACTOR * limit:

@@ -20,6 +20,7 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.leader.serving.reads import STEP_EFFORT_MAX
 from kvstore.node.leader.serving.spanning import partition_ids_of
+from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.backlog import Backlog
 from kvstore.node.requests.messages import (
@@ -119,6 +120,8 @@ class ReadRouter:
             or forwarded
             or not self._redirects.forward_feed(out, handle, request, partition)
         ):
+            if isinstance(partition, MultileaderPartition):
+                self._first_readers.retain_at_leaders(out, partition, is_announcement=forwarded and not request.after)
             self._feeds.on_request(out, handle, request, partition, place)
 
     def read_key(self, partition_id: GroupId, key: bytes, now: Millis) -> bytes | None:

@@ -22,7 +22,7 @@ FAST_FLUSHES = {"storage": {"flush_interval_ms": 100}}
 SHORT_LOGS = FAST_FLUSHES | {
     "raft": {"log_entries_max": 20},
     "leaderless": {"log_bytes_max": 16 << 10},
-    "multileader": {"log_bytes_max": 64 << 10},
+    "multileader": {"log_bytes_max": 16 << 10},
 }
 
 
@@ -89,6 +89,21 @@ def test_a_held_log_shrinks_without_further_writes(mode, monkeypatch):
         assert len(log_rows(cluster, db)) >= 10
         cluster.sleep(12)
         assert len(log_rows(cluster, db)) <= 3
+
+
+def test_all_leaders_keep_the_whole_limit_of_a_watched_partition_after_a_restart():
+    with SimCluster(2, mode="multileader", partitions=1, settings=SHORT_LOGS) as cluster:
+        db = cluster.client(near="n1")
+        cursor = present_cursor(db)
+        cluster.sleep(1)
+        restart_all(cluster)
+        for number in range(10):
+            db.put(f"k{number}", bytes(1_000))
+        cluster.sleep(2)
+        db.put("last", b"")
+        cluster.sleep(2)
+        cluster.kill("n1")
+        assert len(keys_since(cluster.client(near="n2"), cursor)) == 11
 
 
 def test_a_keyspace_without_readers_keeps_no_log():
