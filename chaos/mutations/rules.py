@@ -2,6 +2,7 @@
 
 from chaos.mutations import known_bugs, regressions
 from chaos.mutations.causal import (
+    causal_transactions,
     crdt,
     dots_and_hints,
     leaderless,
@@ -82,6 +83,7 @@ RULES: dict[str, Rule] = {
         split_replicas,
         write_attempts,
         write_rules,
+        causal_transactions,
         dots_and_hints,
         tombstone_gc,
         leaderless_moves,

@@ -7,6 +7,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.core.commands import Condition, check_key
 from kvstore.core.errors import EmptyKey, InvalidRequest, WrongMode
 from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.core.mode_names import transaction_advice
 from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
 from kvstore.placement.hashing import key_hash
 
@@ -66,7 +67,8 @@ def write_condition_of(
         if if_absent or if_version is not None:
             raise WrongMode(
                 f"keyspace {route.info.name!r} is {route.info.mode}: replicas accept writes independently, "
-                f"so {'if_absent' if if_absent else 'if_version'} is not possible; use a keyspace with a leader"
+                f"so {'if_absent' if if_absent else 'if_version'} is not possible; "
+                + transaction_advice(route.info.mode)
             )
         return WriteCondition(context=b"" if context is None else context_of(route, key, context), ttl_ms=ttl_ms)
     if context is not None:

@@ -68,7 +68,7 @@ RightName = Literal["read", "write", "admin"] | str
 TransactionStrategy = Literal["optimistic", "pessimistic"] | str
 Undecodable = Literal["raise", "skip", "report"]
 """What a watch does with a value that its codec cannot read."""
-TransactionLevel = Literal["serializable", "snapshot"] | str
+TransactionLevel = Literal["serializable", "snapshot", "causal"] | str
 ReplicationMode = Literal["leader", "multileader", "leaderless"] | str
 ConflictHandling = Literal["siblings", "lww", "crdt"] | str
 ReplicationTopology = Literal["all-to-all", "ring", "star"] | str

@@ -34,6 +34,7 @@ class Feature(Enum):
         "changing a keyspace needs format level 2: `kvstore cluster level` shows what it waits for",
     )
     BACKUPS = (2, "backups need format level 2: `kvstore cluster level` shows what it waits for")
+    CAUSAL_TRANSACTIONS = (4, f"the level causal needs format level 4: {_HOW_TO_RISE}")
     EXPIRY_EVENTS = (2, "expirations need format level 2: upgrade all nodes, and do not hold the level back")
     FINGERPRINTS = (4, f"fingerprints of operations need format level 4: {_HOW_TO_RISE}")
     HASH_TAGS = (3, f"hash tags need format level 3: {_HOW_TO_RISE}")

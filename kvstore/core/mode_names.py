@@ -1,3 +1,16 @@
-"""Other names of the replication modes. They are accepted from users; nodes and stored data know only our own."""
+"""The replication modes as users name them, and as messages advise on them."""
 
 MODE_ALIASES = {"leader-follower": "leader", "single-leader": "leader", "multi-leader": "multileader"}
+"""They are accepted from users; nodes and stored data know only our own names."""
+
+
+def transaction_advice(mode: str) -> str:
+    """Return how to get transactions and conditional writes in a mode, for the message of a refusal."""
+    if mode == "multileader":
+        return (
+            'ask for level="causal", at which two leaders may both succeed during a fault, or use a keyspace with a '
+            "leader"
+        )
+    if mode == "leaderless":
+        return "enable transactions for the keyspace (keyspace alter --transactions), or use a keyspace with a leader"
+    return "leave the level out, which makes it serializable"

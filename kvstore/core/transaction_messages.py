@@ -30,6 +30,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from kvstore.core.causal_commits import CausalCommits
 from kvstore.core.commands import (
     Command,
     CommandBatch,
@@ -274,8 +275,8 @@ PLAIN_BATCHES: Final = (PutBatch, CommandBatch)
 TransactionBatch = PrepareRequest | FingerprintedShare | Decision | DecisionQuery | DecisionForgotten
 LogBatch = CommandBatch | FingerprintedBatch | PutBatch | TransactionBatch
 """The batches that a log entry in leader mode may hold."""
-AnyBatch = LogBatch | CommitRequest | CommitBatch | Release
-"""The batches that a partition in leader mode accepts."""
+AnyBatch = LogBatch | CommitRequest | CommitBatch | Release | CausalCommits
+"""The batches of write requests. Only a multileader partition accepts `CausalCommits`."""
 
 
 def latest_earlier_stamp(batch: LogBatch) -> int:

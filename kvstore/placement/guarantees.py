@@ -226,17 +226,31 @@ def _multileader(settings: Settings) -> list[Guarantee]:
         _durable(settings),
         Guarantee("staying up", n > 1, f"{reads}." if w == 1 else f"{reads}; writes that wait for {w} disks do not."),
         _conflicts(settings),
-        Guarantee(
-            "conditions", False, "Puts with if_absent or if_version are refused: leaders accept writes without "
-            "coordination. Read, and put with the context that the read gave: it replaces exactly what was read."
-        ),
-        _NO_TRANSACTIONS,
+        *_causal_transactions(settings),
         _retries(settings),
         Guarantee(
             "repair", True, "A replica that was down continues where it stopped; if the logs do not reach back so far, "
             "it gets the state from another one, and keeps what it wrote itself."
         ),
         *_topology(settings),
+    ]  # fmt: skip
+
+
+def _causal_transactions(settings: Settings) -> list[Guarantee]:
+    if settings.conflicts == "lww":
+        refused = "They are refused, even at level causal: the last writer could drop a part of what a leader accepted."
+        return [Guarantee("conditions", False, refused), Guarantee("transactions", False, refused)]
+    scope = "hash tag" if settings.hash_tags else "partition"
+    return [
+        Guarantee(
+            "conditions", False, "They need level causal, at which one leader tests them. During a fault two leaders "
+            "may both accept one, so two clients can get the same name."
+        ),
+        Guarantee(
+            "transactions", True, f"At level causal, a transaction reads one state of one {scope} and writes "
+            "atomically, even at a leader that is cut off. Only those of one leader are serializable: two leaders may "
+            "both sell the last item."
+        ),
     ]  # fmt: skip
 
 

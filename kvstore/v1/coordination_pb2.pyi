@@ -136,12 +136,14 @@ class TransactionGetRequest(_message.Message):
     def __init__(self, transaction: _Optional[str] = ..., keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., for_update: _Optional[bool] = ...) -> None: ...
 
 class TransactionGetReply(_message.Message):
-    __slots__ = ("exists", "value")
+    __slots__ = ("exists", "value", "siblings")
     EXISTS_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
+    SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     exists: bool
     value: bytes
-    def __init__(self, exists: _Optional[bool] = ..., value: _Optional[bytes] = ...) -> None: ...
+    siblings: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, exists: _Optional[bool] = ..., value: _Optional[bytes] = ..., siblings: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class TransactionScanRequest(_message.Message):
     __slots__ = ("transaction", "keyspace", "start", "end", "limit")

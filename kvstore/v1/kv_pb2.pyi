@@ -192,7 +192,7 @@ class GetReply(_message.Message):
     def __init__(self, record: _Optional[_Union[Record, _Mapping]] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ...) -> None: ...
 
 class PutRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "value", "if_absent", "if_version", "acks", "operation", "context", "write_quorum", "sloppy", "ttl_ms")
+    __slots__ = ("keyspace", "key", "value", "if_absent", "if_version", "acks", "operation", "context", "write_quorum", "sloppy", "ttl_ms", "isolation")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -204,6 +204,7 @@ class PutRequest(_message.Message):
     WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    ISOLATION_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     value: bytes
@@ -215,10 +216,11 @@ class PutRequest(_message.Message):
     write_quorum: int
     sloppy: Sloppy
     ttl_ms: int
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., if_absent: _Optional[bool] = ..., if_version: _Optional[str] = ..., acks: _Optional[_Union[Acks, str]] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ..., context: _Optional[str] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+    isolation: str
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., if_absent: _Optional[bool] = ..., if_version: _Optional[str] = ..., acks: _Optional[_Union[Acks, str]] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ..., context: _Optional[str] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., ttl_ms: _Optional[int] = ..., isolation: _Optional[str] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "if_version", "acks", "operation", "context", "write_quorum", "sloppy")
+    __slots__ = ("keyspace", "key", "if_version", "acks", "operation", "context", "write_quorum", "sloppy", "isolation")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     IF_VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -227,6 +229,7 @@ class DeleteRequest(_message.Message):
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    ISOLATION_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     if_version: str
@@ -235,7 +238,8 @@ class DeleteRequest(_message.Message):
     context: str
     write_quorum: int
     sloppy: Sloppy
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., if_version: _Optional[str] = ..., acks: _Optional[_Union[Acks, str]] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ..., context: _Optional[str] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ...) -> None: ...
+    isolation: str
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., if_version: _Optional[str] = ..., acks: _Optional[_Union[Acks, str]] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ..., context: _Optional[str] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., isolation: _Optional[str] = ...) -> None: ...
 
 class Scalar(_message.Message):
     __slots__ = ("whole", "text", "data", "number", "truth")
@@ -388,16 +392,18 @@ class PutManyReply(_message.Message):
     def __init__(self, versions: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[Failure, _Mapping]]] = ...) -> None: ...
 
 class TransactRequest(_message.Message):
-    __slots__ = ("compares", "puts", "deletes", "operation")
+    __slots__ = ("compares", "puts", "deletes", "operation", "isolation")
     COMPARES_FIELD_NUMBER: _ClassVar[int]
     PUTS_FIELD_NUMBER: _ClassVar[int]
     DELETES_FIELD_NUMBER: _ClassVar[int]
     OPERATION_FIELD_NUMBER: _ClassVar[int]
+    ISOLATION_FIELD_NUMBER: _ClassVar[int]
     compares: _containers.RepeatedCompositeFieldContainer[Compare]
     puts: _containers.RepeatedCompositeFieldContainer[TransactPut]
     deletes: _containers.RepeatedCompositeFieldContainer[TransactDelete]
     operation: OperationId
-    def __init__(self, compares: _Optional[_Iterable[_Union[Compare, _Mapping]]] = ..., puts: _Optional[_Iterable[_Union[TransactPut, _Mapping]]] = ..., deletes: _Optional[_Iterable[_Union[TransactDelete, _Mapping]]] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ...) -> None: ...
+    isolation: str
+    def __init__(self, compares: _Optional[_Iterable[_Union[Compare, _Mapping]]] = ..., puts: _Optional[_Iterable[_Union[TransactPut, _Mapping]]] = ..., deletes: _Optional[_Iterable[_Union[TransactDelete, _Mapping]]] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ..., isolation: _Optional[str] = ...) -> None: ...
 
 class Compare(_message.Message):
     __slots__ = ("keyspace", "key", "version")
@@ -692,7 +698,7 @@ class Reply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., results: _Optional[bytes] = ..., versions: _Optional[bytes] = ..., page: _Optional[_Union[PageReply, _Mapping]] = ..., outcome: _Optional[bytes] = ..., feed: _Optional[_Union[FeedReply, _Mapping]] = ...) -> None: ...
 
 class Write(_message.Message):
-    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans", "divisible", "expires_at", "age_ms")
+    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans", "divisible", "expires_at", "age_ms", "to_first_leader")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     ACKS_FIELD_NUMBER: _ClassVar[int]
     WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
@@ -702,6 +708,7 @@ class Write(_message.Message):
     DIVISIBLE_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    TO_FIRST_LEADER_FIELD_NUMBER: _ClassVar[int]
     commands: bytes
     acks: Acks
     write_quorum: int
@@ -711,10 +718,11 @@ class Write(_message.Message):
     divisible: bool
     expires_at: int
     age_ms: int
-    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., expires_at: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
+    to_first_leader: bool
+    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., expires_at: _Optional[int] = ..., age_ms: _Optional[int] = ..., to_first_leader: _Optional[bool] = ...) -> None: ...
 
 class Read(_message.Message):
-    __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans", "divisible")
+    __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans", "divisible", "to_first_leader", "digests")
     KEYS_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     MAX_STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
@@ -724,6 +732,8 @@ class Read(_message.Message):
     LOCK_FIELD_NUMBER: _ClassVar[int]
     SPANS_FIELD_NUMBER: _ClassVar[int]
     DIVISIBLE_FIELD_NUMBER: _ClassVar[int]
+    TO_FIRST_LEADER_FIELD_NUMBER: _ClassVar[int]
+    DIGESTS_FIELD_NUMBER: _ClassVar[int]
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     level: ReadLevel
     max_staleness_ms: int
@@ -733,7 +743,9 @@ class Read(_message.Message):
     lock: bytes
     spans: bool
     divisible: bool
-    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., lock: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ...) -> None: ...
+    to_first_leader: bool
+    digests: int
+    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., lock: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., to_first_leader: _Optional[bool] = ..., digests: _Optional[int] = ...) -> None: ...
 
 class Page(_message.Message):
     __slots__ = ("start", "end", "limit", "bytes_max", "keys_only", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "may_be_empty", "spans")

@@ -46,6 +46,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 write.divisible,
                 write.expires_at,
                 write.age_ms,
+                write.to_first_leader,
             )
         case "read":
             read = call.read
@@ -61,6 +62,8 @@ def decode_request(call: pb.Call) -> DataRequest:
                 read.lock,
                 read.spans,
                 read.divisible,
+                read.to_first_leader,
+                read.digests,
             )
         case "page":
             page = call.page
@@ -110,12 +113,15 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.after, call.write.spans, call.write.divisible = request.after, request.spans, request.divisible
             call.write.expires_at = request.expires_at
             call.write.age_ms = request.age_ms
+            call.write.to_first_leader = request.to_first_leader
         case ReadRequest():
             call.read.SetInParent()
             call.read.keys.extend(request.keys)
             call.read.level = request.level  # type: ignore[assignment]
             call.read.max_staleness_ms = request.max_staleness_ms
             call.read.read_quorum = request.read_quorum
+            call.read.to_first_leader = request.to_first_leader
+            call.read.digests = request.digests
             call.read.after, call.read.divisible = request.after, request.divisible
             call.read.as_of, call.read.lock, call.read.spans = request.as_of, request.lock, request.spans
         case PageRequest():

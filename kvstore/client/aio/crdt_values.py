@@ -85,7 +85,7 @@ class CrdtLocation(NamedTuple):
             if update.verb == Verb.REMOVE:
                 _, row, _ = await view._read_row_with_receipt(stored, deadline, view._options)
                 assert isinstance(row, Versions), "a leaderless keyspace has no other rows"
-                if not _has_effect(stored, state_of(stored, row), update):
+                if not has_effect(stored, state_of(stored, row), update):
                     return None
                 seen = encode_context(row.context)
         batcher = view._runtime.batchers.writes(
@@ -145,19 +145,23 @@ class CrdtLocation(NamedTuple):
 
     async def value(self, kind: Type, timeout: Timeout) -> Any:
         """Read the value; None if it does not exist. Raises WrongType and the errors of `get`."""
+        try:
+            return value_at((await self._state(timeout)).fields, self.path, kind)
+        except TypeDiffers as other:
+            raise wrong_type_error(encode_key(self.key), other.args[0]) from None
+
+    async def _state(self, timeout: Timeout) -> State:
         view = self.view
         stored = view._stored_key(self.key)
         _, row, _ = await view._read_row_with_receipt(stored, view._deadline(timeout), view._options)
-        try:
-            return value_at(state_of(stored, row).fields, self.path, kind)
-        except TypeDiffers as other:
-            raise wrong_type_error(encode_key(self.key), other.args[0]) from None
+        return state_of(stored, row)
 
     def __str__(self) -> str:
         return "".join([repr(self.key), *(f"[{name!r}]" for name in self.path)])
 
 
-def _has_effect(key: bytes, state: State, update: Update) -> bool:
+def has_effect(key: bytes, state: State, update: Update) -> bool:
+    """Return whether a removal finds anything. Raises WrongType."""
     try:
         return would_change(state, update)
     except TypeDiffers as other:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar,
 
 from kvstore.client import codecs
 from kvstore.client.aio.batch import AsyncBatch, unless_unreadable
+from kvstore.client.aio.causal_transaction import begin_causal, check_condition, write_if
 from kvstore.client.aio.conflicts import AsyncConflicts
 from kvstore.client.aio.crdt_values import (
     AsyncCounter,
@@ -44,6 +45,7 @@ from kvstore.client.keys import (
     delete_condition_of,
     encode_key_part,
     is_newer_than,
+    version_of,
     write_condition_of,
 )
 from kvstore.client.method_hints import takes_no_value, with_method_hints
@@ -71,8 +73,9 @@ from kvstore.client.rpc.scan import ScanCursor, read_history
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.siblings import is_present
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Precedence
+from kvstore.core.causal_commits import CAUSAL
 from kvstore.core.causality import Versions, encode_context
-from kvstore.core.commands import Kind, StoredValue
+from kvstore.core.commands import Command, Kind, StoredValue
 from kvstore.core.errors import (
     DeadlineExceeded,
     InvalidRequest,
@@ -116,6 +119,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         if_absent: bool = False,
         if_version: Token | None = None,
+        level: TransactionLevel | None = None,
         context: Token | None = None,
         ttl: Ttl | None = None,
         acks: AcksLevel | None = None,
@@ -141,6 +145,9 @@ class AsyncSpace(AsyncEditableSpace[V]):
         number of replicas that must have the value on disk (`one`, `quorum`, `all`, or a number). With `sloppy`, hints
         for replicas that are down count, too.
 
+        In a multileader keyspace a condition needs `level="causal"`. One leader tests it, so during a fault two writers
+        may both succeed, and their values become siblings.
+
         Raises PreconditionFailed (its `.current` is the existing Record), SiblingsExceeded, KeyTooLarge, ValueTooLarge,
         WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
         with `outcome(error)`.
@@ -154,6 +161,10 @@ class AsyncSpace(AsyncEditableSpace[V]):
             batcher = await self._write_batcher(deadline, options)
         if len(encoded) > batcher.value_bytes_max:
             raise ValueTooLarge(key=data, size=len(encoded), limit=batcher.value_bytes_max)
+        if level is not None:
+            check_condition(level, if_absent, if_version, context)
+            command = Command(0, _PUT, data, encoded, ttl_ms=ttl_ms_of(ttl))
+            return version_of(await write_if(self, options, command, if_version, deadline))
         if context is not None and is_newer_than(batcher.route, context):
             await self._fetch_latest_ring(deadline)
         condition, stamp, seen, ttl_ms = 0, 0, b"", 0
@@ -176,6 +187,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         if_absent: bool = False,
         if_version: Token | None = None,
+        level: TransactionLevel | None = None,
         context: Token | None = None,
         ttl: Ttl | None = None,
         acks: AcksLevel | None = None,
@@ -192,6 +204,10 @@ class AsyncSpace(AsyncEditableSpace[V]):
         deadline = self._deadline(timeout)
         data, route = self._stored_key(key), await self._route(deadline)
         encoded = self._encode_checked(value, data, route)
+        if level is not None:
+            check_condition(level, if_absent, if_version, context)
+            command = Command(0, _PUT, data, encoded, ttl_ms=ttl_ms_of(ttl))
+            return await write_if(self, options, command, if_version, deadline)
         if context is not None and is_newer_than(route, context):
             await self._fetch_latest_ring(deadline)
         terms = write_condition_of(route, data, if_absent, if_version, context, ttl_ms_of(ttl))
@@ -202,6 +218,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         key: Key,
         *,
         if_version: Token | None = None,
+        level: TransactionLevel | None = None,
         context: Token | None = None,
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
@@ -224,6 +241,9 @@ class AsyncSpace(AsyncEditableSpace[V]):
             options, batcher = options.changed(acks=acks, write=write, sloppy=sloppy), None
         if batcher is None or not batcher.version.is_current:
             batcher = await self._write_batcher(deadline, options)
+        if level is not None:
+            check_condition(level, False, if_version, context)
+            return (await write_if(self, options, Command(0, _DELETE, data), if_version, deadline)).found
         if context is not None and is_newer_than(batcher.route, context):
             await self._fetch_latest_ring(deadline)
         terms = delete_condition_of(batcher.route, data, if_version, context)
@@ -244,6 +264,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         key: Key,
         *,
         if_version: Token | None = None,
+        level: TransactionLevel | None = None,
         context: Token | None = None,
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
@@ -257,6 +278,9 @@ class AsyncSpace(AsyncEditableSpace[V]):
         options = self._options.changed(acks=acks, write=write, sloppy=sloppy)
         data = self._stored_key(key)
         deadline = self._deadline(timeout)
+        if level is not None:
+            check_condition(level, False, if_version, context)
+            return await write_if(self, options, Command(0, _DELETE, data), if_version, deadline)
         route = await self._route(deadline)
         if context is not None and is_newer_than(route, context):
             await self._fetch_latest_ring(deadline)
@@ -814,6 +838,10 @@ class AsyncSpace(AsyncEditableSpace[V]):
         default is a setting of the first keyspace used. `level`: with `snapshot`, keys that were only read may have
         changed before the commit, and a read-only transaction fails only if the history no longer has its snapshot.
 
+        A multileader keyspace needs `level="causal"`, and all keys in one partition or hash tag. The transaction reads
+        one state and commits at one leader, even one that is cut off. Transactions at different leaders may both
+        commit: their values become siblings or merge. There are no scans or locks.
+
         `timeout` limits the time for which the transaction can stay open (default and maximum: 60 s); individual calls
         have the usual timeout. It is also the time for which others wait for its locks if this process is killed. A
         transaction has at most 10,000 operations (keys read, ranges read, keys written) and 16 MiB; `tx.remaining()`
@@ -829,6 +857,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         earlier: Precedence,
     ) -> "AsyncTransaction[V]":
         """Begin an attempt of a transaction. It keeps the age of earlier ones, so that it has priority for locks."""
+        if level == CAUSAL:
+            return begin_causal(self, strategy, timeout, earlier)
         attempt = begin_attempt(self, strategy, level, timeout, earlier)
         return AsyncTransaction(self, self._keyspace, self._prefix, self._codec, attempt)
 

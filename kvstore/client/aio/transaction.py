@@ -1,6 +1,6 @@
 """AsyncTransaction: several reads and writes that succeed or fail together, for asyncio."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from random import Random
@@ -8,13 +8,23 @@ from types import TracebackType
 from typing import Any, Final, Literal, Self, TypeVar, overload
 
 from kvstore.client import codecs
+from kvstore.client.aio.crdt_values import (
+    AsyncFlag,
+    AsyncMap,
+    AsyncMaximum,
+    AsyncMinimum,
+    AsyncMultiRegister,
+    AsyncRegister,
+    AsyncSet,
+    CrdtLocation,
+)
 from kvstore.client.aio.edits import AsyncEditableSpace
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.codecs import Codec
 from kvstore.client.crdt_rows import state_of
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.keys import Key, encode_key_part
-from kvstore.client.method_hints import with_method_hints
+from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import Acks, TransactionLevel, TransactionStrategy, Ttl, check_limit, ttl_ms_of
 from kvstore.client.records import Record
 from kvstore.client.rpc.read_requests import PageRow
@@ -36,6 +46,7 @@ from kvstore.core.ranges import range_after
 V = TypeVar("V")
 W = TypeVar("W")
 D = TypeVar("D")
+K = TypeVar("K", str, bytes)
 _PUT: Final = int(Kind.PUT)
 
 
@@ -98,6 +109,14 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         row = await self._attempt.get(route, stored, deadline, exclusive=True)
         return default if row is None else self._decode(stored, row.value)
 
+    async def get_many(self, keys: Iterable[K], *, timeout: float | str | None = None) -> dict[K, V]:
+        """Return the values of the keys that exist. A causal transaction reads them in one request, and the others
+        one by one, each within the `timeout`.
+        """
+        missing: Any = object()
+        found = {key: await self.get(key, missing, timeout=timeout) for key in keys}
+        return {key: value for key, value in found.items() if value is not missing}
+
     async def read(self, key: Key, *, timeout: float | str | None = None) -> Record[V]:
         """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
         stored, deadline = self._stored_key(key), self._deadline(timeout)
@@ -159,6 +178,42 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         await tx.counter("visits").add(3)
         """
         return AsyncTransactionCounter(self, key)
+
+    @takes_no_value
+    def set(self, key: Key) -> AsyncSet:
+        """Return a handle of a set in a causal transaction: `await tx.set("{ann}:cart").add("tea")`.
+
+        Its updates are written at the commit, so the versions that they return are empty. Only `value` and removals
+        read the key. Raises InvalidRequest at the other levels.
+        """
+        return AsyncSet(self._crdt_location(key))
+
+    def register(self, key: Key) -> AsyncRegister:
+        """Return a handle of a register in a causal transaction; see `set`."""
+        return AsyncRegister(self._crdt_location(key))
+
+    def multi_register(self, key: Key) -> AsyncMultiRegister:
+        """Return a handle of a multi-value register in a causal transaction; see `set`."""
+        return AsyncMultiRegister(self._crdt_location(key))
+
+    def flag(self, key: Key) -> AsyncFlag:
+        """Return a handle of a flag in a causal transaction; see `set`."""
+        return AsyncFlag(self._crdt_location(key))
+
+    def maximum(self, key: Key) -> AsyncMaximum:
+        """Return a handle of a maximum in a causal transaction; see `set`."""
+        return AsyncMaximum(self._crdt_location(key))
+
+    def minimum(self, key: Key) -> AsyncMinimum:
+        """Return a handle of a minimum in a causal transaction; see `set`."""
+        return AsyncMinimum(self._crdt_location(key))
+
+    def map(self, key: Key) -> AsyncMap:
+        """Return a handle of a map in a causal transaction; see `set`."""
+        return AsyncMap(self._crdt_location(key))
+
+    def _crdt_location(self, key: Key) -> CrdtLocation:
+        raise InvalidRequest("only a causal transaction updates CRDTs other than counters: use members or hash here")
 
     # --- scans --------------------------------------------------------------------------------------------------------
 
@@ -384,6 +439,14 @@ def strategy_after(tries: int, chosen: TransactionStrategy | None) -> Transactio
     return "pessimistic" if chosen is None and tries >= LOCKS_AFTER_CONFLICTS else chosen
 
 
+def duration_of(timeout: float | str | None) -> float:
+    """Return the seconds for which a transaction may stay open. Raises InvalidRequest."""
+    seconds = DURATION_S_MAX if timeout is None else seconds_of(timeout)
+    if seconds > DURATION_S_MAX:
+        raise InvalidRequest(f"a transaction lasts {DURATION_S_MAX:.0f} s at most, not {seconds:g}")
+    return seconds
+
+
 def begin_attempt(
     view: KeyspaceView[Any],
     strategy: TransactionStrategy | None,
@@ -398,10 +461,8 @@ def begin_attempt(
     if strategy is not None and strategy not in _STRATEGIES:
         raise InvalidRequest(f"strategy {strategy!r} does not exist; choose one of: {', '.join(STRATEGIES)}")
     if level not in _LEVELS:
-        raise InvalidRequest(f"level {level!r} does not exist; choose one of: {', '.join(LEVELS)}")
-    seconds = DURATION_S_MAX if timeout is None else seconds_of(timeout)
-    if seconds > DURATION_S_MAX:
-        raise InvalidRequest(f"a transaction lasts {DURATION_S_MAX:.0f} s at most, not {seconds:g}")
+        raise InvalidRequest(f"level {level!r} does not exist; choose one of: {', '.join(LEVELS)}, causal")
+    seconds = duration_of(timeout)
     chosen = None if strategy is None else STRATEGIES[strategy]
     if view._options.snapshot is not None:
         raise InvalidRequest("transactions have no snapshots of the past: use a space without as_of")

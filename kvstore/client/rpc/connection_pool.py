@@ -30,6 +30,7 @@ from kvstore.core.errors import (
     WrongTimeline,
 )
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.placement.commit_order import commit_order
 from kvstore.system.host_names import awaits_name_server
 from kvstore.v1 import admin_pb2, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
@@ -131,7 +132,7 @@ class ConnectionPool:
             return self._find_for_one_node(batch)
         if self._cluster_map.only_node:
             return self._find_chosen(self._cluster_map.only_node)
-        best = self._find_best(batch)
+        best = self._find_first_leader(batch) if batch.prefers_first_leader else self._find_best(batch)
         if best is not None and self._is_lagging(best, batch):
             return self._find_up_to_date(batch, best)
         return best
@@ -139,6 +140,14 @@ class ConnectionPool:
     def _find_chosen(self, node: str) -> NodeConnection | None:
         found = self._first_usable([self._connection_to(node)])
         return None if found is None or (found.state is OPEN and found.node != node) else found
+
+    def _find_first_leader(self, batch: RequestBatch) -> NodeConnection | None:
+        """Continue from the node of the last call or attempt: only the third replica may have the past of a session."""
+        order = commit_order(batch.group, self._cluster_map.replicas_of(batch.group))
+        start = order.index(batch.node) if batch.node in order else 0
+        order = order[start:] + order[:start]
+        found = self._first_usable([self._connection_to(node) for node in order if node not in batch.avoid])
+        return self._find_best(batch) if found is None or found.is_silent or found.failures else found
 
     def _find_best(self, batch: RequestBatch) -> NodeConnection | None:
         if not batch.any_replica:

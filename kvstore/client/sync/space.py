@@ -79,6 +79,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         if_absent: bool = False,
         if_version: Token | None = None,
+        level: TransactionLevel | None = None,
         context: Token | None = None,
         ttl: Ttl | None = None,
         acks: AcksLevel | None = None,
@@ -104,6 +105,9 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         number of replicas that must have the value on disk (`one`, `quorum`, `all`, or a number). With `sloppy`, hints
         for replicas that are down count, too.
 
+        In a multileader keyspace a condition needs `level="causal"`. One leader tests it, so during a fault two writers
+        may both succeed, and their values become siblings.
+
         Raises PreconditionFailed (its `.current` is the existing Record), SiblingsExceeded, KeyTooLarge, ValueTooLarge,
         WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
         with `outcome(error)`.
@@ -114,6 +118,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                 value,
                 if_absent=if_absent,
                 if_version=if_version,
+                level=level,
                 context=context,
                 ttl=ttl,
                 acks=acks,
@@ -130,6 +135,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         if_absent: bool = False,
         if_version: Token | None = None,
+        level: TransactionLevel | None = None,
         context: Token | None = None,
         ttl: Ttl | None = None,
         acks: AcksLevel | None = None,
@@ -148,6 +154,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                 value,
                 if_absent=if_absent,
                 if_version=if_version,
+                level=level,
                 context=context,
                 ttl=ttl,
                 acks=acks,
@@ -162,6 +169,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         key: Key,
         *,
         if_version: Token | None = None,
+        level: TransactionLevel | None = None,
         context: Token | None = None,
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
@@ -179,7 +187,14 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """
         return self._thread.run_direct(
             self._inner.delete(
-                key, if_version=if_version, context=context, acks=acks, write=write, sloppy=sloppy, timeout=timeout
+                key,
+                if_version=if_version,
+                level=level,
+                context=context,
+                acks=acks,
+                write=write,
+                sloppy=sloppy,
+                timeout=timeout,
             )
         )
 
@@ -188,6 +203,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         key: Key,
         *,
         if_version: Token | None = None,
+        level: TransactionLevel | None = None,
         context: Token | None = None,
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
@@ -200,7 +216,14 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """
         return self._thread.run_direct(
             self._inner.erase(
-                key, if_version=if_version, context=context, acks=acks, write=write, sloppy=sloppy, timeout=timeout
+                key,
+                if_version=if_version,
+                level=level,
+                context=context,
+                acks=acks,
+                write=write,
+                sloppy=sloppy,
+                timeout=timeout,
             )
         )
 
@@ -694,6 +717,10 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         `strategy`: `optimistic` detects conflicts at the commit, `pessimistic` locks each key so that others wait. The
         default is a setting of the first keyspace used. `level`: with `snapshot`, keys that were only read may have
         changed before the commit, and a read-only transaction fails only if the history no longer has its snapshot.
+
+        A multileader keyspace needs `level="causal"`, and all keys in one partition or hash tag. The transaction reads
+        one state and commits at one leader, even one that is cut off. Transactions at different leaders may both
+        commit: their values become siblings or merge. There are no scans or locks.
 
         `timeout` limits the time for which the transaction can stay open (default and maximum: 60 s); individual calls
         have the usual timeout. It is also the time for which others wait for its locks if this process is killed. A

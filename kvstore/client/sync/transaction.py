@@ -1,6 +1,6 @@
 """Generated from kvstore/client/aio/transaction.py by tests/conventions/regenerate.py: do not edit."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, overload
@@ -12,9 +12,10 @@ from kvstore.client.aio.transaction import (
 )
 from kvstore.client.codecs import Codec
 from kvstore.client.keys import Key
-from kvstore.client.method_hints import with_method_hints
+from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import Ttl
 from kvstore.client.records import Record
+from kvstore.client.sync.crdt_values import Flag, Map, Maximum, Minimum, MultiRegister, Register, Set
 from kvstore.client.sync.edits import EditableSpace
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.transactions.attempt import Precedence
@@ -25,6 +26,7 @@ from kvstore.core.ids import OperationId
 V = TypeVar("V")
 W = TypeVar("W")
 D = TypeVar("D")
+K = TypeVar("K", str, bytes)
 
 
 @with_method_hints
@@ -68,6 +70,12 @@ class TransactionSpace(EditableSpace[V]):
         """
         return self._thread.run_direct(self._inner.get_for_update(key, default, timeout=timeout))
 
+    def get_many(self, keys: Iterable[K], *, timeout: float | str | None = None) -> dict[K, V]:
+        """Return the values of the keys that exist. A causal transaction reads them in one request, and the others
+        one by one, each within the `timeout`.
+        """
+        return self._thread.run(self._inner.get_many(list(keys), timeout=timeout))
+
     def read(self, key: Key, *, timeout: float | str | None = None) -> Record[V]:
         """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
         return self._thread.run_direct(self._inner.read(key, timeout=timeout))
@@ -86,6 +94,39 @@ class TransactionSpace(EditableSpace[V]):
         tx.counter("visits").add(3)
         """
         return TransactionCounter(self._inner.counter(key), self._thread)
+
+    @takes_no_value
+    def set(self, key: Key) -> Set:
+        """Return a handle of a set in a causal transaction: `tx.set("{ann}:cart").add("tea")`.
+
+        Its updates are written at the commit, so the versions that they return are empty. Only `value` and removals
+        read the key. Raises InvalidRequest at the other levels.
+        """
+        return Set(self._inner.set(key), self._thread)
+
+    def register(self, key: Key) -> Register:
+        """Return a handle of a register in a causal transaction; see `set`."""
+        return Register(self._inner.register(key), self._thread)
+
+    def multi_register(self, key: Key) -> MultiRegister:
+        """Return a handle of a multi-value register in a causal transaction; see `set`."""
+        return MultiRegister(self._inner.multi_register(key), self._thread)
+
+    def flag(self, key: Key) -> Flag:
+        """Return a handle of a flag in a causal transaction; see `set`."""
+        return Flag(self._inner.flag(key), self._thread)
+
+    def maximum(self, key: Key) -> Maximum:
+        """Return a handle of a maximum in a causal transaction; see `set`."""
+        return Maximum(self._inner.maximum(key), self._thread)
+
+    def minimum(self, key: Key) -> Minimum:
+        """Return a handle of a minimum in a causal transaction; see `set`."""
+        return Minimum(self._inner.minimum(key), self._thread)
+
+    def map(self, key: Key) -> Map:
+        """Return a handle of a map in a causal transaction; see `set`."""
+        return Map(self._inner.map(key), self._thread)
 
     @overload
     def scan(

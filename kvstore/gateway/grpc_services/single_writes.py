@@ -9,6 +9,7 @@ from kvstore.core.crdt.updates import Scalar, Update, Verb
 from kvstore.core.errors import InvalidRequest, KvError, OperationReused, RequestTooLarge
 from kvstore.core.ids import ClientId, OperationId
 from kvstore.core.typed_values import escape_marked
+from kvstore.gateway.grpc_services import causal
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.fingerprints import WriteWithId, fingerprint_for
 from kvstore.gateway.grpc_services.records import encode_read_receipt
@@ -29,6 +30,8 @@ class SingleWrites:
         self._writer = writer
 
     async def put(self, call: Call, request: pb.PutRequest) -> pb.WriteReply:
+        if request.isolation:
+            return await causal.write(call, request)
         versions = await call.versions_for(request.keyspace, [request.context])
         terms = versions.write_condition(
             request.key, if_absent=request.if_absent, if_version=_if_version(request), context=request.context
@@ -37,6 +40,8 @@ class SingleWrites:
         return await self._write(call, request, Kind.PUT, escape_marked(request.value), terms)
 
     async def delete(self, call: Call, request: pb.DeleteRequest) -> pb.WriteReply:
+        if request.isolation:
+            return await causal.write(call, request)
         versions = await call.versions_for(request.keyspace, [request.context])
         terms = versions.write_condition(request.key, if_version=_if_version(request), context=request.context)
         if versions.is_causal and not (request.context or request.HasField("if_version")):

@@ -19,6 +19,7 @@ from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, FingerprintedShare, PrepareRequest
 from kvstore.core.typed_values import escape_marked
 from kvstore.core.versions import Version
+from kvstore.gateway.grpc_services import causal
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.fingerprints import fingerprint_for
 from kvstore.gateway.grpc_services.reads import get
@@ -36,6 +37,8 @@ async def transact(writer: Writer, call: Call, request: pb.TransactRequest) -> p
 
     Raises TransactionConflict, TransactionTooLarge, and what writes raise.
     """
+    if request.isolation:
+        return await causal.transact(call, request)
     transaction = _Transaction(writer, call, request)
     for tries in range(1, ATTEMPTS_MAX):
         try:

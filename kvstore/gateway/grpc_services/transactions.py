@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple, cast
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.transactions.attempt import DURATION_S_MAX
 from kvstore.core.errors import (
+    ConflictError,
     InvalidRequest,
     KvError,
     OutcomeUnknown,
@@ -76,7 +77,11 @@ class Transactions:
         found = self._find(call, request.transaction)
         async with found.turn:
             keys = found.keyspace(request.keyspace)
-            value = await (keys.get_for_update(request.key) if request.for_update else keys.get(request.key))
+            try:
+                value = await (keys.get_for_update(request.key) if request.for_update else keys.get(request.key))
+            except ConflictError as error:
+                siblings = [each.value for each in error.facts["record"].siblings]
+                return pb.TransactionGetReply(exists=True, siblings=siblings)
         return pb.TransactionGetReply(exists=value is not None, value=value or b"")
 
     async def scan(self, call: Call, request: pb.TransactionScanRequest) -> pb.TransactionScanReply:

@@ -13,6 +13,7 @@ from kvstore.client import records
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.view import time_limit_of
 from kvstore.core.errors import ConflictError, InvalidRequest, NotFound, PreconditionFailed, WrongMode
+from kvstore.core.mode_names import transaction_advice
 from kvstore.core.versions import CausalVersion, Version
 from kvstore.gateway.http.routing import Call, Content, Route, decode_json
 from kvstore.gateway.http.schema import (
@@ -58,6 +59,7 @@ class GetQuery(ReadOptions):
 
 class DeleteQuery(WriteOptions):
     context: Annotated[Token, Meta(title="Without a leader: the version whose values are replaced")] | None = None
+    level: Annotated[Literal["causal"], Meta(title="Multileader: one leader tests the condition")] | None = None
 
 
 class PutQuery(DeleteQuery):
@@ -110,6 +112,14 @@ class Conditions(NamedTuple):
                 message += ". A weak ETag (W/) never matches: a proxy must not compress responses"
             raise PreconditionFailed(message, current=record)
 
+    def causal_version(self) -> str | None:
+        """Return the context that a write at the level causal expects; None: the key is absent."""
+        if self == ((), (ANY,)):
+            return None
+        if self.none_match or len(self.match) != 1 or not self.match[0].startswith('"'):
+            raise InvalidRequest("level=causal needs If-Match with one Kvstore-Context, or for PUT If-None-Match: *")
+        return self.match[0].strip('"')
+
     def is_excluded(self, record: records.Record[bytes]) -> bool:
         return _is_among(record, self.none_match)
 
@@ -124,17 +134,17 @@ def _is_among(record: records.Record[bytes], tags: tuple[str, ...]) -> bool:
 
 
 def _version_headers(version: Version | None) -> dict[str, str]:
-    """A context is no entity tag: it stays the same when a sibling expires, and no write can depend on it."""
+    """A context is no entity tag: it stays the same when a sibling expires."""
     if isinstance(version, CausalVersion):
         return {"Kvstore-Context": str(version)}
     return {} if version is None else {"ETag": f'"{version}"'}
 
 
-async def _check_mode(space: AsyncSpace[bytes], conditions: Conditions) -> None:
-    if any(conditions) and (info := await space.info()).is_leaderless:
+async def _check_mode(space: AsyncSpace[bytes], conditions: Conditions, query: DeleteQuery) -> None:
+    if any(conditions) and not query.level and (info := await space.info()).is_leaderless:
         raise WrongMode(
             f"keyspace {info.name!r} is {info.mode}: replicas accept writes independently, so "
-            f"{'If-Match' if conditions.match else 'If-None-Match'} is not possible; use a keyspace with a leader"
+            f"{'If-Match' if conditions.match else 'If-None-Match'} is not possible; " + transaction_advice(info.mode)
         )
 
 
@@ -205,16 +215,20 @@ async def put_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: PutQ
     space = space_of(call, keyspace, query)
     stored = bytes_of(key)
     conditions = Conditions.of(call.request)
-    await _check_mode(space, conditions)
+    await _check_mode(space, conditions, query)
     value = await call.request.read_body()
     if call.request.content_type == JSON_FORM:
         value = bytes_of(decode_json(value, NewValue).value)
 
     def put_if(version: Version | str | None) -> Awaitable[Version]:
         absent = version is None
-        return space.put(stored, value, if_absent=absent, if_version=version, context=query.context, ttl=query.ttl)
+        return space.put(
+            stored, value, if_absent=absent, if_version=version, level=query.level, context=query.context, ttl=query.ttl
+        )
 
-    if any(conditions):
+    if query.level:
+        version = await put_if(conditions.causal_version())
+    elif any(conditions):
         version = await _write_if(space, stored, conditions, put_if)
     else:
         version = await space.put(stored, value, context=query.context, ttl=query.ttl)
@@ -230,7 +244,7 @@ async def delete_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: D
     space = space_of(call, keyspace, query)
     stored = bytes_of(key)
     conditions = Conditions.of(call.request)
-    await _check_mode(space, conditions)
+    await _check_mode(space, conditions, query)
 
     async def delete_if(version: Version | str | None) -> bool:
         if version is not None:
@@ -239,6 +253,9 @@ async def delete_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: D
             raise PreconditionFailed(current=record)
         return False
 
+    if query.level:
+        seen = conditions.causal_version()
+        return Deleted(deleted=await space.delete(stored, if_version=seen, level=query.level, context=query.context))
     if any(conditions):
         return Deleted(deleted=await _write_if(space, stored, conditions, delete_if))
     return Deleted(deleted=await space.delete(stored, context=query.context))

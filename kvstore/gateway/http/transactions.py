@@ -3,12 +3,13 @@
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from itertools import groupby
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta
 
 from kvstore.client import records
+from kvstore.client.aio.causal_transaction import CausalSpace
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.aio.view import time_limit_of
 from kvstore.core.errors import InvalidRequest
@@ -84,6 +85,10 @@ class Transaction(Input):
     otherwise: Operations = msgspec.field(default=(), name="else")
 
 
+class TransactionQuery(Timed):
+    level: Literal["serializable", "causal"] = "serializable"
+
+
 class TransactionResult(Output):
     """Whether all conditions held, and a record for each `get` that was executed."""
 
@@ -91,10 +96,14 @@ class TransactionResult(Output):
     records: list[Record]
 
 
-async def run_transaction(call: Call, keyspace: KeyspaceName, query: Timed, body: Transaction) -> TransactionResult:
+async def run_transaction(
+    call: Call, keyspace: KeyspaceName, query: TransactionQuery, body: Transaction
+) -> TransactionResult:
     """Test conditions and execute operations in one serializable step.
 
     The keys may be in any keyspaces with a leader. The node repeats the transaction after conflicts.
+    A multileader keyspace needs `level=causal` and keys of one partition or hash tag. The step is then serializable
+    only at one leader.
     """
     for each in body.conditions:
         if (each.exists, each.version, each.value) == (None, None, None):
@@ -104,11 +113,13 @@ async def run_transaction(call: Call, keyspace: KeyspaceName, query: Timed, body
     space = space_of(call, keyspace, query)
     with time_limit_of(space, None):
         await space.info()  # an empty transaction would not notice an unknown keyspace
-        return await space.run_transaction(_execute, call, body)
+        return await space.run_transaction(_execute, call, body, level=query.level)
 
 
 async def _execute(tx: AsyncTransaction[bytes], call: Call, body: Transaction) -> TransactionResult:
-    succeeded = all([_holds(condition, record) async for condition, record in _read_all(tx, body.conditions)])
+    if isinstance(tx, CausalSpace):
+        await tx.prefetch(bytes_of(each.key) for each in body.conditions if each.keyspace is None)
+    succeeded = all([await _holds(tx, each, record) async for each, record in _read_all(tx, body.conditions)])
     found = []
     size = 0
     for is_read, run in groupby(body.then if succeeded else body.otherwise, lambda each: isinstance(each, Get)):
@@ -135,12 +146,14 @@ async def _read_all(tx: AsyncTransaction[bytes], items: Sequence[K]) -> AsyncIte
             yield item, record
 
 
-def _holds(condition: Condition, record: records.Record[bytes]) -> bool:
-    return (
-        condition.exists in (None, record.exists)
-        and (condition.version is None or condition.version == token_of(record.version))
-        and (condition.value is None or bytes_of(condition.value) == record.value)
-    )
+async def _holds(tx: AsyncTransaction[bytes], condition: Condition, record: records.Record[bytes]) -> bool:
+    if condition.exists not in (None, record.exists):
+        return False
+    if condition.value is not None and {each.value for each in record.siblings} != {bytes_of(condition.value)}:
+        return False
+    if condition.version is not None and isinstance(space := _space_in(tx, condition), CausalSpace):
+        return await space.has_version(record.key, condition.version)
+    return condition.version in (None, token_of(record.version))
 
 
 async def _write(space: AsyncTransactionSpace[bytes], operation: Operation) -> None:

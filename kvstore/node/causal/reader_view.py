@@ -5,6 +5,7 @@ If the keyspace has a *merge function*, the reader gets its result as the only v
 The partition calls this for each answer, and keeps pages and answers within the limits that are defined here.
 """
 
+from kvstore.core.causal_commits import record_digest
 from kvstore.core.causality import most_siblings, visible_at
 from kvstore.core.errors import RequestTooLarge
 from kvstore.core.ids import Millis
@@ -36,6 +37,10 @@ class ReaderView:
         """Return the records of a read by keys; None for a key without one. Raises RequestTooLarge."""
         check_response_size(records)
         return [self._for_reader(record, now) if record else None for record in records]
+
+    def digests(self, records: list[bytes], now: Millis) -> list[bytes]:
+        """Return the digests of what `visible` returns."""
+        return [record_digest(record and self._for_reader(record, now)) for record in records]
 
     def encode_page(self, out: StepOutput, records: list[tuple[bytes, bytes]], now: Millis) -> bytes:
         """Encode the (key, record) pairs of a scan."""

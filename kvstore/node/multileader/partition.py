@@ -29,6 +29,7 @@ from typing import NamedTuple
 
 from msgspec.msgpack import encode
 
+from kvstore.core.causal_commits import CausalCommits
 from kvstore.core.causality import Context, descends, encode_context
 from kvstore.core.change_feed import ACTOR_KEY
 from kvstore.core.commands import PutBatch, WriteBatch
@@ -362,6 +363,7 @@ class MultileaderPartition(CausalPartition):
             request.divisible,
             attempt,
             batch.fingerprint,
+            batch.transactions if isinstance(batch, CausalCommits) else (),
         )
         self._collected_writes.add(event, len(request.commands))
 
@@ -395,7 +397,7 @@ class MultileaderPartition(CausalPartition):
             return
         if isinstance(request, ReadRequest):
             offline_leaders.check_prefix(self.keyspace, request.keys)
-            self.step_replica(out, ReadRequested(handle, request.keys))
+            self.step_replica(out, ReadRequested(handle, request.keys, request.digests))
         else:
             limit, bytes_max = page_limits(request)
             self.step_replica(out, PageRequested(handle, request.start, request.end, limit, bytes_max))
@@ -432,7 +434,10 @@ class MultileaderPartition(CausalPartition):
             return False
         wait_ms: int = self.replica.settings.context_timeout_ms
         if request.after.startswith(BRIEF_WAIT):
-            wait_ms = brief_wait_ms(self._liveness.longest_round_trip_ms(self.voters), deadline - out.now.monotonic)
+            # A transaction waits longer, because another leader would not check it against the others.
+            is_patient = not isinstance(request, PageRequest) and request.to_first_leader and not self.replica.down
+            expected_ms = wait_ms if is_patient else self._liveness.longest_round_trip_ms(self.voters)
+            wait_ms = brief_wait_ms(expected_ms, deadline - out.now.monotonic)
         times_out_at = Millis(out.now.monotonic + wait_ms)
         self.session_waits.add(handle, after, min(deadline, times_out_at), serve)
         self.step_replica(out, CommitsAwaited())
@@ -442,9 +447,12 @@ class MultileaderPartition(CausalPartition):
         match answer:
             case WriteDone(results=results, on_disk=on_disk, siblings=siblings):
                 return Written(encode(results), self._receipt(on_disk, self.view.siblings_after_write(siblings)))
-            case ReadDone(records=records, siblings=siblings):
-                seen = self.view.visible(records, now)
-                return Found(encode(seen), self._receipt(siblings=self.view.siblings_in_read(siblings, seen)))
+            case ReadDone(records=records, siblings=siblings, digests=digests):
+                seen = self.view.visible(records[: len(records) - digests], now)
+                receipt = self._receipt(siblings=self.view.siblings_in_read(siblings, seen))
+                if digests:
+                    seen += self.view.digests(records[-digests:], now)
+                return Found(encode(seen), receipt)
             case PageDone(records=records, upto=upto):
                 return PageFound(self.view.encode_page(out, records, now), bool(upto), self._receipt())
             case Refused(error=error):

@@ -109,6 +109,8 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     """Without a single leader: the time on the node's monotonic clock from which it is refused; 0: never."""
     age_ms: int = 0
     """Milliseconds since the first attempt, if an earlier one may have been executed (`replication/attempts.py`)."""
+    to_first_leader: bool = False
+    """As in `ReadRequest`."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):
@@ -134,6 +136,10 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     """Leader mode: whether keys may belong to other partitions of the same group (`leader/serving/spanning.py`)."""
     divisible: bool = False
     """As in `WriteRequest`."""
+    to_first_leader: bool = False
+    """Multileader: whether it is forwarded to the first leader that is up (`placement/commit_order.py`)."""
+    digests: int = 0
+    """Multileader: the number of keys at the end for which the answer has only digests."""
     covers_keyspace: bool = False
     """Set by the leader when it chooses `as_of`, for the receipt (`spanning.covers_keyspace`)."""
     covers_partition: bool = False

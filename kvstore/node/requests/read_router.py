@@ -68,6 +68,9 @@ class ReadRouter:
         place = self._replicas.place_of(request.group)
         with before_any_change:
             check_read(request, place)
+        seeks_first_leader = type(request) is ReadRequest and request.to_first_leader and not forwarded
+        if seeks_first_leader and self._redirects.forward_to_first_leader(out, handle, request, place):
+            return
         partition = self._replicas.partition(request.group)
         if partition is None:
             self._redirects.to_leader(out, handle, request, self._redirects.find_replica(out, place), forwarded)

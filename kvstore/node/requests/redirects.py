@@ -15,6 +15,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import FeedRequest, OutcomeRequest, Request
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.commit_order import commit_order
 from kvstore.placement.keyspace_table import Place
 
 
@@ -85,6 +86,17 @@ class Redirects:
             )
 
         return min((peer for peer in replicas if self._liveness.is_up(peer)), key=distance, default=None)
+
+    def forward_to_first_leader(self, out: StepOutput, handle: int, request: Request, place: Place) -> bool:
+        """Forward a request of a causal transaction, unless this node is the first leader that works."""
+        for node in commit_order(place.partition.group, place.partition.replicas):
+            if node == self._me:
+                break
+            is_avoided = self._forwards.avoided_ms(node, out.now.monotonic)
+            if self._liveness.is_up(node) and not self._liveness.has_stalled(node) and not is_avoided:
+                self._forwards.forward(out, handle, request, node)
+                return True
+        return False
 
     def forward_if_recovering(self, out: StepOutput, handle: int, request: Request, partition: CausalReplica) -> bool:
         """Forward a request if this node's replica should not serve it, and another one is up."""

@@ -11,6 +11,7 @@ position that the client has seen, and `as_of` the timestamp of a snapshot read.
 
 from collections.abc import Callable
 
+from kvstore.core.causal_commits import CausalCommits, check_causal_keyspace
 from kvstore.core.commands import (
     Command,
     Condition,
@@ -27,6 +28,7 @@ from kvstore.core.crdt.validation import checked_state
 from kvstore.core.errors import Corruption, InvalidRequest, KeyTooLarge, NotReady, WrongMode, WrongPartition, WrongType
 from kvstore.core.format_levels import Feature
 from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.core.mode_names import transaction_advice
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
@@ -37,6 +39,7 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     check_lock_batch,
     check_operation,
+    check_size,
     decode_any,
     decode_lock_request,
 )
@@ -72,6 +75,10 @@ def check_write(request: WriteRequest, place: Place, check_room: CheckRoom) -> A
     if not 1 <= len(batch) <= OPERATIONS_PER_BATCH_MAX:
         raise InvalidRequest(f"a batch has 1 to {OPERATIONS_PER_BATCH_MAX} commands, this has {len(batch)}")
     check_client(batch.client)
+    if isinstance(batch, CausalCommits):
+        settings = place.keyspace.settings
+        check_causal_keyspace(settings.name, settings.mode, settings.conflicts)
+        check_size(len(batch.keys))
     if isinstance(batch, FingerprintedBatch) and (len(batch) > 1 or request.spans):
         raise InvalidRequest("a batch with a fingerprint has one command, for one partition")
     if not 0 <= request.acks <= Acks.ALL:
@@ -90,8 +97,8 @@ def check_transaction(batch: AnyBatch, place: Place, size_bytes: int, check_room
     keyspace = place.keyspace.settings
     if keyspace.mode != "leader":
         raise WrongMode(
-            f"{keyspace.name} is in {keyspace.mode} mode, where writes have no single order: transactions need a "
-            "keyspace in leader mode; here, a batch with atomic=True writes keys of one partition together"
+            f"{keyspace.name} is in {keyspace.mode} mode, where writes have no single order: "
+            + transaction_advice(keyspace.mode)
         )
     if isinstance(batch, CommitBatch):
         batch.check(keyspace.value_bytes_max)
@@ -126,6 +133,8 @@ def check_read(request: ReadRequest | PageRequest | HistoryRequest | OutcomeRequ
         check_history_read(request, place)
     elif request.as_of:
         raise InvalidRequest("`as_of` requires the read level SNAPSHOT: other reads return the present state")
+    if isinstance(request, ReadRequest) and request.digests > len(request.keys):
+        raise InvalidRequest(f"{request.digests} digests of {len(request.keys)} keys")
     if isinstance(request, ReadRequest) and request.lock:
         _check_locking_read(request)
     if isinstance(request, PageRequest):
@@ -205,8 +214,8 @@ def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
             raise edits_unavailable(settings.mode)
         if command.condition != Condition.NONE:
             raise WrongMode(
-                f"a {settings.mode} keyspace has no conditional puts: replicas accept writes independently. "
-                "Use a keyspace with a leader"
+                f"replicas of a {settings.mode} keyspace accept writes independently, so this write cannot have a "
+                f"condition: {transaction_advice(settings.mode)}"
             )
         if command.kind == Kind.PUT and types and not _is_crdt_state(command, types):
             raise WrongType(

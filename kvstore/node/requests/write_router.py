@@ -72,6 +72,9 @@ class WriteRouter:
     def write(self, out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
         """Route a write. If that raises KvError, nothing was done."""
         place = self._replicas.place_of(request.group)
+        seeks_first_leader = request.to_first_leader and not forwarded
+        if seeks_first_leader and self._redirects.forward_to_first_leader(out, handle, request, place):
+            return
         partition = self._replicas.partition(request.group)
         if partition is None or (isinstance(partition, LeaderPartition) and not partition.carrier.raft.is_leader):
             leader = partition.raft.leader if partition is not None else None

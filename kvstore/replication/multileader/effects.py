@@ -4,8 +4,10 @@ State is on disk before a message that depends on it leaves: messages in `send` 
 `send_after_fsync` leave when everything that was appended so far is on disk.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
+from kvstore.core.causal_commits import CausalCommit
 from kvstore.core.commands import Command, PutBatch, StampRun
 from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.errors import KvError
@@ -33,6 +35,8 @@ class WriteRequested(NamedTuple):
     divisible: bool = False
     attempt: Attempt = Attempt()
     fingerprint: int = 0
+    transactions: Sequence[CausalCommit] = ()
+    """If there are any, they divide the commands, and each is atomic by itself."""
 
     @property
     def rows(self) -> list[Command]:
@@ -51,6 +55,8 @@ class ReadRequested(NamedTuple):
 
     handle: int
     keys: list[bytes]
+    digests: int = 0
+    """The number of keys at the end of which the client wants only digests."""
 
 
 class PageRequested(NamedTuple):
@@ -94,6 +100,7 @@ class ReadDone(NamedTuple):
     records: list[bytes]
     siblings: int
     """The largest number of siblings that one of the keys has."""
+    digests: int = 0
 
 
 class PageDone(NamedTuple):

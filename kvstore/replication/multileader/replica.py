@@ -499,11 +499,11 @@ class MultileaderReplica:
             self._check_readable()
             records = []
             for key in request.keys:
-                records.append(self._record(key))
+                records.append(self.record_for_client(key))
         except KvError as error:
             out.replies.append((request.handle, Refused(error)))
             return
-        self.reads.answer(request.handle, ReadDone(records, most_siblings(records)), request.keys, out)
+        self.reads.answer(request.handle, ReadDone(records, most_siblings(records), request.digests), request.keys, out)
 
     def _on_page_requested(self, request: PageRequested, out: Effects) -> None:
         try:
@@ -516,7 +516,7 @@ class MultileaderReplica:
             return
         self.reads.answer_after(self.log.last, request.handle, PageDone(records, upto), out)
 
-    def _record(self, key: bytes) -> bytes:
+    def record_for_client(self, key: bytes) -> bytes:
         """Return the record of a key for a client. Start its repair and raise Corruption if the row is damaged."""
         self.row_repair.check(self, key)
         try:

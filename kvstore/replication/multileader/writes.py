@@ -38,6 +38,7 @@ from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, SIBLINGS, ProposedWrite, encode_record
 from kvstore.replication.multileader.effects import Effects, Refused, WriteDone, WriteRequested
 from kvstore.replication.multileader.settings import MultileaderSettings
+from kvstore.replication.multileader.transactions import commit_each
 from kvstore.replication.write_rules import (
     Decision,
     Proposal,
@@ -208,14 +209,12 @@ class OpenWrites:
         contexts: list[Context],
         out: Effects,
     ) -> None:
-        known = [replica.table.known(command.key) for command in request.rows]
-        proposals = list(map(Proposal, request.rows, contexts, known))
-        stamp_min = replica.tombstone_collector.stamp_min
-        with before_any_change:
-            decisions = decide_batch(replica, now, request, proposals, partial(_resolve, replica), stamp_min)
         counter = replica.counter
-        for command, decision in zip(request.rows, decisions, strict=True):
-            _apply(replica, command.key, decision)
+        if request.transactions:
+            decisions = commit_each(replica, now, request, contexts, partial(_write, replica, now, request))
+        else:
+            known = [replica.table.known(command.key) for command in request.rows]
+            decisions = _write(replica, now, request, list(map(Proposal, request.rows, contexts, known)))
         results = [decision.result for decision in decisions]
         siblings = max(decision.after.sibling_count for decision in decisions)
         if not any(decision.is_accepted for decision in decisions):
@@ -324,6 +323,18 @@ def _check_rows(replica: "MultileaderReplica", request: WriteRequested, contexts
         raise errors[0]
     for key in sorted(lost_keys):
         repair.restore(replica, key, b"", {})
+
+
+def _write(
+    replica: "MultileaderReplica", now: Instant, request: WriteRequested, proposals: list[Proposal]
+) -> list[Decision]:
+    """Decide commands, and apply those that are accepted."""
+    stamp_min = replica.tombstone_collector.stamp_min
+    with before_any_change:
+        decisions = decide_batch(replica, now, request, proposals, partial(_resolve, replica), stamp_min)
+    for proposal, decision in zip(proposals, decisions, strict=True):
+        _apply(replica, proposal.command.key, decision)
+    return decisions
 
 
 def _resolve(replica: "MultileaderReplica", proposal: Proposal, sibling: Sibling, wall: Millis) -> Resolution | Refusal:

@@ -11,6 +11,7 @@ whole: nothing is silently left out.
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
+from kvstore.core.causal_commits import CausalCommits
 from kvstore.core.commands import Command, CommandBatch, FingerprintedBatch, Kind, PutBatch
 from kvstore.core.errors import InvalidRequest, PermissionDenied
 from kvstore.core.ids import GroupId
@@ -152,6 +153,10 @@ class DataRules:
         self._keys(WRITE, keyspace, [command.key for command in batch.commands])
         self._keys(READ, keyspace, [command.key for command in batch.commands if _reads(command)])
 
+    def causal_commits(self, keyspace: str, batch: CausalCommits) -> None:
+        self.commands(keyspace, batch)
+        self._keys(READ, keyspace, batch.checked_keys)
+
     def share(self, keyspace: str, share: PrepareRequest) -> None:
         self.commands(keyspace, share)
         # With a snapshot, the result shows whether a written key has changed since then.
@@ -186,6 +191,7 @@ BATCH_RULES: Final[dict[type, Rule]] = {
     PutBatch: DataRules.puts,
     CommandBatch: DataRules.commands,
     FingerprintedBatch: DataRules.commands,
+    CausalCommits: DataRules.causal_commits,
     PrepareRequest: DataRules.share,
     FingerprintedShare: DataRules.share,
     CommitRequest: DataRules.commit,

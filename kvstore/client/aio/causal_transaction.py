@@ -1,0 +1,186 @@
+"""Transactions and conditional writes at the level `causal`. They have the methods of `AsyncTransaction`."""
+
+from asyncio import sleep
+from collections.abc import Iterable
+from dataclasses import replace
+from itertools import count
+from typing import Any, NoReturn, TypeVar
+
+from kvstore.client import codecs
+from kvstore.client.aio.crdt_values import CrdtLocation, Timeout, has_effect
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, duration_of, retry_delay_s
+from kvstore.client.aio.view import KeyspaceView
+from kvstore.client.codecs import Codec
+from kvstore.client.crdt_rows import state_of
+from kvstore.client.keys import Key, Token, context_of, encode_key_part, is_newer_than
+from kvstore.client.options import Options, TransactionStrategy
+from kvstore.client.records import Record, Written
+from kvstore.client.rpc.routing import Route
+from kvstore.client.transactions.attempt import DURATION_S_MAX, FIRST_ATTEMPT, Precedence
+from kvstore.client.transactions.causal import CausalAttempt, Row
+from kvstore.core.causal_commits import CAUSAL
+from kvstore.core.causality import Versions, decode_context
+from kvstore.core.commands import Command, Kind, edits_unavailable
+from kvstore.core.crdt.state import State
+from kvstore.core.crdt.updates import Update, Verb, encode
+from kvstore.core.errors import InvalidRequest, KeyTooLarge, PreconditionFailed, TransactionConflict, WrongMode
+from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.versions import NOTHING_SEEN, CausalVersion
+from kvstore.placement.hashing import key_hash
+
+V = TypeVar("V")
+K = TypeVar("K", str, bytes)
+
+
+class CausalSpace(AsyncTransactionSpace[V]):
+    """Keys in a causal transaction. They may have siblings, which reads treat as they do outside of it."""
+
+    _attempt: CausalAttempt
+
+    async def _rows(self, stored: list[bytes], timeout: Timeout) -> tuple[Route, list[Row]]:
+        deadline = self._deadline(timeout)
+        route = self._known_route() or await self._route(deadline)
+        return route, await self._attempt.rows(route, stored, deadline)
+
+    async def get(self, key: Key, default: Any = None, *, timeout: Timeout = None) -> Any:
+        stored = self._stored_key(key)
+        route, (row,) = await self._rows([stored], timeout)
+        values = self._resolved_values(route, stored, row, self._options)
+        return values[0] if values else default
+
+    async def get_for_update(self, key: Key, default: Any = None, *, timeout: Timeout = None) -> Any:
+        return await self.get(key, default, timeout=timeout)
+
+    async def get_many(self, keys: Iterable[K], *, timeout: Timeout = None) -> dict[K, V]:
+        stored = {key: self._stored_key(key) for key in keys}
+        route, rows = await self._rows(list(stored.values()), timeout)
+        return {
+            key: value
+            for key, row in zip(stored, rows, strict=True)
+            for value in self._resolved_values(route, stored[key], row, self._options)
+        }
+
+    async def read(self, key: Key, *, timeout: Timeout = None) -> Record[V]:
+        stored = self._stored_key(key)
+        route, (row,) = await self._rows([stored], timeout)
+        record = self._record(route, stored, row)
+        return record if isinstance(row, Versions) else replace(record, version=None)
+
+    async def prefetch(self, keys: Iterable[Key]) -> None:
+        """Read keys in one request. Later reads of them need none."""
+        await self._rows([self._stored_key(key) for key in keys], None)
+
+    async def has_version(self, key: Key, token: Token | None) -> bool:
+        """Read a key, and return whether it has the values of this version and no others; None: it has no value."""
+        stored = self._stored_key(key)
+        route, (row,) = await self._rows([stored], None)
+        assert isinstance(row, Versions), "conditions come before writes"
+        if token is None:
+            return row.is_deleted
+        if route.info.merges:
+            raise WrongMode("the version of a CRDT does not show removals: compare its value in a causal transaction")
+        if is_newer_than(route, token):
+            await self._fetch_latest_ring(self._deadline(None))
+        context = context_of(route, stored, token)
+        if not context or (isinstance(token, Record) and not token.exists):
+            return row.is_deleted
+        return not row.is_deleted and decode_context(context) == row.context
+
+    async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> NoReturn:
+        raise edits_unavailable("multileader")
+
+    def documents(self, *arguments: Any, **options: Any) -> NoReturn:
+        raise WrongMode("documents need a keyspace with a leader: two leaders could accept the same unique value")
+
+    def _crdt_location(self, key: Key) -> CrdtLocation:
+        try:
+            self._stored_key(key)
+        except KeyTooLarge as error:
+            self._on_limit(error)
+            raise
+        return _BufferedLocation(self, key)
+
+    def space(self, prefix: str | bytes = "", *, codec: Codec[Any] | None = None) -> "CausalSpace[Any]":
+        below = self._prefix + encode_key_part(prefix)
+        return CausalSpace(self, self._keyspace, below, codec or self._codec, self._attempt)
+
+    def keyspace(self, name: str) -> "CausalSpace[bytes]":
+        return CausalSpace(self, name, b"", codecs.raw, self._attempt)
+
+
+class CausalTransaction(CausalSpace[V], AsyncTransaction[V]):
+    """What `transaction(level="causal")` returns."""
+
+
+class _BufferedLocation(CrdtLocation):
+    """A CRDT whose updates wait for the commit."""
+
+    view: CausalSpace[Any]
+
+    async def _state(self, timeout: Timeout) -> State:
+        stored = self.view._stored_key(self.key)
+        _, (row,) = await self.view._rows([stored], timeout)
+        return state_of(stored, row)
+
+    async def _send(self, update: Update, timeout: Timeout, *, full: bool) -> CausalVersion | None:
+        if full:
+            raise InvalidRequest("an update in a transaction has no receipt: use add")
+        stored = self.view._stored_key(self.key)
+        if update.verb == Verb.REMOVE and not has_effect(stored, await self._state(timeout), update):
+            return None
+        deadline = self.view._deadline(timeout)
+        route = await self.view._route(deadline)
+        await self.view._attempt.write(route, Command(0, Kind.UPDATE, stored, encode(update)), deadline)
+        return _version(route, stored, 0, NOTHING_SEEN)
+
+
+def begin_causal(
+    view: KeyspaceView[V], strategy: TransactionStrategy | None, timeout: Timeout, earlier: Precedence
+) -> CausalTransaction[V]:
+    """Check the arguments of `AsyncSpace.transaction` and begin an attempt. Raises InvalidRequest."""
+    is_retry = earlier is not FIRST_ATTEMPT  # for which `run_transaction` proposes locks
+    if strategy not in (None, "optimistic") and not is_retry:
+        raise InvalidRequest(f"a causal transaction takes no locks, so its strategy is optimistic, not {strategy!r}")
+    attempt = CausalAttempt(view._runtime, view._options, duration_of(timeout), earlier)
+    return CausalTransaction(view, view._keyspace, view._prefix, view._codec, attempt)
+
+
+def check_condition(level: str, if_absent: bool, if_version: Token | None, context: Token | None) -> None:
+    """Check the arguments of a write with a `level`. Raises InvalidRequest."""
+    if level != CAUSAL:
+        raise InvalidRequest(f"a write has the level {CAUSAL!r} or none, not {level!r}")
+    if if_absent == (if_version is not None) or context is not None:
+        raise InvalidRequest("a write with a level needs either if_absent or if_version, and takes no context")
+
+
+async def write_if(
+    view: KeyspaceView[Any], options: Options, command: Command, version: Token | None, deadline: float
+) -> Written:
+    """Execute a put or delete if its key has this version at the committing leader; None: if it has no value."""
+    runtime = view._runtime
+    key = command.key[len(view._prefix) :]
+    for tries in count():
+        route = await view._route(deadline)
+        attempt = CausalAttempt(runtime, options, DURATION_S_MAX, FIRST_ATTEMPT)
+        (row,) = await attempt.rows(route, [command.key], deadline)
+        if not await CausalSpace(view, view._keyspace, view._prefix, view._codec, attempt).has_version(key, version):
+            current = view._record(route, command.key, row)
+            found = f"its version is {current.version}" if current.exists else "it does not exist"
+            raise PreconditionFailed(f"{key!r} does not meet the condition: {found}", key=command.key, current=current)
+        await attempt.write(route, command, deadline)
+        try:
+            await attempt.commit(deadline)
+            break
+        except TransactionConflict:
+            delay_s = retry_delay_s(tries, runtime.rng)
+            if runtime.clock() + delay_s >= deadline:
+                raise
+        await sleep(delay_s)
+    assert attempt.operation is not None and attempt.receipt is not None and isinstance(row, Versions), "it has written"
+    (result,) = attempt.results
+    written = _version(route.latest, command.key, result.stamp, result.context)
+    return Written(key, written if command.is_put or not row.is_deleted else None, attempt.operation, attempt.receipt)
+
+
+def _version(route: Route, key: bytes, stamp: int, context: bytes) -> CausalVersion:
+    return CausalVersion(route.timeline, route.group_of(key), Stamp(stamp), key_hash(key), context, route.actor_names)

@@ -1,0 +1,72 @@
+"""Executes the commits of causal transactions at one leader.
+
+A transaction is an atomic batch with checks. Its checks and writes happen in one step, so the transactions of one
+leader are serializable. The writes of a step are replicated as one commit, so all leaders show them together.
+"""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from kvstore.core.causal_commits import CausalCommit, record_digest
+from kvstore.core.causality import EMPTY_VERSIONS, Context, visible_at
+from kvstore.core.commands import Command, Status
+from kvstore.core.errors import KvError
+from kvstore.core.ids import Instant
+from kvstore.core.request_failures import before_any_change
+from kvstore.replication.multileader.effects import WriteRequested
+from kvstore.replication.write_rules import Decision, Proposal
+
+if TYPE_CHECKING:
+    from kvstore.replication.multileader.replica import MultileaderReplica
+
+
+def commit_each(
+    replica: "MultileaderReplica",
+    now: Instant,
+    request: WriteRequested,
+    contexts: list[Context],
+    write: Callable[[list[Proposal]], list[Decision]],
+) -> list[Decision]:
+    """Execute the transactions of a request in order, and return the decision of each command.
+
+    `write` decides and applies an atomic batch. Raises KvError only if nothing was written.
+    """
+    decisions: list[Decision] = []
+    for transaction in request.transactions:
+        own = slice(len(decisions), len(decisions) + transaction.writes)
+        commands = request.rows[own]
+        try:
+            with before_any_change:
+                is_repeated = replica.table.outcome(request.client, commands[0].sequence) is not None
+                changed = None if is_repeated else _first_changed(replica, now, transaction)
+                proposals = [_proposal(replica, *each) for each in zip(commands, contexts[own], strict=True)]
+            decisions += write(proposals) if changed is None else _refused(transaction, Status.CONFLICT, changed)
+        except KvError:
+            if not any(each.is_accepted for each in decisions):
+                raise
+            decisions += _refused(transaction, Status.ABORTED)
+    return decisions
+
+
+def _first_changed(replica: "MultileaderReplica", now: Instant, transaction: CausalCommit) -> int | None:
+    """Return the position of the first check whose key now looks different to a reader. Raises Corruption."""
+    wall = replica.clock.expiry_time(now.wall)
+    merger = replica.settings.merger
+    for position, (key, digest) in enumerate(transaction.checks):
+        record = replica.record_for_client(key)
+        if record:
+            record = visible_at(record, wall)
+            record = record if merger is None else merger.merge_for_reader(record, wall)
+        if record_digest(record) != digest:
+            return position
+    return None
+
+
+def _proposal(replica: "MultileaderReplica", command: Command, context: Context) -> Proposal:
+    """Let a write replace all values of this leader. If the transaction has read the key, it has seen exactly those."""
+    known = replica.table.known(command.key)
+    return Proposal(command, context or known.context, known)
+
+
+def _refused(transaction: CausalCommit, status: Status, detail: int = 0) -> list[Decision]:
+    return [Decision((int(status), detail, 0, b""), EMPTY_VERSIONS)] * transaction.writes
