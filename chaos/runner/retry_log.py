@@ -13,8 +13,8 @@ from typing import Final
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.transport import HasDirectChannel, Listener, Transport, decode_error
-from kvstore.core.commands import decode_batch
 from kvstore.core.errors import KvError
+from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_any
 from kvstore.v1 import kv_pb2 as pb
 
 PATIENCE_SHARE: Final = 0.45
@@ -47,7 +47,8 @@ class RetryLog:
 
     def add(self, commands: bytes, attempt: Attempt) -> None:
         """Record that the client sends these writes."""
-        for command in decode_batch(commands).commands:
+        batch = decode_any(commands)
+        for command in batch.commands if isinstance(batch, PLAIN_BATCHES) else ():
             earlier = self._attempts.setdefault(command.sequence, [])
             if any(each.in_doubt_from <= attempt.sent_at for each in earlier):
                 self._retried[command.key] = max(earlier[0].sent_at, self._retried.get(command.key, -inf))

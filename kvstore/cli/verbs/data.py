@@ -111,6 +111,9 @@ AGE_UNKNOWN = (1 << 32) - 1
 
 KEY, VALUE = Column("key", Shape.KEY), Column("value", Shape.VALUE)
 VERSION, WRITTEN = Column("version"), Column("written", Shape.TIME)
+LEVEL = Option(
+    "level", kind=ArgumentType.CHOICE, choices=("causal",), help="multileader: one leader tests the condition"
+)
 PREFIX = Argument("prefix", ArgumentType.KEY, required=False, help="only keys with this prefix")
 
 
@@ -292,7 +295,13 @@ def put(context: Context, parsed: Parsed) -> CliResult:
     if seen is None and not (if_absent or if_version):
         seen = context.displayed_version(key)
     written = context.db.write(
-        key, value, if_absent=if_absent, if_version=if_version, context=seen, ttl=parsed.seconds("ttl")
+        key,
+        value,
+        if_absent=if_absent,
+        if_version=if_version,
+        level=parsed.text("level"),
+        context=seen,
+        ttl=parsed.seconds("ttl"),
     )
     return write_result(context, key, written)
 
@@ -328,10 +337,12 @@ def delete(context: Context, parsed: Parsed) -> CliResult:
         raise CommandRefused("del takes keys, or --prefix and no keys", "del KEY...  or  del --prefix P")
     if (version is not None or seen is not None) and (prefix or len(keys) > 1):
         raise CommandRefused("--if-version and --context apply to a single key", "delete the keys one by one")
+    if "level" in parsed and version is None:
+        raise CommandRefused("--level applies to a condition", "add --if-version")
     if prefix:
         return _delete_prefix(context, context.key(prefix[0]))
     if len(keys) == 1:
-        return _delete_one(context, keys[0], version, seen)
+        return _delete_one(context, keys[0], version, seen, parsed.text("level"))
     existing = _erase_all(context, keys)
     absent = f", {len(keys) - existing} did not exist" if existing < len(keys) else ""
     return DoneResult(
@@ -341,8 +352,8 @@ def delete(context: Context, parsed: Parsed) -> CliResult:
     )
 
 
-def _delete_one(context: Context, key: bytes, version: str | None, seen: str | None) -> CliResult:
-    written = context.db.erase(key, if_version=version, context=seen)
+def _delete_one(context: Context, key: bytes, version: str | None, seen: str | None, level: str | None) -> CliResult:
+    written = context.db.erase(key, if_version=version, level=level, context=seen)
     if not written.found:
         if hint := pattern_hint("del --prefix", key):
             context.note(hint)
@@ -433,6 +444,7 @@ COMMANDS = (
                 group="condition",
                 help="leaderless, multileader: replace the values covered by this version",
             ),
+            LEVEL,
             Option("ttl", kind=ArgumentType.DURATION, help="delete the key after this time, such as 60s or 7d"),
         ),
         examples=(
@@ -450,7 +462,7 @@ COMMANDS = (
             "many replicas must have the write on disk; with --sloppy yes, hints stored for replicas that are down\n"
             "count as well."
         ),
-        advice={"WrongMode": "get KEY --meta shows the version; put KEY VALUE --context VERSION replaces its value"},
+        advice={"WrongMode": "explain shows what the keyspace offers; in multileader mode a condition needs --level"},
     ),
     CliCommand(
         ("del",),
@@ -469,6 +481,7 @@ COMMANDS = (
                 group="which",
                 help="leaderless, multileader: only the values covered by this version",
             ),
+            LEVEL,
             Option(
                 "prefix",
                 kind=ArgumentType.KEY,

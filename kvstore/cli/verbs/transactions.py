@@ -16,13 +16,15 @@ from kvstore.cli.verbs import edits
 from kvstore.cli.verbs.crdt import number_in, value_report
 from kvstore.cli.verbs.data import KEY, VALUE, scan_of
 from kvstore.core.errors import NotFound, WrongMode
+from kvstore.core.mode_names import transaction_advice
 
 if TYPE_CHECKING:
     from kvstore.cli.shell.interpreter import Shell
     from kvstore.client.sync.transaction import Transaction, TransactionSpace
 
 STRATEGIES = ("optimistic", "pessimistic")
-LEVELS = ("serializable", "snapshot")
+LEVELS = ("serializable", "snapshot", "causal")
+MODE_ADVICE = "explain shows what the keyspace offers; in multileader mode use begin causal or txn causal"
 CONTINUE_CODES = (0, NotFound.exit_code)
 """Exit codes after which a transaction of a script continues."""
 
@@ -46,13 +48,23 @@ def begin(context: Context, parsed: Parsed) -> CliResult:
     shell = _shell(context)
     if shell.transaction is not None:
         raise CommandRefused("a transaction is already open", "end it with commit or rollback")
-    if (info := context.db.info()).is_leaderless:
-        raise WrongMode(
-            f"keyspace {info.name} is {info.mode}: its writes have no single order, which transactions need"
-        )
+    _check_mode(context, parsed)
     shell.transaction = _begin_transaction(context, parsed)
     shell.transaction_acks = context.settings.acks
     return CliResult()
+
+
+def _check_mode(context: Context, parsed: Parsed) -> None:
+    """Raise WrongMode now if the first command of the transaction would."""
+    from kvstore.core.causal_commits import CAUSAL, check_causal_keyspace
+
+    info = context.db.info()
+    if CAUSAL in map(str.lower, parsed.words("how")):
+        check_causal_keyspace(info.name, info.mode, info.conflicts)
+    elif info.is_leaderless:
+        raise WrongMode(
+            f"keyspace {info.name} is {info.mode}: its writes have no single order; {transaction_advice(info.mode)}"
+        )
 
 
 def commit(context: Context, parsed: Parsed) -> CliResult:
@@ -125,7 +137,7 @@ def as_transaction_verb(command: CliCommand, *, is_whole: bool) -> CliCommand:
         raise CommandRefused(
             f"{command.name} cannot be part of a transaction; only {', '.join(TRANSACTION_VERBS)} can", end
         )
-    advice = {**command.advice, "WrongMode": "use a keyspace with a leader"}
+    advice = {**command.advice, "WrongMode": MODE_ADVICE}
     return replace(command, run=run, writes=False, advice=advice)  # nothing is written before the commit
 
 
@@ -170,14 +182,14 @@ def _get(context: Context, parsed: Parsed) -> CliResult:
 
 
 def _put(context: Context, parsed: Parsed) -> CliResult:
-    _refuse(parsed, "if_absent", "if_version", "context")
+    _refuse(parsed, "if_absent", "if_version", "context", "level")
     key, value = context.key(parsed.word("key")), context.value(parsed.word("value"))
     _space(context).put(key, value, ttl=parsed.seconds("ttl"))
     return _queued(context)
 
 
 def _delete(context: Context, parsed: Parsed) -> CliResult:
-    _refuse(parsed, "if_version", "context")
+    _refuse(parsed, "if_version", "context", "level")
     keys, prefix, tx = [context.key(word) for word in parsed.words("keys")], parsed.words("prefix"), _space(context)
     if bool(keys) == bool(prefix):
         raise CommandRefused("del takes keys, or --prefix and no keys", "del KEY...  or  del --prefix P")
@@ -221,6 +233,8 @@ _ABOUT = (
     "With snapshot, changes to keys that were only read are allowed.\n"
     "With pessimistic, each key is locked when it is used, and other transactions wait.\n"
     "A transaction may use several keyspaces with a leader (-k, use).\n"
+    "A multileader keyspace needs causal, and keys of one partition or hash tag. One leader checks the commit,\n"
+    "even if it is cut off. Transactions at two leaders may both commit, and leave siblings.\n"
     "Limits: 10,000 operations, 16 MiB, 60 seconds."
 )
 
@@ -234,7 +248,7 @@ COMMANDS = (
         arguments=(_HOW,),
         examples=(Example("begin"), Example("begin snapshot pessimistic")),
         about=_ABOUT,
-        advice={"WrongMode": "keyspace list shows those in mode leader; use NAME selects one"},
+        advice={"WrongMode": MODE_ADVICE},
     ),
     CliCommand(
         ("commit",), "commit the transaction: write all its changes, or none", commit, section="data",

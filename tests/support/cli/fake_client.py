@@ -123,6 +123,7 @@ class FakeClient:
         *,
         if_absent: bool = False,
         if_version: str | None = None,
+        level: None = None,
         context: str | None = None,
         ttl: float | None = None,
     ) -> Written:
@@ -135,7 +136,9 @@ class FakeClient:
         self.store.expiries[key] = None if ttl is None else datetime.now(UTC) + timedelta(seconds=ttl)
         return Written(key, self.rows[key][1], OperationId(ClientId(0xC), self.store.writes), WROTE)
 
-    def erase(self, key: bytes, *, if_version: str | None = None, context: str | None = None) -> Written:
+    def erase(
+        self, key: bytes, *, if_version: str | None = None, level: None = None, context: str | None = None
+    ) -> Written:
         assert context is None, "there is a leader"
         current = self.read(key)
         if if_version is not None and str(current.version) != if_version:
