@@ -155,10 +155,30 @@ def _cause(period: FaultFreePeriod) -> str:
     return f" ({duration(since)} after the last fault, so it was not the cause: the machine may have been busy)"
 
 
-def first_finding(result: CheckResult) -> str:
+def first_finding(result: CheckResult, history: Iterable[Operation] = ()) -> str:
     """Return the first finding of a checker, in one line."""
     findings = result.verdict.findings
-    return shorten(findings[0].replace("\n", " "), LINE_WIDTH) if findings else ""
+    return shorten(as_sentence(findings[0], history).replace("\n", " "), LINE_WIDTH) if findings else ""
+
+
+def as_sentence(finding: str, history: Iterable[Operation]) -> str:
+    """Return a finding with the reads and writes of siblings in words. Other findings stay as they are."""
+    text = finding
+    for operation in history:
+        if (phrase := _phrase(operation)) is not None:
+            text = text.replace(str(operation), phrase)
+    return finding if text == finding else f"{text[0].upper()}{text[1:]}."
+
+
+def _phrase(operation: Operation) -> str | None:
+    """Describe an operation of `chaos.models.causal_register`."""
+    who = f"by {operation.process} at {operation.invoked_at:.3f} s"
+    match operation.kind, operation.input, operation.output:
+        case "write" | "delete", (str(name), tuple(), *_), _:
+            return f"the {operation.kind} of {name!r} {who}"
+        case "read", int(), tuple(versions) if all(isinstance(each, tuple) and each for each in versions):
+            return f"the read {who} (it found {' and '.join(repr(each[0]) for each in versions) or 'nothing'})"
+    return None
 
 
 def violation_title(condition: str) -> str:

@@ -45,7 +45,7 @@ def print_report(recording: Recording, console: "Console") -> None:
     _print(console, _counts(figures))
     _print_timeline(console, recording, figures)
     for result in recording.check_results:
-        _print(console, _format_check(result), STYLES[result.verdict.answer])
+        _print(console, _format_check(result, recording), STYLES[result.verdict.answer])
     _print(console, excused_line(recording.excused))
     for violation in violations_of(recording):
         _print(console)
@@ -113,9 +113,10 @@ def _is_active(band: FaultInterval, since: float, until: float) -> bool:
     return band.began < until and (band.ended is None or band.ended >= since)
 
 
-def _format_check(result: CheckResult) -> str:
+def _format_check(result: CheckResult, recording: Recording) -> str:
     answer = result.verdict.answer
-    because = f": {first_finding(result)}" if first_finding(result) else ""
+    finding = first_finding(result, recording.history)
+    because = f": {finding}" if finding else ""
     return f"{SIGNS[answer]} {result.check}: {answer.value}{because}"
 
 

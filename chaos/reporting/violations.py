@@ -14,7 +14,7 @@ from chaos.checkers.verdict import Answer, Counterexample
 from chaos.history import Operation, Outcome
 from chaos.models.register import is_write, written_value
 from chaos.recording import CheckResult, Recording
-from chaos.reporting.formatting import counted, format_request, format_result, format_value
+from chaos.reporting.formatting import as_sentence, counted, format_request, format_result, format_value
 
 OPERATIONS_MAX = 18
 """Maximum number of operations in the chart and its table."""
@@ -159,7 +159,8 @@ def _from_findings(result: CheckResult, history: Sequence[Operation]) -> Violati
     middle = max((operation.invoked_at for operation in named), default=of_key[-1].invoked_at)
     near = sorted(of_key, key=lambda operation: abs(operation.invoked_at - middle))
     known = [*named[-OPERATIONS_MAX:], *(operation for operation in near if operation not in named)]
-    violation = _build(result.check, findings[:1], known[:OPERATIONS_MAX], of_key, blamed=frozenset(named))
+    first = tuple(as_sentence(finding, of_key) for finding in findings[:1])
+    violation = _build(result.check, first, known[:OPERATIONS_MAX], of_key, blamed=frozenset(named))
     # the chart shows which name stands for which operation
     sentences = tuple(step for step in steps if not _NAMED.match(step))
     return replace(violation, steps=sentences, names={one: names[_head(one)] for one in named if names[_head(one)]})
