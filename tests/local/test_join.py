@@ -204,4 +204,7 @@ async def test_sync_reports_writes_that_the_cluster_has_lost_and_cannot_get_back
         await db.put("ada:1", b"later", context=await db.read("ada:1"))
         with pytest.raises(DivergedLeader, match=r"1 write that the cluster has lost.*empty folder"):
             await db.sync(timeout=TIMEOUT_S)
+        async with asyncio.timeout(TIMEOUT_S):
+            while not isinstance((await db.sync_status()).error, DivergedLeader):  # noqa: ASYNC110 - there is no event
+                await asyncio.sleep(0.05)
         assert await db.get("ada:1") == b"later"
