@@ -70,6 +70,8 @@ class LoadPlan:
     """Partitions of the kvstore keyspace; 0: the cluster's default."""
     settings: dict[str, str | int] = field(default_factory=dict)
     """Settings of the kvstore keyspace, as `create_keyspace` takes them; other stores have none."""
+    keyspace: str = ""
+    """The name of the kvstore keyspace; empty: the usual one."""
     strategy: str = ""
     """The strategy of kvstore's transactions; empty: that of the keyspace."""
     skew: float = 0.0

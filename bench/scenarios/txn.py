@@ -36,6 +36,8 @@ class LoadKind:
     strategy: str = ""
     hot_keys: int = 0
     """Number of keys drawn by a zipfian distribution; 0: all keys, uniformly."""
+    settings: tuple[tuple[str, str], ...] = ()
+    """Settings of a keyspace of its own; empty: it uses the common one."""
     wanted: float | None = None
     """Target throughput, relative to puts, with 64 outstanding calls."""
 
@@ -52,6 +54,8 @@ COSTS = (
     APART,
     LoadKind(name="read two", op="read-two"),
 )
+MODES = (LoadKind(name="causal transfer, multileader", op="transfer", settings=(("mode", "multileader"),)),)
+"""The transfer in a partition, in the other modes."""
 CONTENTION = tuple(
     LoadKind(
         name=f"{strategy}, {f'{hot:,} hot keys' if hot else 'all keys'}", op="rmw", strategy=strategy, hot_keys=hot
@@ -59,6 +63,7 @@ CONTENTION = tuple(
     for hot in (0, *HOT_KEYS)
     for strategy in STRATEGIES
 )
+SCENARIOS = (*COSTS, *MODES, *CONTENTION)
 
 
 def measure_scenarios(
@@ -75,6 +80,10 @@ def measure_scenarios(
     measured: dict[str, list[Row]] = {scenario.name: [] for scenario in scenarios}
     with KvstoreCluster(NODES_DEFAULT, folder) as cluster:
         run_generator(cluster.generator, replace(measurement.plan_for(cluster), seconds=0))
+        for scenario in scenarios:
+            if scenario.settings:
+                own = plan_of(scenario, measurement.plan_for(cluster))
+                run_generator(cluster.generator, replace(own, preload=True, seconds=0))
         for number in range(rounds):
             for scenario in scenarios if number % 2 == 0 else reversed(scenarios):
                 result = run_generator(cluster.generator, plan_of(scenario, measurement.plan_for(cluster)))
@@ -90,6 +99,8 @@ def measure_scenarios(
 
 def plan_of(scenario: LoadKind, plan: LoadPlan) -> LoadPlan:
     """Return the plan of a scenario; the keys are loaded already."""
+    if scenario.settings:
+        plan = replace(plan, keyspace=dict(scenario.settings)["mode"], settings=dict(scenario.settings))
     return replace(
         plan,
         op=scenario.op,
@@ -121,6 +132,17 @@ def _verdict(scenario: LoadKind, row: Row) -> str:
     if scenario.wanted is None or row.ops_per_s_ratio is None:
         return "–"
     return f"{scenario.wanted:g}: {'yes' if row.ops_per_s_ratio >= scenario.wanted else 'no'}"
+
+
+def mode_table(rows: dict[str, Row]) -> tuple[list[str], list[list[str]]]:
+    """Return head and cells: the transfer in each mode, compared with leader mode."""
+    head = ["by mode", "committed/s", "p50 ms", "p99 ms", "node µs/op", "client µs/op", "÷ leader"]
+    cells = []
+    for scenario in (SAME, *MODES):
+        row = rows[scenario.name]
+        ratio = _ratio(row.ops_per_s, rows[SAME.name].ops_per_s)
+        cells.append(_costs(scenario, replace(row, ops_per_s_ratio=ratio))[: len(head)])
+    return head, cells
 
 
 def contention_table(rows: dict[str, Row]) -> tuple[list[str], list[list[str]]]:
@@ -167,14 +189,16 @@ def command(rounds: int, folder: Path | None, output: str, **parameters: Any) ->
     """
     measurement = Measurement(op=PUT.op, partitions=PARTITIONS_DEFAULT, **parameters)
     with exit_on_failure("txn"):
-        rows = measure_scenarios((*COSTS, *CONTENTION), measurement, rounds, folder, print_progress)
+        rows = measure_scenarios(SCENARIOS, measurement, rounds, folder, print_progress)
     facts = {**machine_facts(store_folder(folder)), "partitions": str(measurement.partitions)}
     if output == "json":
-        measured = [{**asdict(scenario), **asdict(rows[scenario.name])} for scenario in (*COSTS, *CONTENTION)]
+        measured = [{**asdict(scenario), **asdict(rows[scenario.name])} for scenario in SCENARIOS]
         click.echo(json.dumps({"rows": measured, "machine": facts}, ensure_ascii=False))
         return
     print_table(*cost_table(rows))
     click.echo(distribution(rows))
+    click.echo()
+    print_table(*mode_table(rows))
     click.echo()
     print_table(*contention_table(rows))
     for line in (*remarks(list(rows.values())), facts_line(facts)):

@@ -220,10 +220,11 @@ async def run(plan: LoadPlan) -> LoadResult | None:
     workload = OperationSource(plan.op, plan.key_count, plan.seed, plan.skew)
     async with AsyncClient("kv://" + ",".join(plan.endpoints)) as client:
         settings: dict[str, Any] = plan.settings
-        made = await client.create_keyspace(KEYSPACE, partitions=plan.partitions, if_absent=True, **settings)
-        db: LoadTarget = client.keyspace(KEYSPACE)
+        name = plan.keyspace or KEYSPACE
+        made = await client.create_keyspace(name, partitions=plan.partitions, if_absent=True, **settings)
+        db: LoadTarget = client.keyspace(name)
         if made.is_leaderless and made.conflicts == SIBLINGS:
-            db = ContextWriter(client.keyspace(KEYSPACE).with_options(resolver=LAST_WRITER_WINS))
+            db = ContextWriter(client.keyspace(name).with_options(resolver=LAST_WRITER_WINS))
         if plan.preload:
             await preload(db, workload)
         if plan.seconds <= 0:
@@ -232,7 +233,7 @@ async def run(plan: LoadPlan) -> LoadResult | None:
             await db.load_versions(workload)
         await check_read_after_write(db, workload)
         if plan.op in TRANSACTIONS:
-            transacting, plan = client.keyspace(KEYSPACE), replace(plan, partitions=made.partitions)
+            transacting, plan = client.keyspace(name), replace(plan, partitions=made.partitions)
             return await measure_calls(plan, lambda window: transactions_of(transacting, workload, plan, window))
         return await measure(db, workload, plan)
 

@@ -28,7 +28,7 @@ class TransactionRunner(Protocol):
     """A client that repeats a transaction after a conflict."""
 
     async def run_transaction(
-        self, work: Callable[..., Awaitable[None]], /, *arguments: Any, retries: int, strategy: str | None
+        self, work: Callable[..., Awaitable[None]], /, *arguments: Any, retries: int, strategy: str | None, level: str
     ) -> None: ...
 
 
@@ -53,7 +53,12 @@ async def read_two(tx: Transaction, one: bytes, other: bytes) -> None:
 
 
 async def commit(
-    db: TransactionRunner, strategy: str, tally: FailureCounter, work: Callable[..., Awaitable[None]], *arguments: bytes
+    db: TransactionRunner,
+    strategy: str,
+    tally: FailureCounter,
+    work: Callable[..., Awaitable[None]],
+    *arguments: bytes,
+    level: str = "serializable",
 ) -> None:
     """Repeat a transaction until it is committed, and count the conflicts."""
     tries = 0
@@ -65,7 +70,7 @@ async def commit(
         tries += 1
         await work(tx, *arguments)
 
-    await db.run_transaction(attempt, retries=RETRIES, strategy=strategy or None)
+    await db.run_transaction(attempt, retries=RETRIES, strategy=strategy or None, level=level)
 
 
 def two_keys(workload: OperationSource, partitions: int, *, apart: bool) -> tuple[bytes, bytes]:
@@ -84,14 +89,15 @@ def transactions_of(
     """Yield transactions until the window is over. Each is created when it is needed, so that none is left
     unawaited.
     """
+    level = "causal" if plan.settings.get("mode") == "multileader" else "serializable"
     if plan.op == "rmw":
         operations = workload.operations()
         while not window.over:
             key, value = next(operations)
             assert value is not None, "an rmw operation has a value"
-            yield commit(db, plan.strategy, window, rewrite, key, value)
+            yield commit(db, plan.strategy, window, rewrite, key, value, level=level)
         return
     work = read_two if plan.op == "read-two" else transfer
     while not window.over:
         keys = two_keys(workload, plan.partitions, apart=plan.op != "transfer")
-        yield commit(db, plan.strategy, window, work, *keys)
+        yield commit(db, plan.strategy, window, work, *keys, level=level)

@@ -38,7 +38,7 @@ def causal_anomalies(history: Sequence[Operation]) -> Iterator[str]:
         for writer in set().union(*found.values(), written if read.is_final else ()):
             past |= pasts.get(writer, 0) | 1 << writer
         for key, values in found.items():
-            sent = [each for each in by_key[key] if each.operation.invoked_at <= (read.returned_at or 0)]
+            sent = [each for each in by_key[key] if each.operation.invoked_at < (read.returned_at or 0)]
             for problem in _problems(values, past, sent, pasts):
                 yield f"{_name(read)} read key {key!r} {problem}"
         pasts[number] = past

@@ -20,6 +20,7 @@ from bench.scenarios.txn import (
     COSTS,
     PUT,
     SAME,
+    SCENARIOS,
     contention_table,
     cost_table,
     distribution,
@@ -33,7 +34,6 @@ RESULT = LoadResult(
     node_cpu_seconds=0.1, other_cpu_share=0.0,
 )  # fmt: skip
 ASK = Measurement(op="put", outstanding=8, seconds=0.2, warmup_s=0.1, key_count=1_000, partitions=8)
-SCENARIOS = (*COSTS, *CONTENTION)
 
 
 class FakeStore(SimpleNamespace):

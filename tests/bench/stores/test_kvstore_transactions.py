@@ -23,7 +23,7 @@ class Ledger:
         self._conflicts = conflicts
 
     async def run_transaction(
-        self, work: Callable[..., Awaitable[None]], /, *arguments: Any, retries: int, strategy: str | None
+        self, work: Callable[..., Awaitable[None]], /, *arguments: Any, retries: int, strategy: str | None, level: str
     ) -> None:
         await asyncio.sleep(0)
         self.strategies.add(strategy)

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from kvstore.core import edits
+from kvstore.core.causal_commits import CausalCommit, CausalCommits
 from kvstore.core.causality import decode_context
 from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, decode_results, encode
@@ -113,6 +114,17 @@ async def test_the_writes_of_a_key_keep_their_order_around_a_refused_key(cluster
     first, denied, second, third = await asyncio.gather(*writes, return_exceptions=True)
     assert isinstance(denied, PermissionDenied)
     assert first.version.stamp < second.version.stamp < third.version.stamp
+
+
+@pytest.mark.detects("causal-checks-need-read")
+async def test_a_causal_transaction_checks_only_keys_that_its_user_may_read(cluster):
+    user = await add_user(cluster, *may("rw", "multileader", b"mine:"))
+    db = (await user.client()).keyspace("multileader")
+    written = await db.write("mine:causal", b"1", if_absent=True, level="causal")
+    assert (await db.outcome(written)).verdict == "written"
+    for key, checked in ((MINE, THEIRS), (THEIRS, MINE)):
+        batch = CausalCommits(CLIENT, 0, True, [put(key)], [CausalCommit(1, [(checked, b"guess")])])
+        assert is_denied(await user.write(cluster.group_of(key, "multileader"), batch))
 
 
 async def test_locks_and_transactions_need_only_the_prefix(cluster):
