@@ -34,11 +34,13 @@ def test_a_restart_adds_no_actor(cluster):
 @pytest.mark.usefixtures("patient_clients")
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 def test_a_paused_node_does_not_execute_a_write_after_its_retry(cluster, mode):
-    space = cluster.client(near=1).keyspace(mode)
+    db = cluster.client(near=1)
+    space = db.keyspace(mode)
     write_at_n1(space, "k")
     cluster.pause(1)
-    space.put("k", b"old", timeout=10)
+    space.put("k", b"old", timeout=30)  # a patient client retries after 10 s
     space.put("k", b"new")
     cluster.resume(1)
+    db.route_to(node="n1")  # after its late answer, the client would avoid it
     write_at_n1(space, "after the late attempt")
     assert space.get("k") == b"new"
