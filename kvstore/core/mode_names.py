@@ -8,9 +8,12 @@ def transaction_advice(mode: str) -> str:
     """Return how to get transactions and conditional writes in a mode, for the message of a refusal."""
     if mode == "multileader":
         return (
-            'ask for level="causal", at which two leaders may both succeed during a fault, or use a keyspace with a '
-            "leader"
+            'ask for level="causal" (not with conflicts=lww), at which two leaders may both succeed during a fault, or '
+            "use a keyspace with a leader"
         )
     if mode == "leaderless":
-        return "enable transactions for the keyspace (keyspace alter --transactions), or use a keyspace with a leader"
+        return (
+            "enable transactions for the keyspace (keyspace alter --transactions; it needs conflicts=siblings), or use "
+            "a keyspace with a leader"
+        )
     return "leave the level out, which makes it serializable"
