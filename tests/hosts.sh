@@ -17,5 +17,5 @@ if [ ! -d "$HOST_IMAGE/debian" ]; then
     debootstrap --variant=minbase --include="$packages" bookworm "$HOST_IMAGE/incomplete"
     mv "$HOST_IMAGE/incomplete" "$HOST_IMAGE/debian"
 fi
-"$kvstore_bin/python" -m pip download -qq --python-version 3.11 --only-binary :all: --dest "$HOST_IMAGE/wheels" ".[fsspec]"
+mkdir -p "$HOST_IMAGE/wheels"
 "$kvstore_bin/python" -m pytest -m heavy tests/deploy/test_hosts.py "$@"

@@ -51,6 +51,8 @@ class Rollout:
         if any(change.stops_node for change in self.changes):
             with self._asking_cluster():
                 self._removed = self.cluster.removed_nodes()
+        for name in sorted(self._removed & {node.id for change in self.changes for node in change.folder.nodes}):
+            self.note(f"warning: {name} was removed from the cluster, and will not run: an id is never used twice")
 
     def run(self) -> None:
         self._stage()

@@ -80,6 +80,9 @@ def workstation(tmp_path):
         subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", "wheel"], cwd=shared / "released", check=True)
         wheel = pack_wheel()
         (shared / wheel.name).write_bytes(wheel.content)
+        for file in shared.rglob("*.whl"):
+            options = ["--python-version=3.11", "--only-binary=:all:", f"--dest={IMAGE}/wheels"]
+            subprocess.run([sys.executable, "-m", "pip", "download", "-qq", *options, file, "fsspec"], check=True)
         shutil.copy(writers.__file__, shared)
         yield Workstation(hosts["ws"])
 

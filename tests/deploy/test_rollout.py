@@ -253,6 +253,11 @@ def test_members_are_not_dropped_with_their_processes(world):
     assert "not installed: db1, db2, db3" in world.run("install shop").err
 
 
+def test_a_removed_node_is_named(world):
+    world.removed_nodes = lambda: {"db2-2", "db9"}
+    assert "warning: db2-2 was removed" in world.apply().err
+
+
 def test_unused_cores_and_space_are_named(world, monkeypatch):
     monkeypatch.setattr("os.cpu_count", lambda: 16)
     monkeypatch.setattr(installation.Installation, "volume_bytes", lambda self, data: 1 << 40)

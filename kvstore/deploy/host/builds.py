@@ -121,6 +121,8 @@ class Builds:
 
     def begin_upgrade(self, name: str) -> None:
         """Keep the current build for a rollback, and delete all others but the new one."""
+        if not self.current:  # a switch was interrupted before it had created the link
+            return
         replace_file(self._former_file, self.current.encode(), 0o644)
         for path in self._folder.iterdir():
             if path.is_dir() and not path.is_symlink() and path.name not in (name, self.current):

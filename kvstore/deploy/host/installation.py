@@ -101,7 +101,11 @@ class Installation:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                raise ConfigError("another command is changing this host: repeat this one when it has ended") from None
+                holder = file.read_text("ascii")
+                raise ConfigError(f"another command is changing this host: wait for its process {holder}") from None
+            lock.truncate(0)
+            with suppress(OSError):  # a node with a full disk must still be able to restart
+                os.write(lock.fileno(), str(os.getpid()).encode())
             yield
 
     def describe(self) -> HostState:
