@@ -27,7 +27,16 @@ done"""
 INTERRUPTED = f"""{APPLY} 2> log &
 until grep -qsE 'db2: restarting|^error' log; do sleep 0.2; done; sleep 0.5; kill -9 $!; cat log
 ssh db2 sudo flock /opt/kvstore-builds/lock true"""
-REPORTS = "import json, kvstore; print(json.dumps(kvstore.connect('shop', timeout=30).status().nodes))"
+REPORTS = """
+import json, time, kvstore
+with kvstore.connect('shop', timeout=30) as db:
+    for _ in range(60):  # a busy node can miss the short deadline of one status request
+        reports = db.status().nodes
+        if all('groups' in report for report in reports):
+            break
+        time.sleep(1)
+print(json.dumps(reports))
+"""
 
 pytestmark = [
     pytest.mark.heavy,
