@@ -1,4 +1,4 @@
-"""The verb export: many keys to standard output or to a file. Keys and values are kept byte for byte.
+"""The verb export: many keys to standard output or to a file. An import restores keys and values byte for byte.
 
 jsonl   one document per line, as `json_pairs.py` describes it
 csv     key,value: a header, then one pair per row; expiry times are not included
@@ -176,9 +176,11 @@ def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, r
 
 def _rows(records: Iterator[Any], form: str, done: ExportProgress) -> Iterator[Row]:
     """Yield the rows of the records. Raises CommandRefused if the export is incomplete."""
+    from kvstore.core.crdt.exports import exported_value
+
     try:
         for record in records:
-            values = [(one.value, one.expires) for one in record.siblings]
+            values = [(exported_value(record.key, one.value), one.expires) for one in record.siblings]
             if form == "csv" and len(values) > 1:
                 done.omitted += 1
                 continue

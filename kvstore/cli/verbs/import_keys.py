@@ -447,6 +447,7 @@ def _others(summary: ImportSummary, expiring: dict[str, int]) -> str:
 def _batches(file: BinaryIO, options: ReadOptions, name: str, summary: ImportSummary) -> Iterator[list[Pair]]:
     """Yield the pairs of a file in batches of bounded size. Count invalid lines and print notes."""
     from kvstore.cli.file_formats.reading import read_pairs
+    from kvstore.core.crdt.state import MAGIC
 
     batch: list[Pair] = []
     size = 0
@@ -462,7 +463,7 @@ def _batches(file: BinaryIO, options: ReadOptions, name: str, summary: ImportSum
         if left is None:
             summary.expired[entry.expiry_source] += 1
             continue
-        batch.append(left)
+        batch.append(_for_its_key(left) if left.siblings or left.value.startswith(MAGIC) else left)
         size += len(left.key) + sum(len(one.value) for one in (left, *left.siblings))
         if len(batch) >= BATCH_KEYS or size >= BATCH_BYTES:
             yield batch
@@ -471,6 +472,13 @@ def _batches(file: BinaryIO, options: ReadOptions, name: str, summary: ImportSum
         yield batch
     if not summary.last_line:
         summary.report_note("the file has no keys")
+
+
+def _for_its_key(pair: Pair) -> Pair:
+    """Return the pair with its CRDTs in the form that is stored. They may be exports of another key."""
+    from kvstore.core.crdt.exports import imported_value
+
+    return replace(pair, value=imported_value(pair.key, pair.value), siblings=tuple(map(_for_its_key, pair.siblings)))
 
 
 def _without_expiry(pair: Pair) -> Pair:

@@ -12,6 +12,8 @@ seen is new to it. There are no tombstones. A removal drops exactly what was see
     maps.py         maps, whose fields have all types; the table of each type's functions
     state.py        a key's whole value: its types and its context; merge, update, read, encode
     validation.py   checks a whole value that a client brings
+    exports.py      ties an exported value to its key
+    imports.py      adds an exported value to the present one, or refuses it
     deltas.py       the difference that one write makes, for replicas that receive writes in causal order
     ordered_updates.py   updates in leader mode, where the log orders them
 

@@ -57,5 +57,9 @@ def _actor_for(data: bytes, seen: Context) -> int:
     """Return an actor for an imported value. Replicas that each execute the same import choose the same one, so that a
     counter does not count twice. After a delete it is another one.
     """
-    digest = blake2s(encode_context(seen) + data, digest_size=8).digest()
-    return int.from_bytes(digest) >> 1 | 1
+    return derived_actor(encode_context(seen) + data)
+
+
+def derived_actor(seed: bytes) -> int:
+    """Return an actor that depends only on these bytes."""
+    return int.from_bytes(blake2s(seed, digest_size=8).digest()) >> 1 | 1

@@ -171,6 +171,23 @@ def decode(data: bytes) -> State:
         raise Corruption(f"a damaged counter, set, register, flag or map: {error}") from error
 
 
+def decode_parts(data: bytes) -> tuple[list[Dot], bytes]:
+    """Return the context of an encoded state, and its fields, which name actors by their position in it.
+
+    Raises Corruption.
+    """
+    try:
+        seen, fields = _DECODER.decode(data.removeprefix(MAGIC))
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise Corruption(f"a damaged counter, set, register, flag or map: {error}") from error
+    return seen, bytes(fields)
+
+
+def encode_parts(seen: list[Dot], fields: bytes) -> bytes:
+    """Undo `decode_parts`."""
+    return MAGIC + _ENCODER.encode((seen, msgspec.Raw(fields)))
+
+
 class Refusal(NamedTuple):
     """A refused update: a Status, and the `stamp` of the command's result."""
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 import kvstore
+from kvstore.core.crdt.state import MAGIC
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cli.real_client import command_line_on
 
@@ -94,3 +95,39 @@ def test_an_import_brings_a_deleted_value_back_once(line, db, mode):
             assert line("import", "-", "-k", mode, stdin=exported).code == 0
             assert space.counter("visits").value() == expected
             space.counter("visits").add(1)
+
+
+def import_renamed(line, keyspace, source, target, form="jsonl"):
+    exported = line("export", source, "-k", keyspace, "--format", form).out
+    renamed = exported.replace(source.encode(), target.encode())
+    return line("import", "-", "-k", keyspace, "--format", form, stdin=renamed).code
+
+
+@pytest.mark.parametrize("form", ["jsonl", "csv"])
+@pytest.mark.parametrize("source", ["older", "newer"])
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_the_export_of_another_key_is_merged_or_refused(line, db, mode, source, form):
+    space = db.keyspace(mode)
+    prefix = f"team:{source}:{form}:"
+    for name in ("older", "target", "newer"):
+        space.set(prefix + name).add(name)
+    code = import_renamed(line, mode, prefix + source, prefix + "target", form)
+    expected = (0, {"target", source}) if mode == "leaderless" else (2, {"target"})
+    assert (code, space.set(prefix + "target").value()) == expected
+
+
+def test_exports_of_another_counter_count_once(line, db):
+    space = db.keyspace("leaderless")
+    space.counter("sold:all").add(100)
+    for expected in (107, 114):
+        space.counter("sold:south").add(7)
+        for _ in range(2):
+            assert import_renamed(line, "leaderless", "sold:south", "sold:all") == 0
+            assert space.counter("sold:all").value() == expected
+
+
+def test_a_plain_value_that_begins_like_a_crdt_is_copied_unchanged(line, db):
+    space = db.space(codec=kvstore.codecs.stored)
+    space.put("odd:1", MAGIC + b"text")
+    assert import_renamed(line, "default", "odd:1", "odd:2") == 0
+    assert space.get("odd:2") == MAGIC + b"text"
