@@ -47,7 +47,7 @@ SIZES = {
     "element of a CRDT set, register in a map": [f"{limits.ELEMENT_BYTES_MAX // KIB} KiB"],
     "siblings of a key": [f"{SIBLINGS_MAX}", f"{limits.RECORD_BYTES_MAX // MIB} MiB"],
     "partitions in mode `leader`": [f"{limits.PARTITIONS_MAX:,}", f"{limits.SHARED_PARTITIONS_MAX:,}"],
-    "other partitions, and all at format level 1": [
+    "partitions in the other modes": [
         f"{PARTITIONS.keyspace_partitions_max}",
         f"{PARTITIONS.partitions_max}",
     ],
