@@ -54,7 +54,12 @@ COSTS = (
     APART,
     LoadKind(name="read two", op="read-two"),
 )
-MODES = (LoadKind(name="causal transfer, multileader", op="transfer", settings=(("mode", "multileader"),)),)
+MODES = (
+    LoadKind(name="causal transfer, multileader", op="transfer", settings=(("mode", "multileader"),)),
+    LoadKind(
+        name="transfer, leaderless", op="transfer", settings=(("mode", "leaderless"), ("transactions", "serializable"))
+    ),
+)
 """The transfer in a partition, in the other modes."""
 CONTENTION = tuple(
     LoadKind(

@@ -5,6 +5,7 @@ from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.consumer_group import ConsumerGroups
 from chaos.workloads.crdt import Carts, Counters, Sets
 from chaos.workloads.edits import Edits
+from chaos.workloads.leaderless_transactions import Checkouts, LeaderlessAppends
 from chaos.workloads.lock import Locks
 from chaos.workloads.merge_function import Lists
 from chaos.workloads.register import Registers
@@ -16,7 +17,7 @@ from chaos.workloads.workload import MODES, Workload, WorkloadConfig
 
 WORKLOADS: tuple[type[Workload], ...] = (
     Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, SloppyPuts,
-    Deletes, Edits, AtomicPairs, ConsumerGroups,
+    Deletes, Edits, AtomicPairs, ConsumerGroups, LeaderlessAppends, Checkouts,
 )  # fmt: skip
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 

@@ -82,6 +82,9 @@ class Appends(Transactions):
         first = self._appended // (count * APPENDS_MAX) * count
         return [f"{PREFIX}{number}" for number in range(first, first + count)]
 
+    def keyspace_of(self, key: Hashable) -> str:
+        return self.keyspace
+
     async def turn(self, me: RecordingClient) -> None:
         draw, appends = me.rng.random(), me.rng.choice((0.0, 0.5, 0.7))
         if draw < self.single_key_share:
@@ -112,9 +115,10 @@ class Appends(Transactions):
                 rows = {key.decode(): value async for key, value in tx.scan(PREFIX)}
                 done += [(READ, key, _elements(rows.get(key))) for key in scanned]
             for kind, key, element in parts:
-                elements = _elements(await tx.get(str(key)))
+                space = tx if self.keyspace_of(key) == self.keyspace else tx.keyspace(self.keyspace_of(key))
+                elements = _elements(await space.get(str(key)))
                 if kind == APPEND:
-                    await tx.put(str(key), _encoded((*elements, element)))
+                    await space.put(str(key), _encoded((*elements, element)))
                 done.append((kind, key, elements if kind == READ else element))
             return tuple(done)
 
@@ -123,10 +127,11 @@ class Appends(Transactions):
     async def _append_alone(self, me: RecordingClient, part: Part) -> CallResult:
         """Append without a transaction. Raises PreconditionFailed if the list has changed meanwhile."""
         _, key, element = part
-        record = await me.db.read(str(key))
+        space = me.client.keyspace(self.keyspace_of(key))
+        record = await space.read(str(key))
         value = _encoded((*_elements(record.value), element))
         condition = record if record.exists else None
-        written = await me.db.write(str(key), value, if_version=condition, if_absent=condition is None)
+        written = await space.write(str(key), value, if_version=condition, if_absent=condition is None)
         return CallResult((part,), written.receipt)
 
     async def _read_and_append_many(self, me: RecordingClient) -> None:

@@ -3,6 +3,7 @@
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import pairwise
 from typing import Any
 
 import click
@@ -294,7 +295,7 @@ def _options_first(command: CliCommand, words: Sequence[str], registry: Registry
     """
     options: list[str] = []
     rest: list[str] = []
-    waiting = iter(words)
+    waiting = _with_bare_values(command, words)
     for word in waiting:
         is_quoted = isinstance(word, Word) and word.quoted
         if word == "--" and not is_quoted:
@@ -308,6 +309,15 @@ def _options_first(command: CliCommand, words: Sequence[str], registry: Registry
                     return options  # the last one lacks its value, which click reports
                 options.append(value)
     return [*options, "--", *rest]
+
+
+def _with_bare_values(command: CliCommand, words: Sequence[str]) -> Iterator[str]:
+    """Insert the values that were left out (`Option.bare_value`)."""
+    options = {option.long: option for option in command.options if option.bare_value}
+    for word, following in pairwise([*words, ""]):
+        yield word
+        if word in options and following.lower() not in options[word].choices:
+            yield options[word].bare_value
 
 
 def _awaits_value(command: CliCommand, word: str, registry: Registry) -> bool:

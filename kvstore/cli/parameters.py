@@ -69,6 +69,8 @@ class Option:
     """Other flags with the same meaning."""
     choice_aliases: Mapping[str, str] = field(default_factory=dict, hash=False)
     """Other words for some of the choices."""
+    bare_value: str = ""
+    """The value of the option if none of its choices follows it."""
     may_be_hidden: bool = False
     """A global option that does not exist for commands with an argument or option of the same name."""
 
@@ -91,7 +93,8 @@ class Option:
         return self.metavar or "|".join(self.choices) or _METAVARS.get(self.kind, self.name.upper())
 
     def __str__(self) -> str:
-        return f"{self.short or self.long} {self.shown_value}".strip()
+        value = f"[{self.shown_value}]" if self.bare_value else self.shown_value
+        return f"{self.short or self.long} {value}".strip()
 
 
 _METAVARS = {

@@ -65,6 +65,8 @@ def write_condition_of(
     """Convert the options of a write to command fields. Raises InvalidRequest, WrongTimeline, WrongMode."""
     if route.is_causal:
         if if_absent or if_version is not None:
+            if route.info.has_intents:
+                raise WrongMode("the batches of a leaderless keyspace have no conditions: use a transaction")
             raise WrongMode(
                 f"keyspace {route.info.name!r} is {route.info.mode}: replicas accept writes independently, "
                 f"so {'if_absent' if if_absent else 'if_version'} is not possible; "

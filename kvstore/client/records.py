@@ -8,6 +8,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from kvstore.core.errors import ConflictError
 from kvstore.core.ids import OperationId
+from kvstore.core.intents import SERIALIZABLE
 from kvstore.core.vector_clocks import VectorClock
 from kvstore.core.versions import Version
 from kvstore.placement.keyspaces import STRATEGIES, majority_of, public_settings
@@ -292,7 +293,7 @@ class KeyspaceInfo:
     hub: str = ""
     """Multileader: the central node of a `star`; empty: the first replica of each partition."""
     transactions: str = STRATEGIES[0]
-    """Default strategy of transactions."""
+    """Leader mode: the default strategy of transactions. Leaderless: `serializable` if it has transactions."""
     ttl_ms: int = 0
     """The ttl of puts that have none; 0: they never expire."""
     quota_bytes: int = 0
@@ -311,6 +312,11 @@ class KeyspaceInfo:
         return self.mode != "leader"
 
     @property
+    def has_intents(self) -> bool:
+        """Whether it is a leaderless keyspace with transactions."""
+        return self.transactions == SERIALIZABLE
+
+    @property
     def merges(self) -> bool:
         """Whether its values are CRDTs (counters, sets, maps …), which are updated instead of put."""
         return self.conflicts.startswith("crdt")
@@ -327,7 +333,7 @@ class KeyspaceInfo:
                 f"{self.name} mode={self.mode} n={self.replicas} r={self.read_quorum} w={self.write_quorum}"
                 f"{' sloppy' if self.sloppy else ''} conflicts={self.conflicts}"
                 f"{f' topology={self.topology}' if self.topology else ''}{f' hub={self.hub}' if self.hub else ''}"
-                f" {partitions}"
+                f" {partitions}{' transactions' if self.has_intents else ''}"
             )
         return f"{self.name} mode={self.mode} n={self.replicas} {partitions} acks={self.acks}"
 

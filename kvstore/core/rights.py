@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from kvstore.core.ranges import range_after
-from kvstore.core.staged_names import final_name, is_staged
+from kvstore.core.staged_names import final_name, is_hidden, is_staged, owner_name
 from kvstore.core.text_format import quoted
 
 CLUSTER: Final = ""
@@ -59,8 +59,8 @@ class Rights:
 
     def ranges(self, right: Right, keyspace: str) -> tuple[KeyRange, ...]:
         """Return the allowed keys of a keyspace, as ranges that are sorted and do not touch."""
-        if is_staged(keyspace):  # any access needs the right to restore it
-            return self.ranges(Right.ADMIN, final_name(keyspace))
+        if is_hidden(keyspace):  # intents have the rights of their keys; a staged keyspace needs that to restore it
+            return self.ranges(Right.ADMIN if is_staged(owner_name(keyspace)) else right, final_name(keyspace))
         if keyspace == BACKUP_SCHEDULE and right != Right.READ:
             return self._ranges.get((Right.ADMIN, CLUSTER), ())
         return self._ranges.get((right, CLUSTER)) or self._ranges.get((right, keyspace), ())

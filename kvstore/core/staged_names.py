@@ -1,4 +1,4 @@
-"""The names of staged keyspaces.
+"""The names of hidden keyspaces: staged ones, and those of intents (`intents.py`), such as `carts~txn`.
 
 A restore fills a *staged* keyspace, such as `orders~1f0c93ab`, which applications do not see. One metadata command then
 drops `orders` and gives the staged keyspace that *final* name (`node/metadata/commands/restores.py`).
@@ -6,8 +6,11 @@ drops `orders` and gives the staged keyspace that *final* name (`node/metadata/c
 
 from typing import Final
 
+from kvstore.core.errors import InvalidRequest
+
 SEPARATOR: Final = "~"
 """No other keyspace has it in its name."""
+INTENTS_SUFFIX: Final = "~txn"
 
 
 def staged_name(name: str, random_bits: int) -> str:
@@ -18,8 +21,12 @@ def staged_name(name: str, random_bits: int) -> str:
     return f"{name}{SEPARATOR}{random_bits:08x}"
 
 
-def is_staged(name: str) -> bool:
+def is_hidden(name: str) -> bool:
     return SEPARATOR in name
+
+
+def is_staged(name: str) -> bool:
+    return is_hidden(name) and not is_intents(name)
 
 
 def final_name(name: str) -> str:
@@ -28,3 +35,25 @@ def final_name(name: str) -> str:
     ('orders', 'orders')
     """
     return name.partition(SEPARATOR)[0]
+
+
+def intents_name(owner: str) -> str:
+    return owner + INTENTS_SUFFIX
+
+
+def is_intents(name: str) -> bool:
+    return name.endswith(INTENTS_SUFFIX)
+
+
+def owner_name(name: str) -> str:
+    """
+    >>> owner_name("carts~txn"), owner_name("carts")
+    ('carts', 'carts')
+    """
+    return name.removesuffix(INTENTS_SUFFIX)
+
+
+def check_not_intents(name: str) -> None:
+    """Raise InvalidRequest for a keyspace that changes only with its owner."""
+    if is_intents(name):
+        raise InvalidRequest(f"{name!r} is reserved for the transactions of {owner_name(name)!r}: name that keyspace")

@@ -13,6 +13,7 @@
     CommitBatch       := [8, [{group: PrepareRequest ...} ...]]
                                                        from the client, never in a log: many commits; format level 2
     FingerprintedShare := [10, the fields of a PrepareRequest, fingerprint]   format level 4
+    Publication       := [20, [[key, record] ...]]     from a node to a leaderless partition; format level 4
 
 A transaction is one operation: (client, sequence) identifies it in every partition, so that each partition stores its
 result and a retry gets the first response. It is validated where the log is applied, by the same code on every replica:
@@ -63,7 +64,10 @@ LOCK_BATCH_BYTES_MAX: Final = 512 << 10
 
 
 class Check(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Checks that the key still has the version that was read: its stamp, 0 if the key was absent."""
+    """Checks that the key still has the version that was read: its stamp, 0 if the key was absent.
+
+    A negative `stamp` checks that the key was neither written nor deleted after that stamp. It is for intents only.
+    """
 
     key: bytes
     stamp: int
@@ -270,12 +274,18 @@ class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8)
             check_size(max(operations, len(shares)))
 
 
+class Publication(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=20):
+    """The keys and encoded records of committed intents (`intents.py`), to be stored by a majority."""
+
+    records: list[tuple[bytes, bytes]]
+
+
 PLAIN_BATCHES: Final = (PutBatch, CommandBatch)
 """The batches outside transactions, for `isinstance`."""
 TransactionBatch = PrepareRequest | FingerprintedShare | Decision | DecisionQuery | DecisionForgotten
 LogBatch = CommandBatch | FingerprintedBatch | PutBatch | TransactionBatch
 """The batches that a log entry in leader mode may hold."""
-AnyBatch = LogBatch | CommitRequest | CommitBatch | Release | CausalCommits
+AnyBatch = LogBatch | CommitRequest | CommitBatch | Release | Publication | CausalCommits
 """The batches of write requests. Only a multileader partition accepts `CausalCommits`."""
 
 
@@ -342,6 +352,8 @@ def check_client_batch(data: bytes) -> None:
     if data[:1] in _SHORT_ARRAYS and data[1:2] in _CLIENT_TAGS:
         return  # the usual case
     batch = decode_any(data)
+    if isinstance(batch, Publication):
+        raise MalformedFrame("only nodes may publish the writes of a transaction")
     if isinstance(batch, Decision | DecisionQuery) or (isinstance(batch, DecisionForgotten) and batch.transactions):
         raise MalformedFrame("only nodes may send the decision of a transaction")
     if isinstance(batch, PrepareRequest) and (batch.anchor or batch.participants or batch.prepared_at):

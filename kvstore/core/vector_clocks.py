@@ -17,6 +17,8 @@ from typing import Final, NamedTuple
 
 from kvstore.core.causality import Context, includes
 
+TRANSACTION_ACTOR: Final = 0x74786E00
+"""The actor of all transactions in leaderless keyspaces (`intents.py`), shown as `txn`. No node draws an even one."""
 _LOW_BITS: Final = 17
 _ACTOR_BITS: Final = 63
 
@@ -57,6 +59,8 @@ class ActorNames(NamedTuple):
         }
 
     def _node_of(self, actor: int) -> str:
+        if actor == TRANSACTION_ACTOR:
+            return "txn"
         fitting = [node for node in self.nodes if _tagged(actor, node) == actor]
         return fitting[0] if len(fitting) == 1 else ""
 

@@ -9,12 +9,16 @@ It has three parts, because `Node.step` runs them at different points of that st
 New periodic work is one more line in the `run` of one of them.
 """
 
+from contextlib import suppress
+
+from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.backup.service import BackupService
 from kvstore.node.causal.clock_refusals import ClockRefusals
 from kvstore.node.causal.conflict_ledger import ConflictLedger
 from kvstore.node.causal.ledger_hand_over import LedgerHandOver
 from kvstore.node.feeds.watchers import Feeds
+from kvstore.node.leader.txn.publisher import Publisher
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
 from kvstore.node.members.change_reports import ChangeReporter
 from kvstore.node.members.clock_guard import ClockGuard
@@ -100,6 +104,7 @@ class ClusterDuties:
         node_reporter: NodeReporter,
         level_raise: LevelRaise,
         transaction_coordinators: TransactionCoordinators,
+        publisher: Publisher,
         quota_meter: QuotaMeter,
     ) -> None:
         self._replicas = replicas
@@ -109,6 +114,7 @@ class ClusterDuties:
         self._node_reporter = node_reporter
         self._level_raise = level_raise
         self._transaction_coordinators = transaction_coordinators
+        self._publisher = publisher
         self._quota_meter = quota_meter
 
     def run(self, out: StepOutput) -> None:
@@ -121,6 +127,7 @@ class ClusterDuties:
             self._replicas.touch(METADATA_GROUP)
         with_open_transactions = self._replicas.on_heartbeat(out, self._open_requests.is_open)
         self._transaction_coordinators.on_heartbeat(out, with_open_transactions)
+        self._publisher.on_heartbeat(out)
 
 
 class Housekeeping:
@@ -164,3 +171,11 @@ class Housekeeping:
         self._ledger_hand_over.on_heartbeat(out)
         self._feeds.on_heartbeat(out, self._replicas.partition)
         self._backups.on_heartbeat(out.now.monotonic)
+        self._count_kept_tombstones(out)
+
+    def _count_kept_tombstones(self, out: StepOutput) -> None:
+        partitions = (each for each in self._replicas.leaderless_partitions() if each.keyspace.settings.has_intents)
+        first = min(partitions, key=lambda each: each.kept_tombstones.due_at, default=None)
+        if first is not None and first.kept_tombstones.due_at <= out.now.monotonic:
+            with suppress(Corruption):  # the scrubber handles damage
+                first.kept_tombstones.read_page(out.now, first.state)

@@ -40,6 +40,7 @@ from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.heartbeat_work import ClusterDuties, HealthChecks, Housekeeping
 from kvstore.node.leader.group.hand_over import HandOverMember
 from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.txn.publisher import Publisher
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
 from kvstore.node.members.change_reports import ChangeReporter
 from kvstore.node.members.clock_guard import ClockGuard
@@ -417,6 +418,7 @@ class Node:
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self.stored_epoch_waiters = EpochWaiters(self.open_requests)
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
+        self._publisher = Publisher(self.replicas, self.transaction_coordinators, client=self.identity.boot)
 
     def _build_split_member(self) -> None:
         self._split_member = SplitMember(
@@ -507,6 +509,7 @@ class Node:
             redirects=redirects,
             feeds=self.feeds,
             first_readers=self.first_readers,
+            publisher=self._publisher,
             usage=self.usage,
             operations=self.operations,
         )
@@ -596,6 +599,7 @@ class Node:
             change_reporter=change_reporter,
             node_reporter=self._node_reporter,
             level_raise=self.level_raise,
+            publisher=self._publisher,
             transaction_coordinators=self.transaction_coordinators,
             quota_meter=self.quota_meter,
         )

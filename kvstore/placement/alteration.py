@@ -46,6 +46,8 @@ def check_alteration(keyspace: Keyspace, after: Settings, nodes: Collection[str]
             f"{before.partitions}: keys with braces would belong to other partitions; export the keys and import them "
             "into a new keyspace"
         )
+    if before.has_intents and not after.has_intents:
+        raise InvalidRequest(f"the transactions of keyspace {keyspace.name} cannot be turned off: {FIXED['name']}")
     if keyspace.home is not None:
         raise InvalidRequest(f"keyspace {keyspace.name} belongs to the cluster that this database has joined")
     check_settings(after)

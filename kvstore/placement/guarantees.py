@@ -56,7 +56,7 @@ def _leaderless(settings: Settings) -> list[Guarantee]:
         *_hedged(settings),
         _conflicts(settings),
         _conditions(settings),
-        _NO_TRANSACTIONS,
+        _TRANSACTIONS if settings.has_intents else _NO_TRANSACTIONS,
         _retries(settings),
         Guarantee(
             "repair", True, "A replica that missed writes gets them as hints when it is back, from reads that find "
@@ -178,13 +178,23 @@ def _conflicts(settings: Settings) -> Guarantee:
     )  # fmt: skip
 
 
+_TRANSACTIONS = Guarantee(
+    "transactions", True, "They are strictly serializable among themselves, also together with keyspaces that have a "
+    "leader, and wait for elections. Plain calls are not isolated: a put at the same time stays as a sibling, and two "
+    "gets may see half of a commit."
+)  # fmt: skip
 _NO_TRANSACTIONS = Guarantee(
-    "transactions", False, "There are none, because no leader puts all writes in one order. Batches with atomic=True "
+    "transactions", False, "There are none, unless the keyspace gets --transactions. Batches with atomic=True "
     "write keys of one partition together."
 )  # fmt: skip
 
 
 def _conditions(settings: Settings) -> Guarantee:
+    if settings.has_intents:
+        return Guarantee(
+            "conditions", True, "Of several writes with if_absent, or with the same if_version, one succeeds. A plain "
+            "put at the same time stays as a sibling, so a name is unique only if all its writers use a condition."
+        )  # fmt: skip
     refused = "Writes with if_absent or if_version are refused: replicas accept writes without coordination."
     if settings.merges:
         return Guarantee("conditions", False, refused)

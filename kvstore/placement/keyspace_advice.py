@@ -8,6 +8,7 @@ from typing import Final
 
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT
 from kvstore.core.rights import BACKUP_SCHEDULE
+from kvstore.core.staged_names import is_intents
 from kvstore.core.text_format import format_count, format_names
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.placement.cluster_plan import Advice
@@ -26,7 +27,7 @@ def keyspace_advice(ring: Ring, split: Split | None, is_balancing: bool) -> tupl
     if nodes < REPLICAS_DEFAULT:  # a second replica alone would tolerate no failure either
         return ()
     advice = []
-    keyspaces = [each for each in ring.keyspaces if not each.is_marked]
+    keyspaces = [each for each in ring.keyspaces if not (each.is_marked or is_intents(each.name))]
     if fragile := [each for each in keyspaces if each.settings.replicas < REPLICAS_DEFAULT]:
         advice.append(_more_replicas(fragile, nodes))
     splitting = None if split is None else split.keyspace

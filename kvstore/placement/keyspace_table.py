@@ -16,6 +16,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import GroupId, KeyspaceId, PartitionId
+from kvstore.core.staged_names import intents_name, owner_name
 from kvstore.placement.keyspaces import Keyspace, Partition
 
 PAGE_IDS: Final = 128
@@ -90,6 +91,19 @@ class KeyspaceTable:
     def get(self, name: str) -> Keyspace | None:
         bucket = self._by_name.get(hash(name) % NAME_BUCKETS)
         return None if bucket is None else bucket.get(name)
+
+    def intents_of(self, owner: Keyspace) -> Keyspace | None:
+        """Return the hidden keyspace of a leaderless one with transactions (`core/intents.py`)."""
+        return self.get(intents_name(owner.name)) if owner.settings.has_intents else None
+
+    def owner_of(self, intents: Keyspace) -> Keyspace:
+        owner = self.get(owner_name(intents.name))
+        assert owner is not None, "one command creates, renames or drops both"
+        return owner
+
+    def decider_of(self, keyspace: Keyspace) -> Keyspace:
+        """Return the keyspace whose logs decide the transactions of this one: that of its intents, or itself."""
+        return self.intents_of(keyspace) or keyspace
 
     def by_id(self, keyspace: KeyspaceId) -> Keyspace | None:
         page = self._page(keyspace // PAGE_IDS)[1]

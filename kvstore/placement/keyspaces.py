@@ -9,9 +9,10 @@ import msgspec
 from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
+from kvstore.core.intents import SERIALIZABLE
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, TTL_MS_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
 from kvstore.core.merge_functions.functions import IDENTITY
-from kvstore.core.staged_names import SEPARATOR
+from kvstore.core.staged_names import SEPARATOR, is_intents, owner_name
 from kvstore.placement.hashing import check_partitions, partition_of, partitions_of
 from kvstore.placement.nodes import HomeCluster, OfflineLeader
 
@@ -53,7 +54,8 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     default, `transactions` the default strategy.
 
     Leaderless mode: `read_quorum` and `write_quorum` are the numbers of replicas that a read or a write needs (0: a
-    majority). With `sloppy`, hints for replicas that are down count among them.
+    majority). With `sloppy`, hints for replicas that are down count among them. `transactions` is `serializable`
+    if it has them (level 4).
 
     Multileader mode: `write_quorum` is the number of leaders that must have a write on disk before it is acknowledged
     (0: only the leader that took it). `topology` determines which leader sends to which
@@ -105,6 +107,11 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.structs.replace(
             self, replicas=1, write_quorum=0, topology=ALL_TO_ALL, hub="", quota_bytes=0, is_incomplete=False
         )
+
+    @property
+    def has_intents(self) -> bool:
+        """Whether it is a leaderless keyspace with transactions (`core/intents.py`)."""
+        return self.transactions == SERIALIZABLE
 
     @property
     def merges(self) -> bool:
@@ -249,7 +256,9 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
 
 def check_settings(settings: Settings) -> None:
     """Raise InvalidRequest for settings that are impossible in any cluster."""
-    name = _STAGED_SUFFIX.sub("", settings.name) if settings.is_incomplete else settings.name
+    name = owner_name(settings.name)
+    if settings.is_incomplete or is_intents(settings.name):
+        name = _STAGED_SUFFIX.sub("", name)
     if not NAME.fullmatch(name):
         raise InvalidRequest(
             f"keyspace name {name!r}: a letter or digit, then up to 63 of A-Z a-z 0-9 _ . - are allowed"
@@ -260,17 +269,40 @@ def check_settings(settings: Settings) -> None:
         raise InvalidRequest(f"acks {settings.acks!r}: must be one of {', '.join(ACKS)}")
     check_partitions(settings.partitions)
     _check_range("replicas", settings.replicas, 1, REPLICAS_MAX)
-    _check_range("value_bytes_max", settings.value_bytes_max, 1, VALUE_BYTES_MAX)
+    if not is_intents(settings.name):
+        _check_range("value_bytes_max", settings.value_bytes_max, 1, VALUE_BYTES_MAX)
     _check_range("history_versions", settings.history_versions, 0, HISTORY_VERSIONS_MAX)
     _check_range("history_seconds", settings.history_seconds, 0, HISTORY_SECONDS_MAX)
     _check_range("ttl_ms", settings.ttl_ms, 0, TTL_MS_MAX)
     _check_range("quota_bytes", settings.quota_bytes, 0, QUOTA_BYTES_MAX)
     if settings.ttl_ms and settings.merges:
         raise InvalidRequest(f"ttl is for values that are put: those of conflicts={settings.conflicts} never expire")
-    if settings.transactions not in STRATEGIES:
+    if settings.has_intents:
+        _check_transactions(settings)
+    elif settings.transactions not in STRATEGIES:
         raise InvalidRequest(f"transactions {settings.transactions!r}: must be one of {', '.join(STRATEGIES)}")
     _check_conflict_handling(settings)
     _check_topology(settings)
+
+
+def with_default_quorums(settings: Settings) -> Settings:
+    """Let the majorities of a keyspace with transactions follow its number of replicas."""
+    if settings.has_intents and settings.r == settings.w == majority_of(settings.replicas):
+        return msgspec.structs.replace(settings, read_quorum=0, write_quorum=0)
+    return settings
+
+
+def _check_transactions(settings: Settings) -> None:
+    if settings.mode != "leaderless":
+        raise InvalidRequest(
+            "transactions need to be turned on only in mode leaderless: mode leader always has them, and mode "
+            'multileader has those of level "causal"'
+        )
+    if settings.conflicts != CONFLICTS[0] or settings.sloppy or settings.read_quorum or settings.write_quorum:
+        raise InvalidRequest(
+            "transactions in a leaderless keyspace need conflicts=siblings, and majorities as its read and write "
+            "quorums, without sloppy; single calls may still choose other quorums"
+        )
 
 
 def _check_conflict_handling(settings: Settings) -> None:
@@ -287,8 +319,8 @@ def _check_conflict_handling(settings: Settings) -> None:
         raise InvalidRequest("read_quorum and sloppy are for mode leaderless")
     if settings.mode == "leader":
         return
-    if settings.transactions != STRATEGIES[0]:
-        raise InvalidRequest("transactions are for mode leader, where the leader puts all writes in one order")
+    if settings.transactions == STRATEGIES[1]:
+        raise InvalidRequest("pessimistic transactions are for mode leader as a default: choose them in each call")
     _check_quorum("read", settings.read_quorum, settings.replicas)
     _check_quorum("write", settings.write_quorum, settings.replicas)
     if settings.sloppy and settings.replicas == 1:

@@ -9,6 +9,7 @@ from types import MappingProxyType
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, KeyspaceId, NodeId, PartitionId, TimelineId
+from kvstore.core.staged_names import is_intents
 from kvstore.core.text_format import format_names, quoted
 from kvstore.placement.hashing import partition_of_hash, placement_hash
 from kvstore.placement.keyspace_table import KeyspaceTable, Place
@@ -114,7 +115,7 @@ class Ring:
         """Return the keyspace. Raises UnknownKeyspace."""
         found = self.keyspaces.get(name)
         if found is None:
-            known = format_names(keyspace.name for keyspace in self.keyspaces)
+            known = format_names(each.name for each in self.keyspaces if not is_intents(each.name))
             raise UnknownKeyspace(f"there is no keyspace {quoted(name)}; known: {known}", keyspace=name)
         return found
 

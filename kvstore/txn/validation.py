@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Protocol
 from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.limits import REQUEST_BYTES_MAX
-from kvstore.core.transaction_messages import PrepareRequest
+from kvstore.core.transaction_messages import Check, PrepareRequest
 from kvstore.txn.locks import PreparedLocks
 
 SHARE_BYTES_MAX: Final = 2 * REQUEST_BYTES_MAX
@@ -57,7 +57,7 @@ def find_conflict(share: PrepareRequest, prepared_locks: PreparedLocks, rows: Ro
     place, has_prepared = 0, bool(prepared_locks.prepared)
     for check in share.checks:
         may_change = has_prepared and prepared_locks.writer_of(check.key) is not None
-        if may_change or rows.stamp_of(check.key) != check.stamp:
+        if may_change or (rows.stamp_of(check.key) != check.stamp and not _is_untouched(check, rows)):
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
     for each in share.ranges:
@@ -75,6 +75,10 @@ def find_conflict(share: PrepareRequest, prepared_locks: PreparedLocks, rows: Ro
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
     return None
+
+
+def _is_untouched(check: Check, rows: Rows) -> bool:
+    return check.stamp < 0 and not rows.changed_after(check.key, -check.stamp)
 
 
 def writes_of(

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable
 from weakref import WeakKeyDictionary
 
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
-from kvstore.core.staged_names import final_name, is_staged
+from kvstore.core.staged_names import final_name, intents_name, is_hidden, is_staged
 from kvstore.placement.keyspace_table import KeyspacePage
 from kvstore.placement.keyspaces import Ancestor, Keyspace, Partition, Settings, public_settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
@@ -40,14 +40,15 @@ class RingFeed:
 
 
 def _named(ring: Ring, names: Collection[str]) -> list[Keyspace]:
-    """Return the keyspaces that have these names or are staged for them, in the order of their ids."""
+    """Return the keyspaces that have these names and their hidden ones, in the order of their ids."""
     staged = [each for each in ring.keyspaces.marked if is_staged(each.name) and final_name(each.name) in names]
-    return sorted([*filter(None, map(ring.keyspaces.get, names)), *staged], key=lambda keyspace: keyspace.id)
+    named = filter(None, map(ring.keyspaces.get, {*names, *map(intents_name, names)}))
+    return sorted([*named, *staged], key=lambda keyspace: keyspace.id)
 
 
 def _add(encoded: pb.Ring, keyspace: pb.RingKeyspace) -> pb.RingKeyspace:
     """Add a copy of a keyspace to its field of the ring, and return the copy."""
-    field = encoded.staged if is_staged(keyspace.name) else encoded.keyspaces
+    field = encoded.staged if is_hidden(keyspace.name) else encoded.keyspaces
     field.append(keyspace)
     return field[-1]
 

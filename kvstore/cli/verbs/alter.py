@@ -30,7 +30,7 @@ HELP = {
     "write_quorum": "leaderless, multileader: replicas that must have a write",
     "conflicts": "from siblings to a merge function and back, to another function, or from crdt:TYPE to crdt",
     "topology": "multileader: leaders send their writes to all others, to the next one in a ring, or through a hub",
-    "transactions": "leader: default strategy of transactions",
+    "transactions": "leaderless: without a value, turn transactions on for good; leader: their default strategy",
 }
 """Options of `keyspace create` that have another description here."""
 OPPOSITES = {

@@ -142,7 +142,8 @@ def _row(info: Any) -> tuple[Any, ...]:
     if info.is_leaderless:
         led = (None, info.read_quorum, info.write_quorum, info.conflicts)
         history = (None, None, info.sloppy)
-    sent = (info.topology or None, info.hub or None, None if info.is_leaderless else info.transactions)
+    has_transactions = not info.is_leaderless or info.transactions == "serializable"
+    sent = (info.topology or None, info.hub or None, info.transactions if has_transactions else None)
     last = (info.id, *sent, info.ttl_ms or None, info.quota_bytes or None, info.hash_tags)
     return (info.name, info.mode, info.replicas, info.partitions, *led, info.value_bytes_max, *history, *last)
 
@@ -186,7 +187,7 @@ def describe(context: Context, parsed: Parsed) -> CliResult:
         Column("group", align_right=True),
     )
     table = TableResult(columns=columns, rows=rows)
-    lines = [StyledLine(f"  {title.ljust(11)}{fact}") for title, fact in facts.items()]
+    lines = [StyledLine(f"  {title.ljust(10)} {fact}") for title, fact in facts.items()]
     layout = [
         {"partition": f"p{p.number:02d}", "leader": p.leader, "replicas": list(p.replicas), "group": p.group}
         for p in partitions
@@ -226,6 +227,7 @@ def _leaderless_facts(info: Any) -> dict[str, str]:
         "read": f"from {format_count(info.read_quorum, 'replica')} by default",
         "write": f"on the disks of {format_count(info.write_quorum, 'replica')} by default{hints}",
         "conflicts": f"{info.conflicts}   ({conflicts[kind]})",
+        **({"transactions": "serializable"} if info.transactions == "serializable" else {}),
         **({"topology": f"{info.topology}{hub}"} if info.topology else {}),
     }
 
@@ -433,8 +435,9 @@ COMMANDS = (
             Option(
                 "transactions",
                 kind=ArgumentType.CHOICE,
-                choices=("optimistic", "pessimistic"),
-                help="leader: default strategy of transactions (default optimistic); pessimistic ones lock each key",
+                choices=("optimistic", "pessimistic", "serializable"),
+                bare_value="serializable",
+                help="leaderless: without a value, turn serializable transactions on; leader: their default strategy",
             ),
             Option("if_absent", kind=ArgumentType.FLAG, help="do nothing if the keyspace exists"),
         ),

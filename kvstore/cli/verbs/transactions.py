@@ -61,7 +61,7 @@ def _check_mode(context: Context, parsed: Parsed) -> None:
     info = context.db.info()
     if CAUSAL in map(str.lower, parsed.words("how")):
         check_causal_keyspace(info.name, info.mode, info.conflicts)
-    elif info.is_leaderless:
+    elif info.is_leaderless and info.transactions != "serializable":
         raise WrongMode(
             f"keyspace {info.name} is {info.mode}: its writes have no single order; {transaction_advice(info.mode)}"
         )
@@ -232,7 +232,7 @@ _ABOUT = (
     "commit fails, nothing is written, and the exit code is 7: run the whole transaction again.\n"
     "With snapshot, changes to keys that were only read are allowed.\n"
     "With pessimistic, each key is locked when it is used, and other transactions wait.\n"
-    "A transaction may use several keyspaces with a leader (-k, use).\n"
+    "A transaction may use several keyspaces (-k, use): with a leader, or leaderless with --transactions.\n"
     "A multileader keyspace needs causal, and keys of one partition or hash tag. One leader checks the commit,\n"
     "even if it is cut off. Transactions at two leaders may both commit, and leave siblings.\n"
     "Limits: 10,000 operations, 16 MiB, 60 seconds."

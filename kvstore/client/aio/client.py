@@ -43,9 +43,11 @@ from kvstore.client.rpc.status_reports import fetch_reports
 from kvstore.client.rpc.transport import NetworkTransport, Transport
 from kvstore.core.errors import InvalidRequest, KvError, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
+from kvstore.core.intents import SERIALIZABLE
 from kvstore.core.mode_names import MODE_ALIASES
 from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.core.text_format import format_names
+from kvstore.placement.keyspaces import STRATEGIES
 from kvstore.placement.nodes import NodeInfo
 from kvstore.system.host_names import awaits_name_server
 from kvstore.tls.certificates import ClientCertificates, FilePath
@@ -235,7 +237,7 @@ class AsyncClient(AsyncSpace[bytes]):
         conflicts: ConflictHandling = "",
         topology: ReplicationTopology = "",
         hub: str = "",
-        transactions: TransactionStrategy = "",
+        transactions: TransactionStrategy | bool = "",
         ttl: Ttl | None = None,
         quota_bytes: int = 0,
         if_absent: bool = False,
@@ -258,7 +260,8 @@ class AsyncClient(AsyncSpace[bytes]):
         `history_versions` and were replaced less than `history_seconds` ago.
 
         Leaderless mode: `read_quorum` and `write_quorum` are the numbers of replicas that a read and a write need (0: a
-        majority). With `sloppy`, hints for replicas that are down count towards the write quorum.
+        majority). With `sloppy`, hints for replicas that are down count towards the write quorum. With
+        `transactions=True` it has serializable transactions and conditional writes; that cannot be turned off again.
 
         `conflicts` defines how concurrent writes are handled without a single leader: `siblings` keeps all values;
         `lww` keeps the last write; `crdt` merges values such as counters, sets and maps (`crdt:counter` allows one type
@@ -286,7 +289,7 @@ class AsyncClient(AsyncSpace[bytes]):
             conflicts=conflicts,
             topology=topology,
             hub=hub,
-            transactions=transactions,
+            transactions=_transactions_setting(transactions),
             ttl_ms=ttl_ms_of(ttl),
             quota_bytes=check_count("quota_bytes", quota_bytes, 64),
         )
@@ -296,6 +299,8 @@ class AsyncClient(AsyncSpace[bytes]):
             await self._require(Feature.KEYSPACE_LIMITS, self._deadline(timeout))
         if hash_tags:
             await self._require(Feature.HASH_TAGS, self._deadline(timeout))
+        if request.transactions == SERIALIZABLE:
+            await self._require(Feature.LEADERLESS_TRANSACTIONS, self._deadline(timeout))
         if history_versions is not None:
             request.history_versions = check_count("history_versions", history_versions)
         if history_seconds is not None:
@@ -303,6 +308,8 @@ class AsyncClient(AsyncSpace[bytes]):
         made = await self._request(request, timeout, repeatable=if_absent)
         self._runtime.cluster_map.add_keyspace(made)
         info = KeyspaceInfo.of(made)
+        if info.has_intents:  # the reply lacks their keyspace
+            await fetch_ring(self._runtime, self._deadline(timeout), latest=True)
         report_unmet_settings(request, info)
         return info
 
@@ -328,7 +335,7 @@ class AsyncClient(AsyncSpace[bytes]):
         conflicts: ConflictHandling | None = None,
         topology: ReplicationTopology | None = None,
         hub: str | None = None,
-        transactions: TransactionStrategy | None = None,
+        transactions: TransactionStrategy | bool | None = None,
         ttl: Ttl | None = None,
         quota_bytes: int | None = None,
         force: bool = False,
@@ -374,7 +381,7 @@ class AsyncClient(AsyncSpace[bytes]):
             conflicts=conflicts,
             topology=topology,
             hub=hub,
-            transactions=transactions,
+            transactions=_transactions_setting(transactions),
             ttl_ms=None if ttl is None else ttl_ms_of(ttl or None),
             quota_bytes=None if quota_bytes is None else check_count("quota_bytes", quota_bytes, 64),
             force=force,
@@ -389,6 +396,8 @@ class AsyncClient(AsyncSpace[bytes]):
             check_acks_apply((await self.describe_keyspace(name, timeout=timeout)).mode)
         if hash_tags:
             await self._require(Feature.HASH_TAGS, deadline)
+        if request.transactions == SERIALIZABLE:
+            await self._require(Feature.LEADERLESS_TRANSACTIONS, deadline)
         changed = await call_admin(self._runtime, request, deadline, repeatable=True)
         await fetch_ring(self._runtime, deadline, latest=True)
         return KeyspaceInfo.of(changed)
@@ -708,3 +717,9 @@ def _check_names(names: Sequence[str]) -> list[str]:
     if isinstance(names, str) or not all(isinstance(name, str) for name in listed):
         raise InvalidRequest(f"keyspaces must be a list of names, got {names!r}")
     return listed
+
+
+def _transactions_setting(given: str | bool | None) -> str | None:
+    if isinstance(given, bool):
+        return SERIALIZABLE if given else STRATEGIES[0]
+    return given

@@ -17,7 +17,7 @@ from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl
 from kvstore.client.pydantic_models import is_model, json_value_of
 from kvstore.core.commands import EDITS_LEVEL, Command, Kind
-from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError
+from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError, WrongMode
 from kvstore.core.limits import KEY_BYTES_MAX
 
 V = TypeVar("V")
@@ -146,6 +146,8 @@ class AsyncDocuments(Generic[V]):
 
 async def _catalog(tx: Tx, for_write: bool = False) -> dict[str, Index]:
     """Read the indexes. A write must conflict with their change, also at level `snapshot`."""
+    if (info := (await tx._route(tx._deadline(None))).info).is_leaderless:
+        raise WrongMode(f"keyspace {info.name!r} is {info.mode}, and documents need a keyspace with a leader")
     read = tx.get_for_update if for_write and not tx._attempt.is_serializable else tx.get
     return _CATALOG_CODEC.decode(await read(CATALOG, b"{}"))
 

@@ -29,6 +29,7 @@ from kvstore.client.aio.crdt_values import (
     CrdtLocation,
 )
 from kvstore.client.aio.edits import AsyncEditableSpace
+from kvstore.client.aio.leaderless_conditions import check_one_condition, commit_if
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS, LockedUpdate
 from kvstore.client.aio.range_delete import delete_atomically, delete_in_steps
@@ -146,7 +147,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         for replicas that are down count, too.
 
         In a multileader keyspace a condition needs `level="causal"`. One leader tests it, so during a fault two writers
-        may both succeed, and their values become siblings.
+        may both succeed, and their values become siblings. A leaderless keyspace needs `transactions=True`.
 
         Raises PreconditionFailed (its `.current` is the existing Record), SiblingsExceeded, KeyTooLarge, ValueTooLarge,
         WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
@@ -169,6 +170,10 @@ class AsyncSpace(AsyncEditableSpace[V]):
             await self._fetch_latest_ring(deadline)
         condition, stamp, seen, ttl_ms = 0, 0, b"", 0
         if if_absent or if_version is not None or ttl is not None:
+            if batcher.route.info.has_intents and (if_absent or if_version is not None):
+                check_one_condition(if_absent, if_version, context)
+                command = Command(0, _PUT, data, encoded, ttl_ms=ttl_ms_of(ttl))
+                return version_of(await commit_if(self, options, command, if_version, deadline))
             terms = write_condition_of(batcher.route, data, if_absent, if_version, context, ttl_ms_of(ttl))
             condition, stamp, seen, ttl_ms = terms
         elif context is not None:
@@ -210,6 +215,10 @@ class AsyncSpace(AsyncEditableSpace[V]):
             return await write_if(self, options, command, if_version, deadline)
         if context is not None and is_newer_than(route, context):
             await self._fetch_latest_ring(deadline)
+        if (if_absent or if_version is not None) and route.info.has_intents:
+            check_one_condition(if_absent, if_version, context)
+            command = Command(0, _PUT, data, encoded, ttl_ms=ttl_ms_of(ttl))
+            return await commit_if(self, options, command, if_version, deadline)
         terms = write_condition_of(route, data, if_absent, if_version, context, ttl_ms_of(ttl))
         return await self._write_with_receipt(_PUT, key, encoded, terms, deadline, options)
 
@@ -246,6 +255,9 @@ class AsyncSpace(AsyncEditableSpace[V]):
             return (await write_if(self, options, Command(0, _DELETE, data), if_version, deadline)).found
         if context is not None and is_newer_than(batcher.route, context):
             await self._fetch_latest_ring(deadline)
+        if if_version is not None and batcher.route.info.has_intents:
+            check_one_condition(False, if_version, context)
+            return (await commit_if(self, options, Command(0, _DELETE, data), if_version, deadline)).found
         terms = delete_condition_of(batcher.route, data, if_version, context)
         if batcher.route.is_causal and context is None:
             with unless_unreadable():
@@ -284,6 +296,9 @@ class AsyncSpace(AsyncEditableSpace[V]):
         route = await self._route(deadline)
         if context is not None and is_newer_than(route, context):
             await self._fetch_latest_ring(deadline)
+        if if_version is not None and route.info.has_intents:
+            check_one_condition(False, if_version, context)
+            return await commit_if(self, options, Command(0, _DELETE, data), if_version, deadline)
         terms = delete_condition_of(route, data, if_version, context)
         if route.is_causal and context is None:
             options.write_mode(route.info)
@@ -837,6 +852,9 @@ class AsyncSpace(AsyncEditableSpace[V]):
         `strategy`: `optimistic` detects conflicts at the commit, `pessimistic` locks each key so that others wait. The
         default is a setting of the first keyspace used. `level`: with `snapshot`, keys that were only read may have
         changed before the commit, and a read-only transaction fails only if the history no longer has its snapshot.
+
+        Leaderless keyspaces with `transactions=True` take part with gets, puts and deletes. A write replaces the
+        siblings that the transaction has read, so a concurrent plain put remains as a sibling.
 
         A multileader keyspace needs `level="causal"`, and all keys in one partition or hash tag. The transaction reads
         one state and commits at one leader, even one that is cut off. Transactions at different leaders may both

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from random import Random
 from types import TracebackType
 from typing import Any, Final, Literal, Self, TypeVar, overload
@@ -27,10 +28,11 @@ from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import Acks, TransactionLevel, TransactionStrategy, Ttl, check_limit, ttl_ms_of
 from kvstore.client.records import Record
-from kvstore.client.rpc.read_requests import PageRow
+from kvstore.client.rpc.read_requests import PageRow, Row
 from kvstore.client.rpc.retry_policy import backoff_s
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range
+from kvstore.client.transactions import leaderless
 from kvstore.client.transactions.attempt import DURATION_S_MAX, LEVELS, STRATEGIES, Attempt, Precedence
 from kvstore.client.transactions.read_write_set import Remaining, TransactionScan
 from kvstore.core.commands import Command, Kind, StoredValue, command_for
@@ -56,7 +58,7 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
 
     Its reads include its own writes, which other clients do not see before the commit. Every call can raise
     TransactionConflict if the transaction cannot succeed any more, TransactionTooLarge if the call would exceed its
-    limits, TransactionExpired, and WrongMode in a keyspace without a leader. In all these cases nothing was written.
+    limits, TransactionExpired, and WrongMode in a keyspace without transactions. In these cases nothing was written.
     After TransactionTooLarge, or a write whose key or value is too large, the commit raises the same error.
     """
 
@@ -84,6 +86,8 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         """
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
+        if route.is_causal:
+            return self._value_of(route, stored, await leaderless.get(self._attempt, route, stored, deadline), default)
         row = await self._attempt.get(route, stored, deadline)
         return default if row is None else self._decode(stored, row.value)
 
@@ -106,8 +110,15 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         """
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
+        if route.is_causal:
+            found = await leaderless.get(self._attempt, route, stored, deadline, exclusive=True)
+            return self._value_of(route, stored, found, default)
         row = await self._attempt.get(route, stored, deadline, exclusive=True)
         return default if row is None else self._decode(stored, row.value)
+
+    def _value_of(self, route: Route, key: bytes, row: Row | None, default: D) -> V | D:
+        """Resolve siblings like a plain read. Raises ConflictError."""
+        return next(iter(self._resolved_values(route, key, row, self._options)), default)
 
     async def get_many(self, keys: Iterable[K], *, timeout: float | str | None = None) -> dict[K, V]:
         """Return the values of the keys that exist. A causal transaction reads them in one request, and the others
@@ -121,9 +132,10 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
-        row = await self._attempt.get(route, stored, deadline)
+        get = partial(leaderless.get, self._attempt) if route.is_causal else self._attempt.get
+        row = await get(route, stored, deadline)
         record = self._record(route, stored, row)
-        return record if row is None or row.stamp else replace(record, version=None)
+        return replace(record, version=None) if isinstance(row, StoredValue) and not row.stamp else record
 
     async def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: float | str | None = None) -> None:
         """Write a value at the commit. Its `ttl` starts then."""
@@ -135,13 +147,19 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
             self._on_limit(error)
             raise
         ttl_ms = 0 if ttl is None else ttl_ms_of(ttl)
-        await self._attempt.write(route, Command(0, _PUT, stored, data, 0, 0, b"", ttl_ms), deadline)
+        if route.is_causal:
+            await leaderless.write(self._attempt, route, stored, data, ttl_ms, deadline)
+        else:
+            await self._attempt.write(route, Command(0, _PUT, stored, data, 0, 0, b"", ttl_ms), deadline)
 
     async def delete(self, key: Key, *, timeout: float | str | None = None) -> None:
         """Delete a key at the commit, if it exists."""
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
-        await self._attempt.write(route, Command(0, Kind.DELETE, stored), deadline)
+        if route.is_causal:
+            await leaderless.write(self._attempt, route, stored, None, 0, deadline)
+        else:
+            await self._attempt.write(route, Command(0, Kind.DELETE, stored), deadline)
 
     def _on_limit(self, error: KvError) -> None:
         self._attempt.read_write_set.refuse(error)

@@ -139,7 +139,7 @@ def info_of(manifest: Manifest) -> BackupInfo:
         time_of(manifest.instant),
         time_of(max(stamps, default=manifest.instant)),
         manifest.parent,
-        tuple(keyspace.name for keyspace in manifest.keyspaces),
+        tuple(keyspace.name for keyspace in manifest.named_keyspaces),
         sum(manifest.files),
         tuple(manifest.warnings),
     )

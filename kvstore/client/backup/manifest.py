@@ -13,6 +13,7 @@ import msgspec
 from kvstore.client.backup.targets import Target
 from kvstore.core.access.state import Access
 from kvstore.core.errors import BackupError
+from kvstore.core.staged_names import intents_name, is_intents
 
 FORMAT: Final = 1
 HASH_TAGS_FORMAT: Final = 2
@@ -83,6 +84,15 @@ class Manifest(msgspec.Struct, frozen=True):
     """The boot numbers of the nodes that answered. Only these processes continue the logs for the next backup."""
     incomplete: list[str] = []
     """The keyspaces that were left out because their restore had not ended."""
+
+    @property
+    def named_keyspaces(self) -> list[KeyspaceCopy]:
+        """The keyspaces without those of intents, which belong to their owners (`intents.py`)."""
+        return [each for each in self.keyspaces if not is_intents(each.name)]
+
+    def intents_of(self, owners: list[KeyspaceCopy]) -> list[KeyspaceCopy]:
+        names = {intents_name(each.name) for each in owners}
+        return [each for each in self.keyspaces if each.name in names]
 
     def keyspace(self, keyspace_id: int) -> KeyspaceCopy | None:
         return next((each for each in self.keyspaces if each.id == keyspace_id), None)

@@ -115,7 +115,7 @@ class Prune:
         manifest = self._catalog.find(name)
         if manifest is None:
             return Stored(name, State.INTERRUPTED if is_marked else State.UNMARKED, began_ms)
-        only = frozenset(keyspace.name for keyspace in manifest.keyspaces) if manifest.is_partial else None
+        only = frozenset(keyspace.name for keyspace in manifest.named_keyspaces) if manifest.is_partial else None
         instant_ms = wall_of(Stamp(manifest.instant))
         return Stored(name, State.COMPLETE, instant_ms, manifest.parent, origin_of(manifest.timeline), only)
 

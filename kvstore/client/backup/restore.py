@@ -8,6 +8,7 @@ from asyncio import Lock, create_task, to_thread
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import cached_property
 from itertools import accumulate
 from typing import Final, NamedTuple
 
@@ -18,6 +19,7 @@ from kvstore.client.backup.calls import Calls, run_all
 from kvstore.client.backup.catalog import Catalog, Layer, verify_backups
 from kvstore.client.backup.destination import StagedDestination
 from kvstore.client.backup.in_place import InPlaceDestination
+from kvstore.client.backup.intents import records_by_partition, with_actor
 from kvstore.client.backup.loaders import LOADERS
 from kvstore.client.backup.manifest import KeyspaceCopy, Manifest, Setting
 from kvstore.client.backup.pages import Row
@@ -50,8 +52,10 @@ from kvstore.core.errors import (
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, stamp_at, wall_of
 from kvstore.core.ids import Millis
+from kvstore.core.intents import SERIALIZABLE
 from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
+from kvstore.core.vector_clocks import draw_node_actor
 from kvstore.placement.keyspaces import MERGE_FUNCTION_PREFIX, majority_of
 from kvstore.replication.leaderless.configuration import quorum_of
 from kvstore.v1 import admin_pb2 as pb
@@ -97,8 +101,10 @@ def select(catalog: Catalog, options: RestoreOptions) -> Selection:
     found: list[Selection] = []
     names: set[str] = set()
     for manifest in [catalog.get(options.backup)] if options.backup else _newest_first(catalog, instant):
-        names.update(each.name for each in manifest.keyspaces)
-        keyspaces = [each for each in manifest.keyspaces if not options.keyspaces or each.name in options.keyspaces]
+        names.update(each.name for each in manifest.named_keyspaces)
+        keyspaces = [
+            each for each in manifest.named_keyspaces if not options.keyspaces or each.name in options.keyspaces
+        ]
         if len(keyspaces) >= len(set(options.keyspaces)):
             found.append(Selection(manifest, manifest.instant, keyspaces))
             # Backups are in the order of their beginnings, so a slow one may have a later instant than the next.
@@ -133,7 +139,8 @@ def _newest_first(catalog: Catalog, instant: int | None) -> Iterator[Manifest]:
 
 
 def _earliest(selection: Selection) -> int:
-    stamps = [copy.earliest for keyspace in selection.keyspaces for copy in keyspace.partitions]
+    keyspaces = selection.keyspaces + selection.manifest.intents_of(selection.keyspaces)
+    stamps = [copy.earliest for keyspace in keyspaces for copy in keyspace.partitions]
     return min(max(stamps, default=0), selection.manifest.instant)
 
 
@@ -146,12 +153,12 @@ def _left_out(catalog: Catalog, manifest: Manifest) -> list[str]:
 
     The search ends at the first backup of all keyspaces.
     """
-    warnings, known = [], {each.name for each in manifest.keyspaces}
+    warnings, known = [], {each.name for each in manifest.named_keyspaces}
     with suppress(BackupError):  # a damaged backup must not prevent the restore of another one
         for before in catalog.newest_first(before=manifest.name):
             if before.timeline != manifest.timeline:
                 break
-            if names := {each.name for each in before.keyspaces} - known:
+            if names := {each.name for each in before.named_keyspaces} - known:
                 known |= names
                 why = "left out of this backup" if manifest.is_partial else "dropped before the end of this backup"
                 warnings.append(
@@ -226,6 +233,11 @@ class RestoreRun:
     def _deadline(self) -> float:
         return self._runtime.clock() + self._options.patience_s
 
+    @cached_property
+    def _actor(self) -> int:
+        """The actor that the restored writes of transactions get."""
+        return draw_node_actor(self._runtime.rng, "")
+
     async def run(self, location: Location) -> RestoreResult:
         manifest, instant, keyspaces = self._selection
         await to_thread(self._find_layers)
@@ -292,6 +304,9 @@ class RestoreRun:
                 self._keys[keyspace.id] = self._done_bytes[keyspace.id] = 0
             partitions = [(each, number) for each in remaining for number in range(len(each.partitions))]
             await run_all(self._fill, partitions, PARTITIONS_AT_ONCE)
+            for keyspace in remaining:
+                if keyspace.settings.get("transactions") == SERIALIZABLE:
+                    await self._write_intents(keyspace)
             remaining = [each for each in remaining if each.id in self._lost]
 
     async def _check_room(self, keyspaces: Sequence[KeyspaceCopy]) -> None:
@@ -330,6 +345,8 @@ class RestoreRun:
         if self._options.replicas > len(nodes):
             raise InvalidRequest(f"{self._options.replicas} replicas: the cluster has only {len(nodes)} nodes")
         self._check_hash_tags(keyspace, name)
+        if keyspace.settings.get("transactions") == SERIALIZABLE:
+            require_level(Feature.LEADERLESS_TRANSACTIONS, self._runtime.cluster_map.level)
         settings = fitted_settings(keyspace, nodes, self._options.replicas)
         for setting in ("replicas", "sloppy", "hub"):
             if settings[setting] != keyspace.settings[setting] and not (
@@ -407,6 +424,23 @@ class RestoreRun:
                 raise
             self._lost.add(keyspace.id)
 
+    async def _write_intents(self, owner: KeyspaceCopy) -> None:
+        """Complete the transactions that were committed at the instant, and perhaps not published."""
+        manifest, instant, _ = self._selection
+        name = self._names[owner.id]
+        route = self._destination.route(name)
+        copies = manifest.intents_of([owner])
+        if not copies:
+            self._warnings.append(f"{name}: an older version took the backup, so its last transactions may be partial")
+        for intents, number in [(each, number) for each in copies for number in range(len(each.partitions))]:
+            layers = await to_thread(self._catalog.layers, manifest, intents.id, number)
+            chunks = rows_at(self._catalog.target, intents, layers, instant)
+            while (chunk := await to_thread(next, chunks, None)) is not None:
+                for group, rows in records_by_partition(chunk[0], route).items():
+                    loader = LOADERS[route.info.mode](self._calls, route, group, self._wall_offset_ms)
+                    for part in _in_requests(with_actor(rows, self._actor, self._began), name, self._warnings):
+                        await loader.write(part)
+
     async def _write_partition(self, keyspace: KeyspaceCopy, number: int) -> None:
         name = self._names[keyspace.id]
         route = self._destination.route(name)
@@ -416,6 +450,8 @@ class RestoreRun:
         size, pages = _size_of(layers), next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
         while keyspace.id not in self._lost and (chunk := await to_thread(next, chunks, None)) is not None:
             rows, completes_page = chunk
+            if route.info.has_intents:
+                rows = with_actor(rows, self._actor, self._began)
             if max(self._selection.instant, layers[0].copy.earliest) > self._began:
                 rows = _fitted_to_clock(rows, route, self._selection.instant, self._began)
             if rows and not route.is_causal and max([len(row[2]) for row in rows]) > route.info.value_bytes_max:

@@ -34,6 +34,7 @@ from kvstore.core.errors import (
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, last_stamp_at, stamp_at, wall_of
 from kvstore.core.ids import has_same_origin
 from kvstore.core.rights import BACKUP_SCHEDULE
+from kvstore.core.staged_names import intents_name, is_intents
 from kvstore.core.text_format import format_names
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.v1 import admin_pb2 as pb
@@ -325,6 +326,7 @@ class BackupRun:
         has_causal = any(job.info.mode != "leader" for job in self._jobs)
         present = await self._calls.cluster_time() if has_causal else 0
         stamps = [present]
+        has_new_pages = self._checkpoint is None and any(job.info.has_intents and job.pages for job in self._jobs)
         for job in self._jobs:
             if job.copier is not None:
                 stamp = max([job.copier.earliest, *(mark.stamp for mark in job.marks.values())])
@@ -332,6 +334,8 @@ class BackupRun:
                     job.copier.earliest = stamp
                 else:
                     stamps.append(stamp)
+                if has_new_pages and is_intents(job.info.name):  # its owner's pages may have any commit so far
+                    job.copier.earliest = stamp
         return max(stamps)
 
     async def _add_checkpoint(self, boots: list[int]) -> bool:
@@ -387,7 +391,9 @@ class BackupRun:
         if cluster_map.restriction is not None and not self._options.keyspaces:
             raise PermissionDenied("a backup of all keyspaces needs admin on the cluster: name the keyspaces")
         names = self._options.keyspaces or [name for name in cluster_map.names if name not in NEVER_COPIED]
-        return {route.info.id: route for route in self._without_incomplete(list(map(cluster_map.route, names)))}
+        routes = self._without_incomplete(list(map(cluster_map.route, names)))
+        routes += [cluster_map.route(intents_name(each.info.name)) for each in routes if each.info.has_intents]
+        return {route.info.id: route for route in routes}
 
     def _without_incomplete(self, routes: list[Route]) -> list[Route]:
         """Leave out the keyspaces whose restore has not ended. Raises BackupError if they were named, or are all."""

@@ -24,6 +24,7 @@ from kvstore.core.crdt.state import merge_siblings
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, MalformedFrame, WrongPartition
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, OperationId
+from kvstore.core.staged_names import intents_name, is_intents
 from kvstore.core.versions import CausalVersion, Version
 from kvstore.placement.hashing import key_hash
 from kvstore.v1 import kv_pb2 as pb
@@ -408,7 +409,13 @@ async def find_outcome(
     # a transaction: its coordinating group, perhaps of another keyspace
     if isinstance(named, KvError) and "group" in named.facts:
         groups = (named.facts["group"],)
+        if route.info.has_intents:
+            route = runtime.cluster_map.route(intents_name(route.info.name))
     found = await find_result(runtime, route, operation, groups, deadline)
+    is_plain_write = isinstance(named, KvError) and known_key is not None
+    if found is None and route.info.has_intents and not is_plain_write:  # it may be a commit
+        intents = runtime.cluster_map.route(intents_name(route.info.name))
+        found = await find_result(runtime, intents, operation, intents.groups, deadline)
     if found is None:
         return Outcome(Verdict.NOT_SEEN)
     group, result = found
@@ -479,7 +486,7 @@ def _to_outcome(route: Route, group: GroupId, key: bytes | None, result: Result)
     """
     if result.status != Status.WRITTEN:
         return Outcome(Verdict.REFUSED)
-    if not route.is_causal:
+    if not route.is_causal and not is_intents(route.info.name):
         return Outcome(Verdict.WRITTEN, Version(route.timeline, group, Stamp(result.stamp)))
     if key is None or not result.context:
         return Outcome(Verdict.WRITTEN)

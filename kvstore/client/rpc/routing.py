@@ -22,7 +22,7 @@ from kvstore.core.errors import NotConnected, PermissionDenied, UnknownKeyspace,
 from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.ranges import range_after
-from kvstore.core.staged_names import is_staged
+from kvstore.core.staged_names import is_hidden, is_staged
 from kvstore.core.text_format import format_names, quoted
 from kvstore.core.vector_clocks import NO_NAMES, ActorNames
 from kvstore.placement.hashing import (
@@ -358,7 +358,7 @@ class ClusterMap:
                 self._follow_split(keyspace)
         keyspaces = [*ring.keyspaces, *ring.staged]
         dropped = list(ring.dropped if ring.base_epoch else self._names.keys() - {each.id for each in keyspaces})
-        dropped += [each.id for each in ring.keyspaces if is_staged(self._names.get(each.id, ""))]  # they are renamed
+        dropped += [each.id for each in keyspaces if self._names.get(each.id, each.name) != each.name]  # renamed
         gone = [self.remove_keyspace(self._names[each]) for each in dropped if each in self._names]
         gone += map(self._put_keyspace, keyspaces)
         change.dropped += filter(None, gone)
@@ -479,7 +479,7 @@ class ClusterMap:
 
     @property
     def names(self) -> list[str]:
-        return sorted(name for name in self._ids if not is_staged(name))
+        return sorted(name for name in self._ids if not is_hidden(name))
 
     @property
     def staged_names(self) -> list[str]:
@@ -490,7 +490,7 @@ class ClusterMap:
         """Return the settings of all keyspaces, sorted by name."""
         unused = (KeyspaceInfo.of(ring_pb2.RingKeyspace.FromString(each)) for each in self._unused.values())
         infos = [*unused, *(route.info for route in self.used_routes.values())]
-        return sorted((info for info in infos if not is_staged(info.name)), key=lambda info: info.name)
+        return sorted((info for info in infos if not is_hidden(info.name)), key=lambda info: info.name)
 
     def set_leader(self, group: int, node: str) -> bool:
         """Record the leader of a group. Returns whether it has changed."""

@@ -75,7 +75,7 @@ class BaseClient(Space[bytes]):
         conflicts: ConflictHandling = "",
         topology: ReplicationTopology = "",
         hub: str = "",
-        transactions: TransactionStrategy = "",
+        transactions: TransactionStrategy | bool = "",
         ttl: Ttl | None = None,
         quota_bytes: int = 0,
         if_absent: bool = False,
@@ -98,7 +98,8 @@ class BaseClient(Space[bytes]):
         `history_versions` and were replaced less than `history_seconds` ago.
 
         Leaderless mode: `read_quorum` and `write_quorum` are the numbers of replicas that a read and a write need (0: a
-        majority). With `sloppy`, hints for replicas that are down count towards the write quorum.
+        majority). With `sloppy`, hints for replicas that are down count towards the write quorum. With
+        `transactions=True` it has serializable transactions and conditional writes; that cannot be turned off again.
 
         `conflicts` defines how concurrent writes are handled without a single leader: `siblings` keeps all values;
         `lww` keeps the last write; `crdt` merges values such as counters, sets and maps (`crdt:counter` allows one type
@@ -151,7 +152,7 @@ class BaseClient(Space[bytes]):
         conflicts: ConflictHandling | None = None,
         topology: ReplicationTopology | None = None,
         hub: str | None = None,
-        transactions: TransactionStrategy | None = None,
+        transactions: TransactionStrategy | bool | None = None,
         ttl: Ttl | None = None,
         quota_bytes: int | None = None,
         force: bool = False,

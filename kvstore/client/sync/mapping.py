@@ -62,8 +62,8 @@ class SpaceMapping(MutableMapping[Key, V]):
         return sum(1 for _ in self)
 
     def setdefault(self, key: Key, default: V) -> V:
-        """The value of the key, which becomes `default` if there is none: atomically, where there is a leader."""
-        if self._space.info().is_leaderless:
+        """The value of the key, which becomes `default` if there is none: atomically, where conditions exist."""
+        if (info := self._space.info()).is_leaderless and not info.has_intents:
             return super().setdefault(key, default)
         try:
             self._space.put(key, default, if_absent=True)

@@ -106,7 +106,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         for replicas that are down count, too.
 
         In a multileader keyspace a condition needs `level="causal"`. One leader tests it, so during a fault two writers
-        may both succeed, and their values become siblings.
+        may both succeed, and their values become siblings. A leaderless keyspace needs `transactions=True`.
 
         Raises PreconditionFailed (its `.current` is the existing Record), SiblingsExceeded, KeyTooLarge, ValueTooLarge,
         WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
@@ -717,6 +717,9 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         `strategy`: `optimistic` detects conflicts at the commit, `pessimistic` locks each key so that others wait. The
         default is a setting of the first keyspace used. `level`: with `snapshot`, keys that were only read may have
         changed before the commit, and a read-only transaction fails only if the history no longer has its snapshot.
+
+        Leaderless keyspaces with `transactions=True` take part with gets, puts and deletes. A write replaces the
+        siblings that the transaction has read, so a concurrent plain put remains as a sibling.
 
         A multileader keyspace needs `level="causal"`, and all keys in one partition or hash tag. The transaction reads
         one state and commits at one leader, even one that is cut off. Transactions at different leaders may both

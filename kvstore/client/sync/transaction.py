@@ -35,7 +35,7 @@ class TransactionSpace(EditableSpace[V]):
 
     Its reads include its own writes, which other clients do not see before the commit. Every call can raise
     TransactionConflict if the transaction cannot succeed any more, TransactionTooLarge if the call would exceed its
-    limits, TransactionExpired, and WrongMode in a keyspace without a leader. In all these cases nothing was written.
+    limits, TransactionExpired, and WrongMode in a keyspace without transactions. In these cases nothing was written.
     After TransactionTooLarge, or a write whose key or value is too large, the commit raises the same error.
     """
 

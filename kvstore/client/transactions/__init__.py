@@ -8,6 +8,7 @@
               │ PrepareRequest for each partition
    Commits, TransactionEnd              requests.py        sent by the dispatcher, as are LockBatch and LockedReads
 
+`leaderless.py` adds the keys of leaderless keyspaces to an attempt.
 `lock_turn.py` uses the locks of transactions to queue the clients that wait for a distributed lock.
 `acquisition.py` has the state of one of them.
 

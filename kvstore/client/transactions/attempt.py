@@ -12,6 +12,7 @@ from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, OPERATION_BYTES, Re
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range
+from kvstore.client.transactions.leaderless import Committed, wait_until_published
 from kvstore.client.transactions.read_write_set import (
     ReadWriteSet,
     RoutedKey,
@@ -48,6 +49,7 @@ from kvstore.core.errors import (
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import GroupId, OperationId
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.mode_names import transaction_advice
 from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest, Shares
 from kvstore.v1 import kv_pb2 as pb
@@ -111,6 +113,9 @@ class Attempt:
     waits_for_majority = False
     """Whether a majority acknowledges its commit even in a keyspace that waits for all replicas."""
 
+    committed = 0
+    """The stamp of its commit, if it has written intents."""
+
     def __init__(
         self, runtime: ClientRuntime, strategy: Strategy | None, level: Isolation, seconds: float, earlier: Precedence
     ) -> None:
@@ -132,6 +137,8 @@ class Attempt:
         self._clock_offset_ms: int | None = None
         """The time of the node that answered first, less this client's monotonic clock."""
         self.read_write_set = ReadWriteSet()
+        self.leaderless_reads: dict[RoutedKey, Committed] = {}
+        """By the route of their intents."""
         self.end_state = ""
         """How it ended, as part of a message; empty while it is open."""
         self._waiting_reads: list[Future[None]] | None = None
@@ -200,9 +207,14 @@ class Attempt:
         if self._keyspace_ids.setdefault(info.name, info.id) != info.id:  # the new one is empty at the snapshot
             raise self._fail(TransactionConflict(f"keyspace {info.name!r} was replaced meanwhile; nothing was written"))
         if info.mode != "leader":
+            if info.has_intents:
+                raise WrongMode(
+                    f"keyspace {info.name!r} is leaderless: its transactions get, put and delete single keys; scans, "
+                    "counters, edits and documents need a keyspace with a leader"
+                )
             raise WrongMode(
                 f"keyspace {info.name!r} is {info.mode}: its writes have no single order, which "
-                "transactions need; use a keyspace with a leader"
+                f"transactions need; {transaction_advice(info.mode)}"
             )
         if self.strategy is None:
             self.strategy = STRATEGIES[info.transactions]
@@ -443,7 +455,8 @@ class Attempt:
         self.check()
         writes, self.end_state = self.read_write_set.writes, "may be committed"
         try:
-            single = self.read_write_set.single_write() if self._operation is None else None
+            is_simple = self._operation is None and not self.leaderless_reads
+            single = self.read_write_set.single_write() if is_simple else None
             if single is not None and (self.is_serializable or 0 < single[3] <= self.as_of):
                 await self._write_one(*single, deadline)
             elif writes:
@@ -466,6 +479,8 @@ class Attempt:
             elif self._operation is not None:
                 self._end_locks()
             self._commit = None  # the frames of its error refer to the attempt
+        if self.leaderless_reads:
+            await wait_until_published(self.runtime, writes, deadline)
 
     def _committed_late(self, answer: "Future[Any]") -> None:
         """Handle the response to a commit whose call was cancelled."""
@@ -492,7 +507,7 @@ class Attempt:
         shares = self.read_write_set.shares(ids.client, ids.answered_below(), sequence, snapshot)
         for group in [group for group in self._locked if group not in shares]:  # of reads that were cancelled
             release_locks(runtime, self._locked.pop(group), group, OperationId(ids.client, sequence))
-        route, _ = next(iter(self.read_write_set.writes))
+        route, _ = next(iter(self.read_write_set.writes or self.read_write_set.checks))
         if runtime.direct_calls.is_current():
             result = await self._commit_directly(route, shares, size, deadline)
         else:
@@ -503,6 +518,7 @@ class Attempt:
             result = await self._commit
         if result.status != _WRITTEN:
             raise error_of_result(result, list(shares.values()))
+        self.committed = result.stamp
 
     def _commit_directly(self, route: Route, shares: Shares, size: int, deadline: float) -> Awaitable[Result]:
         """Send the commit from the calling thread, in the form that `_send_commit` would choose."""

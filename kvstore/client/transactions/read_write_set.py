@@ -42,11 +42,13 @@ class Remaining(NamedTuple):
 class ReadWriteSet:
     """Collects the reads that must still be valid at the commit, and the writes."""
 
-    __slots__ = ("_sorted_keys", "checks", "operations", "ranges", "refusal", "size", "writes")
+    __slots__ = ("_sorted_keys", "absent_since", "checks", "operations", "ranges", "refusal", "size", "writes")
 
     def __init__(self) -> None:
         self.checks: dict[RoutedKey, int] = {}
         """The stamp that each key had when it was read; 0: it did not exist."""
+        self.absent_since: dict[RoutedKey, int] = {}
+        """The stamp as of which each leaderless key was read. An intent may come and go before the commit."""
         self.ranges: list[tuple[Route, GroupId, RangeCheck]] = []
         self.writes: dict[RoutedKey, Command] = {}
         self._sorted_keys: dict[Route, list[bytes]] = {}
@@ -138,6 +140,10 @@ class ReadWriteSet:
     def remaining(self, seconds: float) -> Remaining:
         return Remaining(OPERATIONS_MAX - self.operations, REQUEST_BYTES_MAX - self.size, max(0.0, seconds))
 
+    def absence_of(self, route: Route, key: bytes) -> int:
+        """Return the stamp with which a `Check` confirms that a key is still missing."""
+        return -self.absent_since.get((route, key), 0)
+
     def single_write(self) -> tuple[Route, Command, int, int] | None:
         """Return route, command, condition and stamp if the transaction only puts or deletes one key and has read no
         other.
@@ -165,7 +171,9 @@ class ReadWriteSet:
             (shares[group] if group in shares else add(group)).commands.append(command)
         for (route, key), stamp in self.checks.items():
             group = route.group_of(key)
-            (shares[group] if group in shares else add(group)).checks.append(Check(key, stamp))
+            (shares[group] if group in shares else add(group)).checks.append(
+                Check(key, stamp or self.absence_of(route, key))
+            )
         for _, group, what in self.ranges:
             (shares[group] if group in shares else add(group)).ranges.append(what)
         return shares

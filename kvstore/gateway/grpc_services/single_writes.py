@@ -14,6 +14,7 @@ from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.fingerprints import WriteWithId, fingerprint_for
 from kvstore.gateway.grpc_services.records import encode_read_receipt
 from kvstore.gateway.grpc_services.space import CallSpace
+from kvstore.gateway.grpc_services.transact import write_if
 from kvstore.gateway.grpc_services.versions import KeyspaceVersions
 from kvstore.gateway.grpc_services.writer import Writer
 from kvstore.node.requests.messages import WriteRequest
@@ -33,6 +34,8 @@ class SingleWrites:
         if request.isolation:
             return await causal.write(call, request)
         versions = await call.versions_for(request.keyspace, [request.context])
+        if versions.keyspace.settings.has_intents and (request.if_absent or request.HasField("if_version")):
+            return await write_if(self._writer, call, request)
         terms = versions.write_condition(
             request.key, if_absent=request.if_absent, if_version=_if_version(request), context=request.context
         )
@@ -43,6 +46,8 @@ class SingleWrites:
         if request.isolation:
             return await causal.write(call, request)
         versions = await call.versions_for(request.keyspace, [request.context])
+        if versions.keyspace.settings.has_intents and request.HasField("if_version"):
+            return await write_if(self._writer, call, request)
         terms = versions.write_condition(request.key, if_version=_if_version(request), context=request.context)
         if versions.is_causal and not (request.context or request.HasField("if_version")):
             current = await _current_context(call, request)

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from kvstore.client.aio.leaderless_conditions import check_one_condition
+from kvstore.core.causality import encode_context
 from kvstore.core.commands import Command, Kind, Result, Status, encode
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.hybrid_clock import Stamp
@@ -18,11 +20,14 @@ from kvstore.core.ids import GroupId
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, FingerprintedShare, PrepareRequest
 from kvstore.core.typed_values import escape_marked
+from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 from kvstore.core.versions import Version
 from kvstore.gateway.grpc_services import causal
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.fingerprints import fingerprint_for
+from kvstore.gateway.grpc_services.intents import LeaderlessKeys
 from kvstore.gateway.grpc_services.reads import get
+from kvstore.gateway.grpc_services.versions import precondition_failed
 from kvstore.gateway.grpc_services.writer import Writer
 from kvstore.node.requests.messages import WriteRequest
 from kvstore.v1 import kv_pb2 as pb
@@ -39,12 +44,38 @@ async def transact(writer: Writer, call: Call, request: pb.TransactRequest) -> p
     """
     if request.isolation:
         return await causal.transact(call, request)
-    transaction = _Transaction(writer, call, request)
+    return await _run(_Transaction(writer, call, request))
+
+
+async def write_if(writer: Writer, call: Call, request: pb.PutRequest | pb.DeleteRequest) -> pb.WriteReply:
+    """Make a conditional write in a leaderless keyspace, as a transaction with one key. Raises PreconditionFailed."""
+    key = request.key
+    single = pb.TransactRequest(operation=request.operation)
+    single.compares.add(keyspace=request.keyspace, key=key, version=request.if_version)
+    is_put = isinstance(request, pb.PutRequest)
+    if isinstance(request, pb.PutRequest):
+        check_one_condition(request.if_absent, request.if_version or None, request.context or None)
+        single.puts.add(keyspace=request.keyspace, key=key, value=request.value, ttl_ms=request.ttl_ms)
+    else:
+        check_one_condition(False, request.if_version, request.context or None)
+        single.deletes.add(keyspace=request.keyspace, key=key)
+    reply = await _run(_Transaction(writer, call, single))
+    if not reply.committed:
+        current = reply.otherwise.record
+        raise precondition_failed(key, current.version if current.exists else None)
+    if not (is_put or request.if_version):
+        return pb.WriteReply(receipt=reply.receipt)
+    stamp = Version.parse(reply.version).stamp
+    version = call.versions_of(request.keyspace).version(key, stamp, encode_context({TRANSACTION_ACTOR: stamp}))
+    return pb.WriteReply(version=version, found=True, receipt=reply.receipt)
+
+
+async def _run(transaction: "_Transaction") -> pb.TransactReply:
     for tries in range(1, ATTEMPTS_MAX):
         try:
             return await transaction.attempt()
         except TransactionConflict:
-            if request.operation.client:
+            if transaction.request.operation.client:
                 raise
         await asyncio.sleep(random.uniform(0, BACKOFF_S_MIN * 2**tries))
     return await transaction.attempt()
@@ -60,7 +91,9 @@ class _Transaction:
 
     async def attempt(self) -> pb.TransactReply:
         client, sequence = self.writer.operation_id(self.request.operation)
-        shares = self._shares(client, sequence)
+        self._check_size()
+        leaderless = await self._read_leaderless()
+        shares = self._shares(client, sequence, leaderless)
         anchor, first = shares[0]
         message: PrepareRequest | CommitRequest = first
         if len(shares) > 1:
@@ -68,35 +101,54 @@ class _Transaction:
         write = WriteRequest(anchor, encode(message))
         result, receipt = await self.writer.write(self.call, write, repeatable=self.request.operation.client != 0)
         if result.status != Status.WRITTEN:
-            return pb.TransactReply(otherwise=await self._find_mismatch(result, first), receipt=receipt)
+            otherwise = leaderless.mismatch or await self._find_mismatch(result, first)
+            return pb.TransactReply(otherwise=otherwise, receipt=receipt)
+        await leaderless.wait_until_published()
         version = Version(self.call.versions_of(self._operations()[0].keyspace).timeline, anchor, Stamp(result.stamp))
         return pb.TransactReply(committed=True, version=str(version), committed_ms=version.wall, receipt=receipt)
 
-    def _shares(self, client: int, sequence: int) -> list[tuple[GroupId, PrepareRequest]]:
-        """Split the transaction by partition. The partition of the first write comes first and decides the outcome.
+    async def _read_leaderless(self) -> LeaderlessKeys:
+        named = dict.fromkeys((each.keyspace, each.key) for each in self._operations())
+        settings = {name: self.call.versions_of(name).keyspace.settings for name in dict(list(named))}
+        keys = LeaderlessKeys(self.call, self.request)
+        await keys.read([(name, key) for name, key in named if settings[name].has_intents])
+        return keys
 
-        Raises InvalidRequest, TransactionTooLarge, UnknownKeyspace, WrongTimeline.
-        """
+    def _check_size(self) -> None:
         request = self.request
         size = len(request.compares) + len(request.puts) + len(request.deletes)
         if not size:
             raise InvalidRequest("the transaction is empty: it needs at least one compare, put or delete")
         if size > OPERATIONS_MAX:
             raise TransactionTooLarge(f"{size} compares and writes: at most {OPERATIONS_MAX} are allowed")
+
+    def _shares(self, client: int, sequence: int, leaderless: LeaderlessKeys) -> list[tuple[GroupId, PrepareRequest]]:
+        """Split the transaction by partition. The partition of the first write comes first and decides the outcome.
+
+        Raises InvalidRequest, UnknownKeyspace, WrongTimeline.
+        """
+        request = self.request
         keyspaces = {each.keyspace: self.call.versions_of(each.keyspace) for each in self._operations()}
         shares: dict[GroupId, PrepareRequest] = {}
         fingerprint = fingerprint_for(self.call, request)
         new_share = partial(FingerprintedShare, fingerprint=fingerprint) if fingerprint else PrepareRequest
 
         def share_of(keyspace: str, key: bytes) -> PrepareRequest:
-            return shares.setdefault(keyspaces[keyspace].group_of(key), new_share(client, 0, sequence, 0, [], [], []))
+            read = leaderless.reads.get((keyspace, key))
+            group = (keyspaces[keyspace] if read is None else read.intents).group_of(key)
+            return shares.setdefault(group, new_share(client, 0, sequence, 0, [], [], []))
 
         for put in request.puts:
             command = Command(0, int(Kind.PUT), put.key, escape_marked(put.value), ttl_ms=put.ttl_ms)
-            share_of(put.keyspace, put.key).commands.append(command)
+            share_of(put.keyspace, put.key).commands.append(leaderless.command(put.keyspace, command))
         for delete in request.deletes:
-            share_of(delete.keyspace, delete.key).commands.append(Command(0, int(Kind.DELETE), delete.key))
+            command = Command(0, int(Kind.DELETE), delete.key)
+            share_of(delete.keyspace, delete.key).commands.append(leaderless.command(delete.keyspace, command))
+        for keyspace, key in leaderless.reads:
+            share_of(keyspace, key).checks.append(leaderless.check(keyspace, key))
         for compare in request.compares:
+            if (compare.keyspace, compare.key) in leaderless.reads:
+                continue
             stamp = keyspaces[compare.keyspace].write_condition(compare.key, if_version=compare.version).stamp
             share_of(compare.keyspace, compare.key).checks.append(Check(compare.key, stamp))
         return list(shares.items())
@@ -110,8 +162,11 @@ class _Transaction:
         """
         key = result.context or (first.key_at(result.stamp) if result.status == Status.CONFLICT else b"")
         try:
+            leaderless = await self._read_leaderless()
+            if leaderless.mismatch is not None:
+                return leaderless.mismatch
             for compare in self.request.compares:
-                if compare.key == key:
+                if compare.key == key and (compare.keyspace, key) not in leaderless.reads:
                     found = await get(self.call, pb.GetRequest(keyspace=compare.keyspace, key=key))
                     if found.record.version != compare.version:
                         return pb.Otherwise(keyspace=compare.keyspace, record=found.record)

@@ -76,7 +76,7 @@ class KeyspaceVersions:
         refused = error_of(Refusal(result.status, result.stamp), key)
         if refused is not None:
             raise refused
-        raise _precondition_failed(key, self.version(key, result.stamp) if result.stamp else None)
+        raise precondition_failed(key, self.version(key, result.stamp) if result.stamp else None)
 
     def write_condition(
         self, key: bytes, *, if_absent: bool = False, if_version: str | None = None, context: str = ""
@@ -114,6 +114,6 @@ class KeyspaceVersions:
         return version.context
 
 
-def _precondition_failed(key: bytes, version: str | None) -> KvError:
+def precondition_failed(key: bytes, version: str | None) -> KvError:
     state = f"its version is {version}" if version else "it does not exist"
     return PreconditionFailed(f"the condition does not hold: {state}; nothing was written", key=key, version=version)

@@ -141,7 +141,7 @@ def _version_headers(version: Version | None) -> dict[str, str]:
 
 
 async def _check_mode(space: AsyncSpace[bytes], conditions: Conditions, query: DeleteQuery) -> None:
-    if any(conditions) and not query.level and (info := await space.info()).is_leaderless:
+    if any(conditions) and not query.level and (info := await space.info()).is_leaderless and not info.has_intents:
         raise WrongMode(
             f"keyspace {info.name!r} is {info.mode}: replicas accept writes independently, so "
             f"{'If-Match' if conditions.match else 'If-None-Match'} is not possible; " + transaction_advice(info.mode)
@@ -169,11 +169,15 @@ async def _write_if(
     with time_limit_of(space, None):
         while True:
             record = await space.read(key)
+            if isinstance(record.version, CausalVersion) and conditions != ((ANY,), ()):
+                raise InvalidRequest(
+                    "If-Match takes * or one Kvstore-Context of this key here, and If-None-Match only *"
+                )
             conditions.check_match(record)
             if conditions.is_excluded(record):
                 raise PreconditionFailed("the key does not meet If-None-Match; nothing was written", current=record)
             try:
-                return await write(record.version)
+                return await write(record.version if record.exists else None)
             except PreconditionFailed:
                 continue
 

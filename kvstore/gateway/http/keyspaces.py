@@ -32,7 +32,7 @@ class Settings(Input):
     conflicts: Annotated[str, Meta(description="siblings, lww, crdt, crdt:TYPE or merge:NAME@VERSION")] | None = None
     topology: Literal["all-to-all", "ring", "star"] | None = None
     hub: str | None = None
-    transactions: Literal["optimistic", "pessimistic"] | None = None
+    transactions: Literal["optimistic", "pessimistic", "serializable"] | bool | None = None
     ttl: Ttl | None = None
     quota_bytes: Annotated[Integer, Meta(ge=0, le=INTEGER_MAX)] | None = None
 

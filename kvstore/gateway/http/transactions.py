@@ -10,10 +10,11 @@ from msgspec import Meta
 
 from kvstore.client import records
 from kvstore.client.aio.causal_transaction import CausalSpace
+from kvstore.client.aio.leaderless_conditions import has_version_in
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.aio.view import time_limit_of
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.versions import Version
+from kvstore.core.versions import CausalVersion, Version
 from kvstore.gateway.http.routing import Call, Route
 from kvstore.gateway.http.schema import (
     INTEGER_MAX,
@@ -101,7 +102,7 @@ async def run_transaction(
 ) -> TransactionResult:
     """Test conditions and execute operations in one serializable step.
 
-    The keys may be in any keyspaces with a leader. The node repeats the transaction after conflicts.
+    The keys may be in any keyspaces with transactions. The node repeats the transaction after conflicts.
     A multileader keyspace needs `level=causal` and keys of one partition or hash tag. The step is then serializable
     only at one leader.
     """
@@ -153,6 +154,8 @@ async def _holds(tx: AsyncTransaction[bytes], condition: Condition, record: reco
         return False
     if condition.version is not None and isinstance(space := _space_in(tx, condition), CausalSpace):
         return await space.has_version(record.key, condition.version)
+    if condition.version is not None and isinstance(record.version, CausalVersion):
+        return await has_version_in(_space_in(tx, condition), record.key, condition.version)
     return condition.version in (None, token_of(record.version))
 
 

@@ -10,7 +10,7 @@ import msgspec
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.rights import KeyRange, Right
-from kvstore.core.staged_names import is_staged
+from kvstore.core.staged_names import is_hidden
 from kvstore.core.text_format import quoted
 from kvstore.gateway.page.key_counter import KeyCount, KeyCounter, Subject, keeps_siblings
 from kvstore.placement.keyspace_table import NO_KEYSPACES
@@ -84,7 +84,7 @@ class KeyspaceSource:
         table = self._runtime.node.replicas.metadata.keyspaces
         if table is not self._table:
             self._table = table
-            self._sorted = sorted((each for each in table if not is_staged(each.name)), key=attrgetter("settings.name"))
+            self._sorted = sorted((each for each in table if not is_hidden(each.name)), key=attrgetter("settings.name"))
         return self._sorted if caller.sees_all else [each for name in caller.keyspaces if (each := table.get(name))]
 
     async def _rows(self, caller: Caller, client: AsyncClient, keyspaces: Iterable[Keyspace]) -> list[KeyspaceRow]:

@@ -29,6 +29,7 @@ from kvstore.node.causal.reader_view import page_limits
 from kvstore.node.leader.serving.read_results import PlainRead
 from kvstore.node.leaderless import quorums
 from kvstore.node.leaderless.admin_answers import repair_answer, tombstone_answer
+from kvstore.node.leaderless.kept_tombstones import KeptTombstones
 from kvstore.node.leaderless.replica_changes import KNOWS_OF_DEAD, configuration_of, encode_round, fallback_nodes_in
 from kvstore.node.leaderless.retained_log import RetainedLog
 from kvstore.node.leaderless.state import LeaderlessState
@@ -59,6 +60,7 @@ from kvstore.replication.leaderless.effects import (
     Effects,
     PageDone,
     PageRequested,
+    PublicationRequested,
     ReadDone,
     ReadRequested,
     Reconfigured,
@@ -71,6 +73,7 @@ from kvstore.replication.leaderless.effects import (
     WritesRequested,
 )
 from kvstore.replication.leaderless.hedging import Hedging
+from kvstore.replication.leaderless.messages import Record
 from kvstore.replication.leaderless.reconfiguration import unfinished_work
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
@@ -146,6 +149,7 @@ class LeaderlessPartition(CausalPartition):
             last=self.state.applied.index,
             bytes_max=log_bytes_max,
         )
+        self.kept_tombstones = KeptTombstones()
         self._on_opened(now)
 
     @property
@@ -237,6 +241,12 @@ class LeaderlessPartition(CausalPartition):
             handle, batch.client, commands, needed, deadline, sloppy, batch.atomic, attempt, batch.fingerprint
         )
         self._collected_writes.add(event, len(request.commands))
+
+    def publish(self, out: StepOutput, handle: int, records: list[Record], deadline: Millis) -> None:
+        """Store the records of committed transactions on a majority. Raises NotReady."""
+        self.check_not_fenced()
+        self._check_coordinates()
+        self.step_replica(out, PublicationRequested(handle, records, quorums.MAJORITY, deadline))
 
     def _check_coordinates(self) -> None:
         """Check that this replica takes requests of clients. Raises NotReady or MergeFunctionMissing."""

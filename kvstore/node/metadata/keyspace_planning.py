@@ -17,7 +17,7 @@ from kvstore.core.staged_names import final_name, is_staged
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.keyspaces import CreateInGroups, new_groups
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.keyspaces import REPLICAS_MAX, Settings, check_settings
+from kvstore.placement.keyspaces import REPLICAS_MAX, Settings, check_settings, with_default_quorums
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring_plan import NodeLoad, choose_groups, groups_for, plan_rows
 
@@ -35,6 +35,7 @@ def with_defaults(requested: Settings, nodes: Collection[NodeInfo]) -> Settings:
     """
     nodes = [node for node in nodes if node.may_hold_replicas]
     settings = replace(requested, replicas=requested.replicas or _default_replicas(requested.mode, nodes))
+    settings = with_default_quorums(settings)
     check_settings(settings)
     if settings.replicas > len(nodes):
         raise InvalidRequest(f"replicas (n) {settings.replicas}: the cluster has only {len(nodes)} nodes")

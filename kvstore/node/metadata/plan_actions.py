@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import KeyspaceId, NodeId
+from kvstore.core.staged_names import check_not_intents
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.leaderless.change_checks import check_quorums_overlap
 from kvstore.node.metadata.commands.apply import apply_change
@@ -150,6 +151,7 @@ def _check_replace(metadata: Metadata, change: Replace, down: Collection[NodeId]
 
 
 def _check_replicas(metadata: Metadata, change: SetReplicas) -> None:
+    check_not_intents(change.keyspace)
     keyspace = metadata.ring().keyspace(change.keyspace)
     before = keyspace.settings
     after = replace(keyspace.settings, replicas=change.replicas)
@@ -259,9 +261,10 @@ def _changed_nodes(metadata: Metadata, changes: list[StagedChange], down: Collec
 def _resizes(metadata: Metadata, changes: list[StagedChange]) -> Iterator[tuple[KeyspaceId, Resize]]:
     for change in changes:
         if isinstance(change, SetReplicas):
-            keyspace = metadata.ring().keyspace(change.keyspace)
-            running = metadata.plan.resizes.get(keyspace.id)
-            yield keyspace.id, Resize(running.before if running else keyspace.settings.replicas, change.replicas)
+            named = metadata.ring().keyspace(change.keyspace)
+            for keyspace in filter(None, (named, metadata.keyspaces.intents_of(named))):
+                running = metadata.plan.resizes.get(keyspace.id)
+                yield keyspace.id, Resize(running.before if running else keyspace.settings.replicas, change.replicas)
 
 
 # ── cancellation ──────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -8,10 +8,11 @@ partitions, are made here once and written into the command, so that every node 
 from kvstore.core.errors import Unavailable, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.core.staged_names import is_staged
+from kvstore.core.staged_names import check_not_intents, is_staged
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.access import plan_access
-from kvstore.node.metadata.commands.apply import Change
+from kvstore.node.metadata.commands.apply import Change, apply_change
+from kvstore.node.metadata.commands.intents import EnableTransactions, settings_of_intents
 from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, CreateKeyspace, DropKeyspace, plan_alteration
 from kvstore.node.metadata.commands.offline_leaders import AdmitLeader, ChangeHome, ForgetLeader
 from kvstore.node.metadata.commands.restores import plan_switches
@@ -39,7 +40,8 @@ def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig) 
         case CreateKeyspaceRequest():
             return _plan_creation(state, request, limits)
         case AlterKeyspaceRequest():
-            return plan_alteration(state, AlterKeyspace(request.keyspace, request.revision, request.settings))
+            change = plan_alteration(state, AlterKeyspace(request.keyspace, request.revision, request.settings))
+            return _with_intents(state, change, limits)
         case DropKeyspaceRequest():
             return _plan_drop(state, request)
         case SwitchKeyspacesRequest():
@@ -55,6 +57,7 @@ def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig) 
 
 
 def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: LimitsConfig) -> Change:
+    check_not_intents(request.settings.name)
     settings = with_defaults(request.settings, state.nodes)
     if (settings.ttl_ms or settings.quota_bytes) and request.home is None:
         require_level(Feature.KEYSPACE_LIMITS, state.level)
@@ -66,7 +69,18 @@ def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: Limi
         check_partition_limits(settings, state, limits)
     if state.level >= GROUPS_LEVEL and settings.mode == "leader" and request.home is None:
         return plan_in_groups(state, settings, if_absent=request.if_absent)
-    return CreateKeyspace(settings, plan_own_replicas(state, settings), request.if_absent, request.home)
+    change = CreateKeyspace(settings, plan_own_replicas(state, settings), request.if_absent, request.home)
+    return change if state.keyspaces.get(settings.name) else _with_intents(state, change, limits)
+
+
+def _with_intents(state: Metadata, change: CreateKeyspace | AlterKeyspace, limits: LimitsConfig) -> Change:
+    """Add the keyspace of intents to a change that turns transactions on."""
+    intents = settings_of_intents(change.settings)
+    if not change.settings.has_intents or state.keyspaces.get(intents.name) is not None:
+        return change
+    require_level(Feature.LEADERLESS_TRANSACTIONS, state.level)
+    check_partition_limits(intents, state, limits)
+    return EnableTransactions(change, plan_in_groups(apply_change(state, change), intents, if_absent=False))
 
 
 def _plan_drop(state: Metadata, request: DropKeyspaceRequest) -> DropKeyspace:
@@ -74,6 +88,6 @@ def _plan_drop(state: Metadata, request: DropKeyspaceRequest) -> DropKeyspace:
     if request.id is not None and not keyspace.has_had_id(request.id):
         message = f"keyspace {request.name!r} was created after this drop began; it was not dropped"
         raise UnknownKeyspace(message, keyspace=request.name)
-    if request.revision not in (keyspace.revision, None):
+    if request.revision not in (state.keyspaces.decider_of(keyspace).revision, None):
         raise Unavailable(f"nothing was dropped: keyspace {request.name!r} was changed meanwhile; try again")
     return DropKeyspace(request.name)

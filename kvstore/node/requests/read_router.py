@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.request_failures import before_any_change
+from kvstore.core.staged_names import is_intents
 from kvstore.node.feeds.first_readers import FirstReaders, lacks_retention
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
@@ -20,6 +21,7 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.leader.serving.reads import STEP_EFFORT_MAX
 from kvstore.node.leader.serving.spanning import partition_ids_of
+from kvstore.node.leader.txn.publisher import Publisher
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.backlog import Backlog
@@ -28,6 +30,7 @@ from kvstore.node.requests.messages import (
     HistoryRequest,
     OutcomeRequest,
     PageRequest,
+    ReadLevel,
     ReadRequest,
     Request,
 )
@@ -50,6 +53,7 @@ class ReadRouter:
         redirects: Redirects,
         feeds: Feeds,
         first_readers: FirstReaders,
+        publisher: Publisher,
         usage: UsageCounter,
         operations: dict[str, int],
     ) -> None:
@@ -59,6 +63,7 @@ class ReadRouter:
         self._redirects = redirects
         self._feeds = feeds
         self._first_readers = first_readers
+        self._publisher = publisher
         self._usage = usage
         self._operations = operations
         self.page_backlog = Backlog[tuple[int, Request]]()
@@ -82,6 +87,11 @@ class ReadRouter:
         if type(request) is PageRequest and not (isinstance(partition, LeaderPartition) and partition.raft.is_leader):
             is_step_full = out.read_effort >= STEP_EFFORT_MAX  # a leader has a queue of its own
             if self.page_backlog.defers((handle, request), is_step_full=is_step_full):
+                return
+        if is_intents(place.keyspace.settings.name) and type(request) is ReadRequest and _awaits_publication(request):
+            assert isinstance(partition, LeaderPartition), "intents are in leader mode"
+            if partition.raft.is_leader:
+                self._publisher.read(out, handle, request, place.keyspace)
                 return
         match request:
             case ReadRequest():
@@ -149,3 +159,7 @@ class ReadRouter:
         """Yield the deferred pages that fit into this step. They have a budget of their own."""
         effort_max = out.read_effort + STEP_EFFORT_MAX
         return self.page_backlog.resume(lambda: out.read_effort < effort_max)
+
+
+def _awaits_publication(request: ReadRequest) -> bool:
+    return request.level == ReadLevel.LINEARIZABLE and not request.lock

@@ -29,6 +29,7 @@ from kvstore.core.errors import Corruption, InvalidRequest, KeyTooLarge, NotRead
 from kvstore.core.format_levels import Feature
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.mode_names import transaction_advice
+from kvstore.core.staged_names import is_intents
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
@@ -37,6 +38,7 @@ from kvstore.core.transaction_messages import (
     DecisionForgotten,
     FingerprintedShare,
     PrepareRequest,
+    Publication,
     check_lock_batch,
     check_operation,
     check_size,
@@ -71,6 +73,8 @@ def check_write(request: WriteRequest, place: Place, check_room: CheckRoom) -> A
     if request.spans:
         _check_may_span(place, is_plain=isinstance(batch, PLAIN_BATCHES) and not batch.atomic and not request.after)
     if not isinstance(batch, PLAIN_BATCHES):
+        if isinstance(batch, Publication):
+            return batch  # a node has made it from intents that were checked
         return check_transaction(batch, place, len(request.commands), check_room)
     if not 1 <= len(batch) <= OPERATIONS_PER_BATCH_MAX:
         raise InvalidRequest(f"a batch has 1 to {OPERATIONS_PER_BATCH_MAX} commands, this has {len(batch)}")
@@ -104,13 +108,21 @@ def check_transaction(batch: AnyBatch, place: Place, size_bytes: int, check_room
         batch.check(keyspace.value_bytes_max)
         _check_shares(batch, place)
         check_room(size_bytes, batch.frees_space, place)
-    elif not isinstance(batch, (*PLAIN_BATCHES, DecisionForgotten)):
+    elif not isinstance(batch, (*PLAIN_BATCHES, DecisionForgotten, Publication)):
         check_operation(batch.client, batch.sequence)
     if isinstance(batch, PrepareRequest):
         batch.check(keyspace.value_bytes_max)
+        _check_stamps(batch, place)
         check_partition(batch.keys, place)
         check_room(size_bytes, batch.frees_space, place)
     return batch
+
+
+def _check_stamps(share: PrepareRequest, place: Place) -> None:
+    """Refuse the checks of intents in other keyspaces, whose replicas may not know them."""
+    for check in share.checks:
+        if check.stamp < 0 and not is_intents(place.keyspace.name):
+            raise InvalidRequest(f"{check.stamp} is not the stamp of a version", key=check.key)
 
 
 def check_fingerprint_level(batch: AnyBatch, level: int) -> None:
@@ -178,6 +190,8 @@ def check_partition(keys: list[bytes], place: Place) -> None:
 def _check_shares(batch: CommitBatch, place: Place) -> None:
     """Check that the keys of each share belong to its partition. Raises WrongPartition."""
     shares = [each for shares in batch.transactions for each in shares.items()]
+    for _, share in shares:
+        _check_stamps(share, place)
     partitions = place.keyspace.partitions
     named = [(partition, check.key) for partition, share in shares for check in share.checks]
     named += [(partition, command.key) for partition, share in shares for command in share.commands]

@@ -17,7 +17,8 @@ from kvstore.core.commands import PutBatch, encode
 from kvstore.core.errors import ClockTooFarAhead, TransactionConflict
 from kvstore.core.ids import GroupId, Index, KeyspaceId
 from kvstore.core.request_failures import before_any_change
-from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, Release
+from kvstore.core.staged_names import is_intents
+from kvstore.core.transaction_messages import PLAIN_BATCHES, AnyBatch, CommitBatch, CommitRequest, Publication, Release
 from kvstore.node.causal.clock_refusals import ClockRefusals
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.serving.partition import LeaderPartition
@@ -25,16 +26,20 @@ from kvstore.node.leader.serving.spanning import refusal
 from kvstore.node.leader.state.edit_commands import check_edits
 from kvstore.node.leader.txn.joint_commit import JointCommit
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.clock_guard import ClockGuard
 from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.default_ttl import share_with_ttl, with_default_ttl
+from kvstore.node.requests.handles import is_client_handle
+from kvstore.node.requests.intent_checks import check_intents
 from kvstore.node.requests.messages import Acks, WriteRequest, Written
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.redirects import Redirects
 from kvstore.node.requests.validation import check_fingerprint_level, check_transaction, check_write
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.write_admission import WriteAdmission
+from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.spreading import UsageCounter
 from kvstore.txn.coordinator import Coordinator
@@ -89,6 +94,15 @@ class WriteRouter:
             if type(batch) is not PutBatch:
                 check_edits(batch, self._replicas.metadata.level)
                 check_fingerprint_level(batch, self._replicas.metadata.level)
+            if is_intents(place.keyspace.settings.name):
+                self._check_intents(batch, place, is_own=not (forwarded or is_client_handle(handle)))
+        if isinstance(batch, Publication):
+            assert isinstance(partition, LeaderlessPartition), "only leaderless keyspaces have intents"
+            if forwarded or not self._redirects.forward_if_recovering(out, handle, request, partition):
+                self._write_admission.check_space(len(request.commands), place)
+                self._replicas.touch(partition.group)
+                partition.publish(out, handle, batch.records, self._open_requests.deadline_of(handle))
+            return
         if isinstance(batch, CommitBatch):
             assert isinstance(partition, LeaderPartition), "`check_write` refuses transactions in this mode"
             self._commit_all(out, handle, request, partition, batch)
@@ -119,6 +133,11 @@ class WriteRouter:
         self._replicas.gathering.commands += count
         self._operations["write"] += count
         self._usage.operations[place.keyspace.id] += count
+
+    def _check_intents(self, batch: AnyBatch, place: Place, *, is_own: bool) -> None:
+        assert self._replicas.ring is not None, "the place is from the ring"
+        owner = self._replicas.ring.keyspaces.owner_of(place.keyspace)
+        check_intents(batch, owner, self._write_admission.check_quota, is_own=is_own)
 
     def _on_transaction(
         self,
@@ -163,6 +182,8 @@ class WriteRouter:
                 place = self._replicas.place_of(number)
                 check_transaction(share, place, len(encode(share)), self._write_admission.check_write)
                 check_fingerprint_level(share, self._replicas.metadata.level)
+                if is_intents(place.keyspace.name):
+                    self._check_intents(share, place, is_own=False)
                 shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)
         try:
             group.joints.add(JointCommit.of_one(out, handle, shares, partitions))

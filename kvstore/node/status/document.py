@@ -79,6 +79,8 @@ class GroupStatus(msgspec.Struct, frozen=True):
     damaged_rows: int = 0
     collected: int = 0
     """Leaderless: tombstones removed since the start."""
+    kept_tombstones: int = 0
+    """Leaderless: deleted or expired keys whose rows stay, because a transaction has written them."""
     staleness: StalenessCounts | None = None
     """Leaderless: how stale replicas were, as found by reads of two or more of them in the last hour."""
     lacks: str = ""

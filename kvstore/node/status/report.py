@@ -155,7 +155,8 @@ class StatusReporter:
                 *staged_keyspaces_warnings(metadata),
                 *leader_zone_warnings(self._liveness, ring),
             ],
-            keyspaces=len(metadata.keyspaces),
+            keyspaces=len(metadata.keyspaces)
+            - sum(each.settings.has_intents for each in metadata.keyspaces.with_own_replicas),
             members=members_status(self._replicas),
             moves=moves_status(self._replicas, self._metadata_leader),
             partitions_lacking_replicas=partitions_lacking_replicas(self._replicas),

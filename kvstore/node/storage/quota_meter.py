@@ -4,6 +4,7 @@ Each node reads the current values of its own replicas in passes, a part at each
 show the size of the other partitions, too. A pass can take minutes, and clients can write faster than it reads, so the
 meter also counts what each flush adds and replaces. The next pass corrects for all other changes, such as snapshots.
 With hash tags the partitions can differ in size, so the nodes exchange what they measure (`quota_reports.py`).
+They also do so in a leaderless keyspace with transactions, because nodes without a replica admit its commits.
 
 Expired values do not count: they stay as long as old versions, or until all replicas are up. Neither do the tombstones
 of leaderless and multileader keyspaces: deletes would make no room while a replica is down.
@@ -139,7 +140,7 @@ class KeyspaceSize:
 
     def end_pass(self) -> None:
         lacks_reports = self.keyspace.may_be_uneven and len(self.reported.by_partition) < len(self.keyspace.partitions)
-        if self.replicas and not lacks_reports:
+        if (self.replicas or len(self.reported.by_partition) == len(self.keyspace.partitions)) and not lacks_reports:
             self.inherited_bytes = 0
 
     def to_report(self, wall: Millis) -> dict[GroupId, int]:
@@ -152,7 +153,7 @@ class KeyspaceSize:
 
     def of_one_copy(self, wall: Millis) -> int:
         """Add up the reports, or extrapolate from this node's partitions to all."""
-        if self.keyspace.may_be_uneven:
+        if self.keyspace.may_be_uneven or not self.replicas:
             measured_bytes = sum(self.reported.by_partition.values())
         else:
             own_bytes = sum(replica.at(wall) for replica in self.replicas.values())
@@ -296,12 +297,14 @@ class QuotaMeter:
         me = self._liveness.identity.me
         reports: defaultdict[NodeId, QuotaReport] = defaultdict(lambda: QuotaReport(me, {}))
         for size in self._sizes.values():
-            if size.keyspace.may_be_uneven and size.replicas:
+            intents = self._known.intents_of(size.keyspace)
+            if intents is not None or (size.keyspace.may_be_uneven and size.replicas):
                 own = size.to_report(out.now.wall)
                 size.reported.add(out.now.monotonic, me, own)
                 size.reported.combine(out.now.monotonic)
                 self._changed[size] = None
-                for node in sorted({node for row in size.keyspace.rows() for node in row} - {me}):
+                rows = size.keyspace.rows() + (intents.rows() if intents else ())
+                for node in sorted({node for row in rows for node in row} - {me}) if size.replicas else ():
                     reports[node].sizes[size.keyspace.id] = own
         for node, report in reports.items():
             if self._liveness.is_up(node):
@@ -309,7 +312,7 @@ class QuotaMeter:
 
     def _publish(self) -> None:
         for size in self._changed:
-            if size.replicas:
+            if size.replicas or (size.keyspace.settings.has_intents and size.reported.by_partition):
                 self.used_bytes[size.keyspace.id] = size.of_one_copy(self._now.wall)
             elif size.inherited_bytes:
                 self.used_bytes[size.keyspace.id] = size.inherited_bytes

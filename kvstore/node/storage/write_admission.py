@@ -35,8 +35,16 @@ class WriteAdmission:
                     retry_after_ms=100,
                 )
             return
-        if used_bytes := self._quotas.size_of(place.keyspace):
-            _check_quota(place.keyspace, used_bytes)
+        self.check_quota(place.keyspace)
+        self.check_space(size_bytes, place)
+
+    def check_quota(self, keyspace: Keyspace) -> None:
+        if used_bytes := self._quotas.size_of(keyspace):
+            _check_quota(keyspace, used_bytes)
+
+    def check_space(self, size_bytes: int, place: Place) -> None:
+        """Like `check_write`, but without the quota."""
+        space = self._space
         space.allocate_for(size_bytes)
         fits = not space.is_full and WRITES_PER_BYTE * size_bytes <= space.free_bytes
         space.was_short |= not fits

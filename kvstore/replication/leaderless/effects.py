@@ -47,6 +47,15 @@ class WritesRequested(NamedTuple):
     writes: list[WriteRequested]
 
 
+class PublicationRequested(NamedTuple):
+    """Merge the records of committed transactions; answered when `needed` replicas have them on disk."""
+
+    handle: int
+    records: list[Record]
+    needed: int
+    deadline: Millis
+
+
 class ReadRequested(NamedTuple):
     """Read these keys; answered when `needed` replicas have responded."""
 
@@ -111,6 +120,7 @@ class Reconfigured(NamedTuple):
 Request = WriteRequested | WritesRequested | ReadRequested | PageRequested | RepairRequested | WhyNotGcRequested
 Event = (
     Request
+    | PublicationRequested
     | Received[Message]
     | Persisted
     | PeerUp

@@ -10,7 +10,7 @@ from kvstore.core.errors import Corruption, QuorumUnreachable
 from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
-from kvstore.core.vector_clocks import draw_node_actor
+from kvstore.core.vector_clocks import TRANSACTION_ACTOR, draw_node_actor
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.expired_values import ExpiredValues
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
@@ -23,6 +23,7 @@ from kvstore.replication.leaderless.effects import (
     Effects,
     Event,
     PageRequested,
+    PublicationRequested,
     ReadRequested,
     ReconciliationRequested,
     Reconfigured,
@@ -49,6 +50,7 @@ from kvstore.replication.leaderless.messages import (
     Voted,
 )
 from kvstore.replication.leaderless.operation_copy import on_fetch_operations
+from kvstore.replication.leaderless.publications import on_publication_requested
 from kvstore.replication.leaderless.range_reads import Pages, ReplicaRebuild, other_replicas_needed
 from kvstore.replication.leaderless.reads import QuorumReads
 from kvstore.replication.leaderless.reconfiguration import plan_recovery, reconfigure
@@ -261,6 +263,8 @@ class LeaderlessReplica:
                 self.on_damage(key)
             case TimePassed():
                 self._on_time_passed(now, out)
+            case PublicationRequested():
+                on_publication_requested(self, now, event, out)
             case Reconfigured():
                 reconfigure(self, now, event, out)
             case _:
@@ -542,6 +546,8 @@ class LeaderlessReplica:
         self._expired_values.record(key, versions)
         if len(versions.siblings) > 1:
             self.sibling_counter.observe(key, len(versions.siblings))
+        if TRANSACTION_ACTOR in versions.context:  # its writes have no operation, whose stamp the table would keep
+            self.clock.observe(Stamp(max((each.stamp for each in versions.siblings), default=0)))
         for sibling in new_writes:
             self.remember(sibling, versions)
 

@@ -47,9 +47,10 @@ node any more. So all replicas skip to a round that is derived from the number o
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.causality import EMPTY_VERSIONS, fully_expired_at
+from kvstore.core.causality import EMPTY_VERSIONS, Versions, fully_expired_at
 from kvstore.core.errors import Corruption, InvalidRequest
 from kvstore.core.ids import Index, Instant, Millis, NodeId
+from kvstore.core.intents import last_commit_of
 from kvstore.replication.leaderless.effects import Effects, Refused, TombstoneKept, WhyNotGcRequested
 from kvstore.replication.leaderless.messages import (
     Collect,
@@ -71,6 +72,7 @@ _LOST_ROUNDS_MAX: Final = 1 << 20
 _KEYS_PER_ROUND: Final = 500
 _RETRY_DELAY_MS: Final = 5_000
 """Delay after a round without agreement."""
+_OF_TRANSACTION: Final = "keeps it for good, because a transaction has written the key"
 _CHANGING: Final = "waits until the replicas of the partition have changed"
 
 
@@ -113,7 +115,7 @@ class TombstoneCollector:
         if not self.is_collector:
             self.tombstones = None
         elif self.tombstones is None:
-            self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms)
+            self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms, _collectable_from)
 
     def on_reconfigured(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Abort the round, whose voters have changed, and begin or end to be the collector."""
@@ -184,7 +186,9 @@ class TombstoneCollector:
         if self._client_requests:
             request = self._client_requests.pop(0)
             digest = _tombstone_digest(replica, request.key, now.wall)
-            if digest and replica.is_changing:
+            if digest and _collectable_from(replica.known_or_unknown(request.key)) is None:
+                out.replies.append((request.handle, TombstoneKept(True, True, {replica.me: _OF_TRANSACTION})))
+            elif digest and replica.is_changing:
                 out.replies.append((request.handle, TombstoneKept(True, True, {replica.me: _CHANGING})))
             elif digest:
                 self._propose(replica, now, {request.key: digest}, request, out)
@@ -389,6 +393,11 @@ class TombstoneCollector:
             self._end_round(replica, now, self._round, out)
         number = replica.gc_epochs.collected if self.is_collector else replica.gc_epochs.voted
         out.send_after_fsync.append((sender, GcFloorReply(message.id, number)))
+
+
+def _collectable_from(versions: Versions) -> Millis | None:
+    """The tombstone of a key that a transaction has written stays: a late publication has no tag that would stop it."""
+    return None if last_commit_of(versions) else fully_expired_at(versions)
 
 
 def _reason_to_refuse(replica: "LeaderlessReplica") -> str:

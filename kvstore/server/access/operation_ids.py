@@ -17,6 +17,7 @@ from kvstore.core.transaction_messages import (
     AnyBatch,
     CommitBatch,
     DecisionForgotten,
+    Publication,
     decode_any,
     decode_lock_batch,
     decode_lock_request,
@@ -88,6 +89,6 @@ def _batch_with_ids(user: str, batch: Batch) -> Batch:
     if isinstance(batch, CommitBatch):
         transactions = [{n: _batch_with_ids(user, share) for n, share in each.items()} for each in batch.transactions]
         return replace(batch, transactions=transactions)
-    if isinstance(batch, DecisionForgotten):
+    if isinstance(batch, DecisionForgotten | Publication):
         return batch  # it has no client
     return replace(batch, client=client_id_of(user, batch.client))

@@ -12,10 +12,11 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.errors import ChangeIncomplete, UnknownKeyspace, UnknownMergeFunction
+from kvstore.core.staged_names import check_not_intents
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.requests.messages import AdminResult, Request, RingRequest, StatusRequest
 from kvstore.placement.alteration import altered, check_alteration, check_overlap, quorums_overlap, with_larger_quorums
-from kvstore.placement.keyspaces import STAR, Keyspace, Settings
+from kvstore.placement.keyspaces import STAR, Keyspace, Settings, with_default_quorums
 from kvstore.placement.ring import Ring
 from kvstore.server.admin.maintenance import REPLY_RESERVE_MS, NodeHandle, now, repair
 from kvstore.v1 import admin_pb2 as pb
@@ -71,6 +72,7 @@ class KeyspaceAlteration:
         await self._commit(AlterKeyspaceRequest(keyspace.id, keyspace.revision, settings), self._left_ms)
 
     def _find(self, request: pb.AlterKeyspaceRequest | pb.AcceptKeyspaceRequest) -> Keyspace:
+        check_not_intents(request.name)
         keyspace = self._ring.keyspace(request.name)
         if request.HasField("id") and not keyspace.has_had_id(request.id):
             message = f"keyspace {request.name!r} was replaced by another of that name, which was not changed"
@@ -144,4 +146,4 @@ def _requested(before: Settings, request: pb.AlterKeyspaceRequest) -> Settings:
     given = {field.name: value for field, value in request.ListFields() if field.name in Settings.__struct_fields__}
     if given.get("topology", STAR) != STAR:
         given.setdefault("hub", "")
-    return replace(before, **given)
+    return with_default_quorums(replace(before, **given))

@@ -29,6 +29,7 @@ from kvstore.core.errors import (
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.staged_names import check_not_intents
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.effects import DiskCondition
 from kvstore.node.metadata.keyspace_planning import default_partitions
@@ -228,13 +229,15 @@ class AdminApi(AccessApi, BackupApi):
         return self._ring()
 
     async def drop_keyspace(self, request: pb.DropKeyspaceRequest, deadline_ms: int) -> None:
+        check_not_intents(request.name)
         check_founded(self._host.node.replicas.metadata)
         ends_at = now() + deadline_ms / 1000
         await self._wait_for_latest_ring(deadline_ms)
         keyspace = self._ring().keyspace(request.name)
         drop = DropKeyspaceRequest(request.name, id=request.id if request.HasField("id") else keyspace.id)
-        if keyspace.settings.mode == "leader" and drop.id == keyspace.id:
-            preparation = DropPreparation(self._host, keyspace, self._commit, ends_at)
+        decider = self._ring().keyspaces.decider_of(keyspace)
+        if decider.settings.mode == "leader" and keyspace.has_had_id(drop.id or 0):
+            preparation = DropPreparation(self._host, decider, self._commit, ends_at)
             revision = await preparation.run(self._ring().level, force=request.force)
             drop = msgspec.structs.replace(drop, revision=revision)
         deadline_ms = max(1, int((ends_at - now()) * 1000))

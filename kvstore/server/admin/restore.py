@@ -27,9 +27,10 @@ async def switch_keyspaces(
     """`commit` submits a change and returns the ring that has it. Raises KvError."""
     switches = _decode(request)
     preparations = {
-        switch.name: DropPreparation(host, replaced, commit, ends_at)
+        switch.name: DropPreparation(host, decider, commit, ends_at)
         for switch in switches
-        if (replaced := replaced_by(ring.keyspaces, switch)) is not None and replaced.settings.mode == "leader"
+        if (replaced := replaced_by(ring.keyspaces, switch)) is not None
+        and (decider := ring.keyspaces.decider_of(replaced)).settings.mode == "leader"
     }
     try:
         revisions = {name: await preparation.mark() for name, preparation in preparations.items()}

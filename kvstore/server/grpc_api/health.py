@@ -15,6 +15,7 @@ import grpc
 from grpc_health.v1 import health_pb2 as pb
 
 from kvstore.core.errors import UnknownKeyspace
+from kvstore.core.staged_names import is_hidden
 from kvstore.server.grpc_api.errors import Context, abort
 
 if TYPE_CHECKING:
@@ -49,7 +50,8 @@ class HealthService:
         The releases of the health package for protobuf 6 lack this call, so gRPC answers UNIMPLEMENTED with them.
         """
         ring = self._runtime.node.ring if self._runtime.gate.anonymous.sees_all else None
-        keyspaces = [f"{KV}/{keyspace.name}" for keyspace in (ring.keyspaces if ring is not None else ())]
+        names = [keyspace.name for keyspace in (ring.keyspaces if ring is not None else ())]
+        keyspaces = [f"{KV}/{name}" for name in names if not is_hidden(name)]
         found = {name: pb.HealthCheckResponse(status=self._status(name)) for name in ("", *self._services, *keyspaces)}
         return pb.HealthListResponse(statuses=found)
 

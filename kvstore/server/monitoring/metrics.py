@@ -76,6 +76,7 @@ _LEADERLESS_COUNTERS: Final[_Rows[LeaderlessPartition]] = (
     ("damaged_rows", "Rows found damaged.", lambda host: host.replica.row_repair.found),
 )
 _LEADERLESS_GAUGES: Final[_Rows[LeaderlessPartition]] = (
+    ("kept_tombstones", "Rows of deleted keys that stay for transactions.", lambda host: host.kept_tombstones.count),
     ("recovering", "1 while the replica recovers from a lost disk.", lambda host: host.replica.is_recovering),
     (
         "siblings_max",

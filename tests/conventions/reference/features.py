@@ -5,7 +5,8 @@ from tests.support.grid.rows import FEATURES
 
 INTRODUCTION = """\
 This table says which calls each [mode](../concepts/modes.md) serves. Where the answer depends on a keyspace's setting
-[`conflicts`](../concepts/conflicts.md), the cell names the setting. Any other call raises an error that names an
+[`conflicts`](../concepts/conflicts.md) or [`transactions`](../guides/leaderless-transactions.md),
+the cell names the setting. Any other call raises an error that names an
 alternative, and writes nothing. The modes differ in what a call [guarantees](../concepts/guarantees.md)."""
 METHOD = """\
 `tests/grid` runs each cell on a simulated cluster, with siblings, `lww`, CRDTs and a merge function. Its scenarios

@@ -23,12 +23,16 @@ class Kind:
     def settings(self):
         if self.mode == "leader":
             return {}
+        if self.policy == "transactions":
+            return {"mode": self.mode, "transactions": True}
         return {"mode": "multileader" if self.mode == "offline" else self.mode, "conflicts": POLICIES[self.policy]}
 
 
 MODES = ("leader", "leaderless", "multileader", "offline")
 LEADER = Kind("leader")
-KINDS = (LEADER, *(Kind(mode, policy) for mode in MODES[1:] for policy in POLICIES))
+TRANSACTIONAL = Kind("leaderless", "transactions")
+"""It keeps siblings."""
+KINDS = (LEADER, TRANSACTIONAL, *(Kind(mode, policy) for mode in MODES[1:] for policy in POLICIES))
 NO_LEADER = frozenset(KINDS) - {LEADER}
 
 
@@ -52,6 +56,7 @@ class Refusal:
 
 
 NEEDS_LEADER = Refusal(NO_LEADER, "with a leader|in leader mode", elsewhere=LEADER)
+NEEDS_TRANSACTIONS = Refusal(NO_LEADER - {TRANSACTIONAL}, NEEDS_LEADER.advice, elsewhere=LEADER)
 
 
 @dataclass(eq=False)

@@ -8,11 +8,13 @@ from dataclasses import dataclass
 import pytest
 
 from kvstore import edits, errors
-from tests.support.grid.features import NEEDS_LEADER, NO_LEADER, Feature, Refusal
+from kvstore.core.limits import VALUE_BYTES_MAX
+from tests.support.grid.features import NEEDS_LEADER, NEEDS_TRANSACTIONS, NO_LEADER, Feature, Refusal
 from tests.support.grid.values import DELETES, READS
 
-CONDITIONS = Feature("Conditional writes (`if_absent`, `if_version`)", (NEEDS_LEADER,))
-TRANSACTIONS = Feature("Transactions", (NEEDS_LEADER,))
+CONDITIONS = Feature("Conditional writes (`if_absent`, `if_version`)", (NEEDS_TRANSACTIONS,))
+TRANSACTIONS = Feature("Transactions", (NEEDS_TRANSACTIONS,))
+TRANSACTION_SCANS = Feature("Scans in transactions", (NEEDS_LEADER,))
 LOCKS = Feature("Locks", (NEEDS_LEADER,))
 EDITS = Feature("Atomic edits", (NEEDS_LEADER,))
 EXPIRY_CHANGES = Feature("Changing an expiry", (NEEDS_LEADER,))
@@ -62,6 +64,21 @@ def concurrent_transactions_lose_no_update(cell):
 
     cell.race(count)
     assert cell.here.get("count") == 10
+
+
+@TRANSACTIONS.scenario()
+def a_transaction_writes_the_largest_value(cell):
+    value = "x" * (VALUE_BYTES_MAX - 2)
+    with cell.here.transaction() as tx:
+        tx.put("a", value)
+    assert cell.there.get("a") == value
+
+
+@TRANSACTION_SCANS.scenario()
+def a_scan_includes_the_writes_of_its_transaction(cell):
+    with cell.here.transaction() as tx:
+        tx.put("a", 1)
+        assert dict(tx.scan()) == {b"a": 1}
 
 
 @LOCKS.scenario("lock")

@@ -14,7 +14,7 @@ CRDTS = Feature(
     "CRDTs",
     (
         Refusal(
-            kinds_with("siblings", "lww", "merge"),
+            kinds_with("siblings", "transactions", "lww", "merge"),
             "conflicts=crdt",
             errors.WrongType,
             elsewhere=Kind("leaderless", "crdt"),
@@ -115,7 +115,8 @@ def concurrent_puts_converge(cell):
     cell.settle()
     found = values_of(cell.here.read("cart"))
     assert found == values_of(cell.there.read("cart"))
-    allowed = {"siblings": [[[0], [1]]], "merge": [[[0, 1]]]}.get(cell.kind.policy, [[[0]], [[1]]])
+    by_policy = {"siblings": [[[0], [1]]], "transactions": [[[0], [1]]], "merge": [[[0, 1]]]}
+    allowed = by_policy.get(cell.kind.policy, [[[0]], [[1]]])
     assert found in allowed
 
 

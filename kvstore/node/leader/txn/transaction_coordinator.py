@@ -85,6 +85,9 @@ class InternalRequest(NamedTuple):
     on_altered: Callable[[StepOutput], None] | None = None
 
 
+OnAnswer = Callable[[StepOutput, Answer], None]
+
+
 class Load(NamedTuple):
     """What a running transaction counts for `SHARES_AT_ONCE`, and until when."""
 
@@ -107,9 +110,9 @@ class TransactionCoordinators:
         self._queued: OrderedDict[TransactionId, RunningTransaction] = OrderedDict()
         self._counted: OrderedDict[TransactionId, Load] = OrderedDict()
         self._counted_shares = 0
-        self._requests: dict[int, InternalRequest] = {}
+        self._requests: dict[int, OnAnswer] = {}
         self._retries: list[Retry] = []
-        self._answers: list[tuple[InternalRequest, Answer]] = []
+        self._answers: list[tuple[OnAnswer, Answer]] = []
         self._forgettable: dict[GroupId, list[tuple[int, int]]] = {}
         self._queried: set[TransactionId] = set()
         """Transactions prepared here for which the anchor is being queried."""
@@ -249,15 +252,18 @@ class TransactionCoordinators:
     # ── internal requests ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def _send(self, out: StepOutput, request: InternalRequest) -> None:
-        deadline = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
-        self._requests[self._run(out, request.request, deadline)] = request
+        self.ask(out, request.request, lambda out, answer: self._on_answer(out, request, answer))
+
+    def ask(self, out: StepOutput, request: Request, on_answer: OnAnswer) -> None:
+        """Send a request once. A later `step` passes on its answer."""
+        self._requests[self._run(out, request, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS))] = on_answer
 
     def accept_answer(self, handle: int, answer: Answer) -> bool:
         """Accept the answer to an internal request for the next `step`. Return False if it is for another request."""
-        request = self._requests.pop(handle, None)
-        if request is None:
+        on_answer = self._requests.pop(handle, None)
+        if on_answer is None:
             return False
-        self._answers.append((request, answer))
+        self._answers.append((on_answer, answer))
         return True
 
     @property
@@ -276,8 +282,8 @@ class TransactionCoordinators:
         while self._answers:
             answers = self._answers
             self._answers = []
-            for request, answer in answers:
-                self._on_answer(out, request, answer)
+            for on_answer, answer in answers:
+                on_answer(out, answer)
         if self._queued:
             self._start_queued(out)
 

@@ -28,6 +28,7 @@ from kvstore.node.metadata.commands.hand_overs import (
     with_trial,
     without_hand_over,
 )
+from kvstore.node.metadata.commands.intents import EnableTransactions
 from kvstore.node.metadata.commands.keyspaces import (
     AlterKeyspace,
     CreateGroups,
@@ -93,6 +94,7 @@ Change = (
     | GroupChange
     | SplitChange
     | SwitchKeyspaces
+    | EnableTransactions
 )
 _ENCODER = msgspec.msgpack.Encoder()
 _CHANGES: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
@@ -102,6 +104,8 @@ def encode_change(change: Change) -> bytes:
     body = _ENCODER.encode(change)
     if isinstance(change, CreateKeyspace | CreateInGroups | AlterKeyspace) and change.settings.hash_tags:
         return format_levels.mark(format_levels.Feature.HASH_TAGS.level, body)
+    if isinstance(change, EnableTransactions):
+        return format_levels.mark(format_levels.Feature.LEADERLESS_TRANSACTIONS.level, body)
     if isinstance(change, SwitchKeyspaces):
         return format_levels.mark(format_levels.Feature.STAGED_RESTORES.level, body)
     if isinstance(change, SplitChange):
@@ -143,6 +147,8 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
             return replace(with_groups(state, plan), epoch=state.epoch + 1)
         case CreateInGroups():
             return with_carried_keyspace(state, change)
+        case EnableTransactions(owner=owner, intents=intents):
+            return with_carried_keyspace(_after_change(state, owner), intents)
         case BeginHandOver():
             return with_hand_over(state, change)
         case AdvanceHandOver():

@@ -149,9 +149,11 @@ def _keyspace_to_alter(state: Metadata, change: AlterKeyspace) -> Keyspace:
 
 def without_keyspace(state: Metadata, change: DropKeyspace) -> Metadata:
     keyspace = state.keyspaces.get(change.name)
-    hand_over = state.hand_over
     if keyspace is None:
         raise UnknownKeyspace(f"there is no keyspace {quoted(change.name)}", keyspace=change.name)
+    if (intents := state.keyspaces.intents_of(keyspace)) is not None:
+        state = without_keyspace(state, DropKeyspace(intents.name))
+    hand_over = state.hand_over
     if hand_over is not None and hand_over.stage != Stage.ADOPTING and hand_over.settings.keyspace == keyspace.id:
         hand_over = None
     rest = state.keyspaces.without(keyspace)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import KeyspaceExists, Unavailable, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.staged_names import final_name, is_staged
+from kvstore.core.staged_names import final_name, intents_name, is_staged
 from kvstore.core.text_format import quoted
 from kvstore.node.metadata.commands.keyspaces import DropKeyspace, replace_keyspace, without_keyspace
 from kvstore.node.metadata.state import Metadata
@@ -34,16 +34,21 @@ def with_switches(state: Metadata, change: SwitchKeyspaces) -> Metadata:
     """Raises UnknownKeyspace, KeyspaceExists or Unavailable."""
     for switch in change.switches:
         if (replaced := replaced_by(state.keyspaces, switch)) is not None:
-            if switch.revision not in (replaced.revision, None):
+            if switch.revision not in (state.keyspaces.decider_of(replaced).revision, None):
                 raise Unavailable(f"nothing was replaced: {quoted(switch.name)} was changed meanwhile; try again")
             state = without_keyspace(state, DropKeyspace(switch.name))
         staged = _restored_keyspace(state.keyspaces, switch)
         if is_staged(staged.name):
-            settings = replace(staged.settings, name=switch.name, is_incomplete=False, is_dropping=False)
-            others = state.keyspaces.without(staged)
-            state = replace(state, keyspaces=others, plan=state.plan.without_keyspace(staged.name))
-            state = replace_keyspace(state, altered(staged, settings))
+            if (intents := state.keyspaces.intents_of(staged)) is not None:
+                state = _renamed(state, intents, intents_name(switch.name))
+            state = _renamed(state, staged, switch.name)
     return state
+
+
+def _renamed(state: Metadata, staged: Keyspace, name: str) -> Metadata:
+    settings = replace(staged.settings, name=name, is_incomplete=False, is_dropping=False)
+    state = replace(state, keyspaces=state.keyspaces.without(staged), plan=state.plan.without_keyspace(staged.name))
+    return replace_keyspace(state, altered(staged, settings))
 
 
 def replaced_by(keyspaces: KeyspaceTable, switch: KeyspaceSwitch) -> Keyspace | None:

@@ -1,0 +1,95 @@
+"""Rules of transactions in leaderless keyspaces."""
+
+from typing import Any
+
+from chaos.mutations.patching import Break, Rule, do_nothing, replace_with, return_false, return_true, wrap_with
+from kvstore.client.backup import restore
+from kvstore.client.transactions import attempt, leaderless
+from kvstore.client.transactions.read_write_set import ReadWriteSet
+from kvstore.core.causality import fully_expired_at
+from kvstore.core.commands import Command, Kind
+from kvstore.node.leader.txn import publisher
+from kvstore.node.requests import write_router
+from kvstore.placement.keyspace_table import KeyspaceTable
+from kvstore.replication.leaderless import replica, tombstone_gc
+
+
+async def _skip(*args: Any) -> None:
+    """Replaces a coroutine whose effect is to be left out."""
+
+
+def _to_one_replica(publish: Any) -> Any:
+    return lambda host, now, request, out: publish(host, now, request._replace(needed=1), out)
+
+
+def _rule(name: str, description: str, broken: Break) -> Rule:
+    return Rule(name, description, broken, mode="leaderless")
+
+
+RULES = (
+    _rule(
+        "reads-include-intents",
+        "A transaction reads a commit that is not published yet.",
+        replace_with(leaderless, "_with_intent", lambda versions, row, now: versions),
+    ),
+    _rule(
+        "reads-refuse-later-commits",
+        "A transaction does not read a leaderless commit from after its snapshot.",
+        replace_with(leaderless, "_is_newer", return_false),
+    ),
+    _rule(
+        "commits-notice-deleted-intents",
+        "A commit fails if an intent has come and gone since its read.",
+        replace_with(ReadWriteSet, "absence_of", lambda self, route, key: 0),
+    ),
+    _rule(
+        "commits-wait-for-publication",
+        "On a healthy cluster, plain reads find a commit as soon as it has returned.",
+        replace_with(attempt, "wait_until_published", _skip),
+    ),
+    _rule(
+        "nodes-publish-intents",
+        "Nodes publish the commit of a client that has died.",
+        replace_with(publisher.Publisher, "on_heartbeat", do_nothing),
+    ),
+    _rule(
+        "intents-outlast-failed-publications",
+        "An intent is deleted only after its publication has succeeded.",
+        replace_with(publisher, "_is_stored", return_true),
+    ),
+    _rule(
+        "publications-reach-a-majority",
+        "A publication succeeds only when a majority of the replicas has it.",
+        wrap_with(replica, "on_publication_requested", _to_one_replica),
+    ),
+    _rule(
+        "deletes-spare-later-intents",
+        "A publication deletes only the intent that it has published.",
+        replace_with(publisher, "_delete_of", lambda sequence, row: Command(sequence, Kind.DELETE, row.key)),
+    ),
+    _rule(
+        "tombstones-of-transactions-stay",
+        "A late publication does not bring back a deleted value.",
+        replace_with(tombstone_gc, "_collectable_from", fully_expired_at),
+    ),
+    _rule(
+        "intents-obey-limits",
+        "A commit is checked against the quota and the limits of its leaderless keyspace.",
+        replace_with(write_router, "check_intents", do_nothing),
+    ),
+    _rule(
+        "drops-wait-for-intents",
+        "The drop of a leaderless keyspace waits for the decisions of its transactions.",
+        replace_with(KeyspaceTable, "decider_of", lambda self, keyspace: keyspace),
+    ),
+    _rule(
+        "restores-include-intents",
+        "A restore has the commits that were not published at its instant.",
+        replace_with(restore.RestoreRun, "_write_intents", _skip),
+    ),
+    _rule(
+        "restores-change-the-actor",
+        "Restored writes of transactions do not count as later commits in a cluster whose clocks are behind.",
+        replace_with(restore, "with_actor", lambda rows, actor, stamp_max: rows),
+    ),
+)

@@ -1,0 +1,43 @@
+"""Restores a leaderless keyspace with transactions (`core/intents.py`).
+
+A backup has its intents as a keyspace of their own. Those that were not deleted at the instant are merged into the
+restored rows, so that each transaction is whole. The new keyspace begins without intents.
+"""
+
+from collections import defaultdict
+
+from msgspec.structs import replace
+
+from kvstore.client.backup.pages import Row
+from kvstore.client.rpc.routing import Route
+from kvstore.core import causality
+from kvstore.core.intents import decode_intent
+from kvstore.core.vector_clocks import TRANSACTION_ACTOR
+
+
+def records_by_partition(intents: list[Row], owner: Route) -> dict[int, list[Row]]:
+    """Convert rows of intents to those of their owner."""
+    records: defaultdict[int, list[Row]] = defaultdict(list)
+    for key, stamp, value, *_ in intents:
+        records[owner.group_of(key)].append((key, causality.encode(decode_intent(value).record(stamp))))
+    return records
+
+
+def with_actor(rows: list[Row], actor: int, stamp_max: int) -> list[Row]:
+    """Give the writes of transactions an ordinary actor, and stamps up to `stamp_max`.
+
+    Their counters are stamps, which may be ahead of this cluster's clocks. Their tombstones can be collected, too.
+    """
+    return [(key, _with_actor(record, actor, stamp_max)) for key, record in rows]
+
+
+def _with_actor(record: bytes, actor: int, stamp_max: int) -> bytes:
+    versions = causality.decode(record)
+    if TRANSACTION_ACTOR not in versions.context:
+        return record
+    context = {actor if each == TRANSACTION_ACTOR else each: counter for each, counter in versions.context.items()}
+    siblings = [
+        replace(each, actor=actor, stamp=min(each.stamp, stamp_max)) if each.actor == TRANSACTION_ACTOR else each
+        for each in versions.siblings
+    ]
+    return causality.encode(causality.Versions(context, tuple(sorted(siblings, key=lambda each: each.dot))))

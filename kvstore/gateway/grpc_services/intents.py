@@ -1,0 +1,83 @@
+"""The keys of a Transact call in leaderless keyspaces: the caller's client reads them, and the call commits intents."""
+
+import asyncio
+from typing import Final, NamedTuple
+
+from kvstore.client.aio.transaction import AsyncTransaction
+from kvstore.client.aio.view import time_limit_of
+from kvstore.client.records import Record
+from kvstore.client.rpc.routing import Route
+from kvstore.client.transactions import leaderless
+from kvstore.core.causality import Versions, decode_context
+from kvstore.core.commands import Command
+from kvstore.core.intents import Intent
+from kvstore.core.transaction_messages import Check
+from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.records import encode_record
+from kvstore.v1 import kv_pb2 as pb
+
+CONCURRENT_READS: Final = 256
+_NO_VERSION: Final = 2
+"""A stamp that no row has."""
+
+
+class _Read(NamedTuple):
+    intents: Route
+    stamp: int
+    """That of its `Check`."""
+    versions: Versions
+    record: Record[bytes]
+
+
+class LeaderlessKeys:
+    """What one attempt has read, by keyspace and key as the request names them."""
+
+    def __init__(self, call: Call, request: pb.TransactRequest) -> None:
+        self._call = call
+        self._request = request
+        self.reads: dict[tuple[str, bytes], _Read] = {}
+        self.mismatch: pb.Otherwise | None = None
+        """The first comparison that does not hold."""
+
+    async def read(self, keys: list[tuple[str, bytes]]) -> None:
+        """Read these keys, and make their comparisons."""
+        for first in range(0, len(keys), CONCURRENT_READS):
+            some = keys[first : first + CONCURRENT_READS]
+            self.reads.update(zip(some, await asyncio.gather(*(self._read(*each) for each in some)), strict=True))
+        for compare in self._request.compares:
+            if self.mismatch is None and (found := self.reads.get((compare.keyspace, compare.key))):
+                versions = await self._call.versions_for(compare.keyspace, [compare.version])
+                seen = versions.write_condition(compare.key, context=compare.version).context
+                if not leaderless.has_version(found.versions, decode_context(seen) if seen else {}):
+                    self.mismatch = pb.Otherwise(keyspace=compare.keyspace, record=encode_record(found.record))
+
+    async def _read(self, keyspace: str, key: bytes) -> _Read:
+        space = self._call.keyspace(keyspace)
+
+        async def read(tx: AsyncTransaction[bytes]) -> _Read:
+            deadline = space._deadline(None)
+            route = await space._route(deadline)
+            known, _ = await leaderless.read(tx._attempt, route, space._stored_key(key), deadline, exclusive=False)
+            seen = tx._attempt.read_write_set
+            (((intents, _), stamp),) = seen.checks.items()
+            return _Read(intents, stamp or seen.absence_of(intents, key), known, space._record(route, key, known))
+
+        with time_limit_of(space, self._call.client_timeout_s):
+            return await space.run_transaction(read, strategy="optimistic")
+
+    def check(self, keyspace: str, key: bytes) -> Check:
+        """After a mismatch it fails. The log is still asked: an earlier copy of the call may have committed."""
+        return Check(key, self.reads[keyspace, key].stamp if self.mismatch is None else _NO_VERSION)
+
+    def command(self, keyspace: str, command: Command) -> Command:
+        """Return a put or delete as it is committed: unchanged in leader mode."""
+        found = self.reads.get((keyspace, command.key))
+        if found is None:
+            return command
+        ttl_ms = command.ttl_ms or self._call.versions_of(keyspace).keyspace.settings.ttl_ms
+        return Intent(found.versions.context, command.value if command.is_put else None, ttl_ms).command(command.key)
+
+    async def wait_until_published(self) -> None:
+        runtime = self._call.client._runtime
+        keys = [(found.intents, key) for (_, key), found in self.reads.items()]
+        await leaderless.wait_until_published(runtime, keys, runtime.clock() + self._call.client_timeout_s)

@@ -1,0 +1,32 @@
+"""Checks the writes to a keyspace of intents (`core/intents.py`) against the limits of its owner.
+
+That happens before the commit, because the publication of a committed intent must not be refused.
+"""
+
+from collections.abc import Callable
+
+from kvstore.core.commands import Command, Kind
+from kvstore.core.errors import InvalidRequest, ValueTooLarge
+from kvstore.core.intents import decode_intent
+from kvstore.core.transaction_messages import PLAIN_BATCHES, AnyBatch, CommitBatch, PrepareRequest
+from kvstore.placement.keyspaces import Keyspace
+
+
+def check_intents(batch: AnyBatch, owner: Keyspace, check_quota: Callable[[Keyspace], None], *, is_own: bool) -> None:
+    """`is_own`: this node has made the batch. Raises InvalidRequest, ValueTooLarge or StorageFull."""
+    commands = _commands_of(batch)
+    is_plain = isinstance(batch, PLAIN_BATCHES) and not is_own
+    if is_plain or any(command.kind != Kind.PUT or command.ttl_ms for command in commands):
+        raise InvalidRequest(f"only the transactions of keyspace {owner.name} write here; nothing was written")
+    limit = owner.settings.value_bytes_max
+    for command in commands:
+        if (value := decode_intent(command.value).value) is not None:
+            if len(value) > limit:
+                raise ValueTooLarge(key=command.key, size=len(value), limit=limit)
+            check_quota(owner)
+
+
+def _commands_of(batch: AnyBatch) -> list[Command]:
+    if isinstance(batch, CommitBatch):
+        return [command for shares in batch.transactions for share in shares.values() for command in share.commands]
+    return batch.commands if isinstance(batch, PrepareRequest) else []

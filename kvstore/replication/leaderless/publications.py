@@ -1,0 +1,30 @@
+"""Stores the records of committed transactions (`core/intents.py`). They have their dots, and no limit refuses them."""
+
+from typing import TYPE_CHECKING
+
+from kvstore.core.errors import Corruption, QuorumUnreachable
+from kvstore.core.ids import Instant
+from kvstore.replication.leaderless.effects import Effects, PublicationRequested, Refused
+from kvstore.replication.leaderless.writes import Write, WriteGroup
+
+if TYPE_CHECKING:
+    from kvstore.replication.leaderless.replica import LeaderlessReplica
+
+
+def on_publication_requested(
+    replica: "LeaderlessReplica", now: Instant, request: PublicationRequested, out: Effects
+) -> None:
+    """Merge the records, and replicate the results like those of a write."""
+    try:
+        replica.check_writable(request.needed, sloppy=False)
+        replica.merge(request.records)
+    except (Corruption, QuorumUnreachable) as error:
+        for key, _ in request.records:
+            replica.known_or_unknown(key)  # starts the repair of a damaged row
+        out.replies.append((request.handle, Refused(error)))
+        return
+    records = [(key, replica.table.record(key)) for key, _ in request.records]
+    if not replica.step_log:  # a repetition waits for a log entry, too
+        replica.step_log.log(records)
+    waiting = WriteGroup([Write(request.handle, request.needed, [], 0, request.deadline, sloppy=False)])
+    replica.write_replicator.begin(replica, now, records, replica.written_peers, waiting, out, sloppy=False)

@@ -1,0 +1,18 @@
+"""The workloads of leaderless transactions pass, and their checkers notice a commit that is not validated."""
+
+from contextlib import nullcontext
+
+import pytest
+
+from chaos.checkers.verdict import Answer
+from chaos.mutations.rules import RULES
+from chaos.runner.run_config import RunPlan
+from chaos.runner.sim_run import run_simulated
+
+
+@pytest.mark.parametrize("answer", [Answer.VALID, Answer.INVALID])
+@pytest.mark.parametrize("workload", ["append", "checkout"])
+def test_a_history_is_valid_only_with_the_check_of_intents(workload, answer):
+    with RULES["commits-notice-deleted-intents"].broken() if answer is Answer.INVALID else nullcontext():
+        recording, _ = run_simulated(RunPlan("sim", "leaderless", workload, "kill", seconds=4.0, seed=1, nodes=3))
+    assert recording.answer is answer

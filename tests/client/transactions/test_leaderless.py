@@ -1,0 +1,306 @@
+"""Transactions and conditional writes in leaderless keyspaces, on simulated clusters."""
+
+import asyncio
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import pytest
+
+from kvstore import errors
+from kvstore.client.transactions import attempt
+from kvstore.core import format_levels
+from kvstore.node.leader.txn.publisher import Publisher
+from kvstore.node.leaderless import kept_tombstones
+from kvstore.replication.leaderless.replica import LeaderlessReplica
+from kvstore.sim.faults import MoveReplicas
+from kvstore.testing import SimCluster
+
+STRATEGIES = ["optimistic", "pessimistic"]
+
+
+@pytest.fixture
+def cluster():
+    with SimCluster(seed=1, settings={"leaderless": {"collect_after_ms": 200}}) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def db(cluster):
+    return cluster.client()
+
+
+@pytest.fixture
+def carts(db):
+    db.create_keyspace("carts", mode="leaderless", partitions=2, transactions=True)
+    return db.keyspace("carts")
+
+
+def commit(space, **values):
+    with space.transaction() as tx:
+        for key, value in values.items():
+            tx.put(key, value)
+
+
+def read(space, *keys):
+    return space.run_transaction(lambda tx: [tx.get(key) for key in keys])
+
+
+def intents(db):
+    return list(db.keyspace("carts~txn").scan(keys_only=True))
+
+
+def dying_clients():
+    return patch.object(attempt, "wait_until_published", lambda *_: asyncio.sleep(0))
+
+
+@contextmanager
+def unpublished():
+    with dying_clients(), patch.object(Publisher, "on_heartbeat", lambda *_: None):
+        yield
+
+
+@pytest.mark.detects("commits-wait-for-publication")
+@pytest.mark.parametrize("level", ["serializable", "snapshot"])
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_a_checkout_replaces_only_what_it_has_read(db, carts, strategy, level):
+    carts.put("ann", b"tea")
+    carts.put("ann", b"jam")
+    with carts.transaction(strategy=strategy, level=level) as tx:
+        with pytest.raises(errors.ConflictError):
+            tx.get("ann")
+        items = [each.value for each in tx.read("ann").siblings]
+        carts.put("ann", b"milk")
+        tx.delete("ann")
+        assert tx.get("ann") is None
+        tx.keyspace("default").put("order", b" ".join(items))
+    assert (carts.get("ann"), db.get("order"), intents(db)) == (b"milk", b"tea jam", [])
+    assert carts.outcome(tx.operation).written
+
+
+def test_one_client_never_conflicts_with_itself(carts):
+    for number in range(20):
+        commit(carts, a=b"%d" % number, b=b"x", c=b"y")
+    assert carts.read("a").clock.counters.keys() == {"txn"}
+
+
+@pytest.mark.detects("reads-include-intents", "nodes-publish-intents")
+def test_the_commit_of_a_dead_client_is_whole_and_is_published_after_a_restart(cluster, db, carts):
+    commit(carts, a=b"100", b=b"100")
+    with unpublished():
+        commit(carts, a=b"70", b=b"130")
+        assert read(carts, "a", "b") == [b"70", b"130"]
+        assert carts.get("a") == b"100"
+        cluster.kill(*cluster.nodes)
+    cluster.mend()
+    cluster.sleep(3)
+    assert (dict(carts.scan()), intents(db)) == ({b"a": b"70", b"b": b"130"}, [])
+
+
+@pytest.mark.detects("reads-refuse-later-commits")
+def test_a_transaction_never_reads_half_of_a_later_one(carts):
+    commit(carts, a=b"100", b=b"100")
+    tx = carts.transaction()
+    assert tx.get("a") == b"100"
+    commit(carts, a=b"70", b=b"130")
+    with pytest.raises(errors.TransactionConflict):
+        tx.get("b")
+
+
+@pytest.mark.detects("commits-notice-deleted-intents")
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_a_published_commit_conflicts_with_an_earlier_read(cluster, carts, strategy):
+    tx = carts.transaction(strategy=strategy)
+    tx.put("a", tx.get("a", b"") + b"mine")
+    cluster.kill(*cluster.nodes)  # the locks are lost
+    cluster.mend()
+    commit(carts, a=b"theirs")
+    with pytest.raises(errors.TransactionConflict):
+        tx.commit()
+    assert carts.get("a") == b"theirs"
+
+
+@pytest.mark.detects("intents-outlast-failed-publications", "publications-reach-a-majority")
+def test_an_intent_stays_until_a_majority_has_it(cluster, db, carts):
+    with patch.object(LeaderlessReplica, "_on_store", lambda *_: None):
+        commit(carts, a=b"1")
+        cluster.sleep(6)
+        assert intents(db) == [b"a"]
+    cluster.sleep(7)
+    assert (carts.get("a"), intents(db)) == (b"1", [])
+
+
+@pytest.mark.detects("deletes-spare-later-intents")
+def test_a_slow_publication_leaves_a_later_intent(cluster, carts):
+    with dying_clients(), patch.object(LeaderlessReplica, "_on_store", lambda *_: None):
+        commit(carts, a=b"1")
+        tx = carts.transaction()
+        tx.put("a", b"2")
+        while not any(copy.values for copy in carts.replicas("a")):
+            cluster.sleep(0.05)
+        tx.commit()
+    cluster.sleep(3)
+    assert carts.get("a") == b"2"
+
+
+@pytest.mark.detects("tombstones-of-transactions-stay")
+def test_a_late_publication_revives_nothing_and_the_status_counts_the_row(cluster, db, carts, monkeypatch):
+    monkeypatch.setattr(kept_tombstones, "PAUSE_MS", 100)
+    with patch.object(Publisher, "_deletes", lambda *_: []), patch.object(Publisher, "on_heartbeat", lambda *_: None):
+        commit(carts, a=b"1")
+        carts.put("plain", b"1")
+        assert carts.delete("a") and carts.delete("plain")
+        cluster.sleep(31)
+    cluster.sleep(2)
+    assert (carts.get("a"), intents(db)) == (None, [])
+    assert "transaction" in str(carts.why_not_gc("a").objections)
+    assert sum(each["kept_tombstones"] for each in db.status().nodes[0]["groups"]) == 1
+
+
+def test_conditions(cluster, carts):
+    first = carts.write("a", b"1", if_absent=True)
+    assert first.version == carts.read("a").version and carts.outcome(first).written
+    with pytest.raises(errors.PreconditionFailed) as refused:
+        carts.put("a", b"2", if_absent=True)
+    assert refused.value.current.value == b"1"
+    second = carts.put("a", b"2", if_version=first)
+    carts.put("a", b"plain")
+    for outdated in (first, second):
+        with pytest.raises(errors.PreconditionFailed):
+            carts.delete("a", if_version=outdated)
+    assert carts.delete("a", if_version=carts.read("a"))
+    lease = carts.put("a", b"3", if_version=carts.read("a"), ttl=1)
+    cluster.sleep(1.5)
+    with pytest.raises(errors.PreconditionFailed):
+        carts.put("a", b"4", if_version=lease)
+    with pytest.raises(errors.InvalidRequest, match="combined"):
+        carts.put("a", b"4", if_absent=True, context=lease)
+
+
+def test_a_hot_key_starves_no_client(cluster, carts):
+    async def add(tx):
+        await tx.put("n", b"%d" % (int(await tx.get("n", b"0")) + 1))
+
+    async def race():
+        spaces = [cluster.async_client().keyspace("carts") for _ in range(3)]
+        await asyncio.gather(*(space.run_transaction(add) for space in spaces * 8))
+
+    cluster.run(race())
+    assert carts.get("n") == b"24"
+
+
+def test_a_watch_gets_each_commit_once(carts):
+    with carts.watch() as events:
+        commit(carts, a=b"1")
+        commit(carts, b=b"2")
+        assert {next(events).value, next(events).value} == {b"1", b"2"}
+        carts.delete("a", if_version=carts.read("a"))
+        assert next(events).kind == "delete"
+
+
+def test_a_large_transaction_is_published(db, carts):
+    values = {f"k{number}": bytes([number]) * 500_000 for number in range(24)}
+    commit(carts, **values)
+    assert carts.get_many(values) == values and intents(db) == []
+
+
+def test_an_existing_keyspace_gets_transactions_and_keeps_them_through_a_split(db):
+    db.create_keyspace("carts", mode="leaderless", read_quorum=2, write_quorum=2, ttl=3600)
+    carts = db.keyspace("carts")
+    version = carts.put("a", b"1")
+    with pytest.raises(errors.WrongMode, match="--transactions"):
+        commit(carts, a=b"2")
+    db.alter_keyspace("carts", transactions=True)
+    with carts.transaction() as tx:
+        tx.put("b", tx.get("a"))
+        db.alter_keyspace("carts", partitions=4)
+        tx.put("c", tx.get("b"))
+    carts.put("a", b"2", if_version=version)
+    assert dict(carts.scan()) == {b"a": b"2", b"b": b"1", b"c": b"1"}
+    assert carts.read("c").expires is not None
+
+
+def test_unsafe_settings_and_calls_are_refused(db, carts):
+    for settings in (
+        {"transactions": False},
+        {"sloppy": True},
+        {"read_quorum": 1},
+        {"conflicts": "merge:json-union@1"},
+    ):
+        with pytest.raises(errors.InvalidRequest, match="transactions"):
+            db.alter_keyspace("carts", force=True, **settings)
+    for settings in ({}, {"mode": "multileader"}, {"mode": "leaderless", "conflicts": "lww"}):
+        with pytest.raises(errors.InvalidRequest, match="transactions"):
+            db.create_keyspace("other", transactions=True, **settings)
+    for call in (db.drop_keyspace, db.create_keyspace, db.alter_keyspace):
+        with pytest.raises(errors.InvalidRequest, match="reserved"):
+            call("carts~txn")
+    for work in (lambda tx: list(tx.scan()), lambda tx: tx.counter("n").add(), lambda tx: tx.increment("n")):
+        with pytest.raises(errors.WrongMode):
+            carts.run_transaction(work)
+    hidden = db.keyspace("carts~txn")
+    for write in (lambda: hidden.put("a", b"x"), lambda: hidden.delete("a"), lambda: commit(hidden, a=b"x", b=b"y")):
+        with pytest.raises(errors.InvalidRequest, match="nothing was written"):
+            write()
+
+
+def test_a_cluster_below_level_4_refuses_the_option(monkeypatch):
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 3)
+    with SimCluster() as cluster, pytest.raises(errors.NotYetAvailable, match="level 4"):
+        cluster.client().create_keyspace("carts", mode="leaderless", transactions=True)
+
+
+def test_the_intents_are_hidden_and_end_with_their_owner(db, carts):
+    assert [each.name for each in db.list_keyspaces()] == ["carts", "default"]
+    assert db.status().nodes[0]["keyspaces"] == 2
+    with unpublished():
+        commit(carts, a=b"1")
+        db.drop_keyspace("carts")
+        db.create_keyspace("carts", mode="leaderless", transactions=True)
+    assert read(carts, "a") == [None]
+
+
+@pytest.mark.detects("drops-wait-for-intents")
+def test_a_drop_needs_the_leader_of_the_intents(cluster, db):
+    db.create_keyspace("carts", mode="leaderless", replicas=1, partitions=1, transactions=True)
+    cluster.kill(db.keyspace("carts~txn").partitions()[0].replicas[0])
+    cluster.sleep(3)
+    with pytest.raises(errors.ChangeIncomplete):
+        db.drop_keyspace("carts")
+    db.drop_keyspace("carts", force=True)
+
+
+@pytest.mark.detects("intents-obey-limits")
+def test_the_quota_holds_at_a_leader_without_a_replica_and_replicas_grow_together(cluster, db):
+    db.create_keyspace("carts", mode="leaderless", replicas=1, partitions=1, transactions=True, quota_bytes=1000)
+    carts = db.keyspace("carts")
+    hidden = db.keyspace("carts~txn")
+    other = min(set(cluster.nodes) - set(hidden.partitions()[0].replicas))
+    cluster.inject(MoveReplicas(carts.partitions()[0].group, (other,)))
+    commit(carts, a=bytes(2000))
+    cluster.sleep(15)
+    assert carts.partitions()[0].replicas != hidden.partitions()[0].replicas
+    with pytest.raises(errors.StorageFull, match="keyspace carts has"):
+        commit(carts, b=b"1")
+    db.cluster.set_replicas("carts", 3)
+    db.cluster.commit()
+    db.cluster.wait()
+    assert len(hidden.partitions()[0].replicas) == 3
+    assert carts.delete("a", if_version=carts.read("a"))
+
+
+@pytest.mark.detects("restores-include-intents", "restores-change-the-actor")
+def test_a_restore_has_whole_transactions_also_where_clocks_are_behind(cluster, db, carts, tmp_path):
+    cluster.sleep(20)
+    commit(carts, a=b"100", b=b"100")
+    with unpublished():
+        commit(carts, a=b"70", b=b"130")
+        db.keyspace("carts~txn").get("a", consistency="linearizable")  # publishes one half
+        assert dict(carts.scan()) == {b"a": b"70", b"b": b"100"}
+        assert db.backup(tmp_path, keyspaces=["carts"]).keyspaces == ("carts",)
+    commit(carts, a=b"0", b=b"200")
+    with SimCluster(seed=1) as earlier:
+        for client in (db, earlier.client()):
+            assert client.restore(tmp_path, replace=True).keyspaces == ("carts",)
+            assert dict(client.keyspace("carts").scan()) == {b"a": b"70", b"b": b"130"}
+            commit(client.keyspace("carts"), a=b"1", b=b"2")
+            assert dict(client.keyspace("carts").scan()) == {b"a": b"1", b"b": b"2"}
