@@ -302,7 +302,7 @@ class Event(Generic[V]):
     operation: OperationId | None = None
     """The id of the write or transaction, if the node knows it."""
     expires: datetime | None = None
-    """When the value expires, in UTC; None: never. There is no event when a value expires."""
+    """When the value expires, in UTC; None: never. Only a watch with `expirations=True` gets an event then."""
     more: bool = False
     """Whether the next event belongs to the same write. A transaction's changes in one partition arrive together;
     those in other partitions have the same `operation`.

@@ -119,7 +119,7 @@ class RemoveMembers(_Tagged, frozen=True, tag=9):
 
 
 class AddVector(_Tagged, frozen=True, tag=10):
-    """Add to a vector (`vectors.py`): to all its numbers, or to those at increasing `indexes` (16 bits, little-endian).
+    """Add to a vector: to all its numbers, or to those at increasing `indexes` (16 bits, little-endian).
 
     With a `push` above 0 it changes nothing if the vector includes this or a later push of the `worker`.
     """

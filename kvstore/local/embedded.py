@@ -519,7 +519,7 @@ async def open_database_async(
     rejoin: bool = False,
     merge_functions: Sequence[str] = (),
 ) -> AsyncDatabase:
-    """Open a database like `open_database`, for asyncio: `async with await kvstore.open_async(path) as db`."""
+    """Open a database like `kvstore.open`, for asyncio: `async with await kvstore.open_async(path) as db`."""
     options = _join_options(join, keyspace, prefix, name, rejoin)
     keyspace = options.keyspace if options is not None else keyspace
     database = await AsyncDatabase(path, keyspace, merge_functions).connect(timeout=OPEN_S_MAX)

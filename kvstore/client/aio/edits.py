@@ -83,7 +83,7 @@ class AsyncEditableSpace(KeyspaceView[V]):
     async def read_stored(self, key: Key, *, for_update: bool = False, timeout: Timeout = None) -> StoredValue | None:
         """Return a value as it is stored, with its stamp and its expiry in milliseconds since 1970 (0: never).
 
-        `kvstore.core.typed_values` decodes it. `for_update` applies to transactions, as in `get_for_update`.
+        Hashes, sets and CRDTs stay encoded. `for_update` applies to transactions, as in `get_for_update`.
         """
         return await self._read_stored(self._stored_key(key), self._deadline(timeout), for_update)
 

@@ -36,8 +36,8 @@ class AsyncSplitAdmin:
         async for progress in db.splits.follow(started):
             print(progress.rows_copied, "of", progress.rows_total)
 
-    The cluster runs one split at a time. Methods may be repeated. They raise NotYetAvailable below format level 3, and
-    Unavailable while the metadata group has no majority.
+    The cluster runs one split at a time. Methods may be repeated. They raise NotYetAvailable until an upgrade is
+    complete, and Unavailable while the metadata group has no majority.
     """
 
     def __init__(self, runtime: ClientRuntime, deadline: Callable[[float | str | None], float]) -> None:

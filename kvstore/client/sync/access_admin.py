@@ -18,7 +18,7 @@ class AccessAdmin(Handle):
 
     A change returns when all nodes have stored it, or after two seconds with the names of those that have not. It
     raises InvalidRequest with the reason of a refusal, PermissionDenied without `admin` on the cluster, NotYetAvailable
-    below format level 2, and Unavailable while the metadata group has no majority.
+    until an upgrade is complete, and Unavailable while the metadata group has no majority.
     """
 
     _inner: AsyncAccessAdmin

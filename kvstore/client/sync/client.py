@@ -28,7 +28,7 @@ class Client(BaseClient):
 
     Without a URL the cluster is found as `kvstore.connect` does it. Options may be given in the URL
     (`?consistency=leader&timeout=2s`) or here; see `with_options`. `link` is how nodes are reached, if
-    not by gRPC (see `kvstore.client.rpc.transport`): an embedded node, for example.
+    not by gRPC: an embedded node, for example.
     """
 
     def __init__(

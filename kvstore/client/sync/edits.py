@@ -48,7 +48,7 @@ class EditableSpace(Handle, Generic[V]):
     def read_stored(self, key: Key, *, for_update: bool = False, timeout: Timeout = None) -> StoredValue | None:
         """Return a value as it is stored, with its stamp and its expiry in milliseconds since 1970 (0: never).
 
-        `kvstore.core.typed_values` decodes it. `for_update` applies to transactions, as in `get_for_update`.
+        Hashes, sets and CRDTs stay encoded. `for_update` applies to transactions, as in `get_for_update`.
         """
         return self._thread.run_direct(self._inner.read_stored(key, for_update=for_update, timeout=timeout))
 

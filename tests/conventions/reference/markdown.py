@@ -1,5 +1,6 @@
 """Markdown blocks from the plain text of docstrings and help texts."""
 
+import ast
 import re
 import textwrap
 from collections.abc import Iterable, Sequence
@@ -18,9 +19,22 @@ def fenced(text: str, language: str = "text") -> str:
 
 
 def prose(text: str) -> str:
-    """Return the paragraphs of a docstring. Those with indented lines, columns or a doctest keep their layout."""
-    paragraphs = filter(str.strip, text.split("\n\n"))
-    return "\n\n".join(fenced(each) if re.search(r"  |>>>", each) else inline(each) for each in paragraphs)
+    """Return the paragraphs of a docstring. Examples, and those with indented lines or columns, keep their layout."""
+    return "\n\n".join(_paragraph(each) for each in text.split("\n\n") if each.strip())
+
+
+def _paragraph(text: str) -> str:
+    if _is_example(text):
+        return fenced(text, "py")
+    return fenced(text) if re.search(r"  |>>>", text) else inline(text)
+
+
+def _is_example(text: str) -> bool:
+    """Return whether this is Python with a call. An example that follows only a summary has no indentation."""
+    try:
+        return any(isinstance(node, ast.Call) for node in ast.walk(ast.parse(textwrap.dedent(text))))
+    except SyntaxError:
+        return False
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

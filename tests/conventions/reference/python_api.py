@@ -26,7 +26,8 @@ This page lists the functions and classes of the client; the [Python guide](../g
 Most reads and writes are methods of [`Space`](#space), which `Client` and `Session` inherit. Each class whose name
 begins with `Async` has the methods of its synchronous twin, as coroutines. [Errors](errors.md) have their own page.
 
-Import names from `kvstore` and `kvstore.testing`, and gRPC stubs from `kvstore.v1`. Other modules are internal."""
+Import names from `kvstore` and `kvstore.testing`, faults from `kvstore.sim.faults`, and gRPC stubs from `kvstore.v1`.
+Other modules are internal."""
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
