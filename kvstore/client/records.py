@@ -62,7 +62,7 @@ class Receipt:
     covers_partition: bool = False
     """The same, of the partition that was read."""
     repaired_nodes: tuple[str, ...] = ()
-    """The replicas that `repaired` counts; empty if a node of an older version served the read."""
+    """The replicas that `repaired` counts, if the serving node names them."""
     position: bytes = field(default=b"", repr=False)
     """Multileader: the encoded version vector of the leader that served the request."""
 

@@ -1,8 +1,9 @@
 """Format levels: which rows and log entries the nodes of a cluster may write.
 
-Level 1 is the format of commit 2c0d979. At level 2, that of 57729df9, groups carry many partitions. Level 3 adds hash
-tags and splits. The cluster rises to a level when all its nodes read it (`kvstore/node/metadata/level_raise.py`);
-`Metadata.level` and `Ring.level` have the present one.
+At level 1 each partition has its own Raft group; at level 2 a group carries many. Level 3 adds hash tags and splits.
+Level 4, that of version 0.4, adds transactions without a single leader, staged restores and fingerprints of operations.
+docs/internals/formats.md lists the releases and records of each level. The cluster rises to a level when all its nodes
+read it (`kvstore/node/metadata/level_raise.py`); `Metadata.level` and `Ring.level` have the present one.
 
 A row or log entry that needs a later level begins with byte 0xC1 and that level. MessagePack never uses this byte, so a
 version that does not know the level refuses the record with VersionSkew and does not misread it.

@@ -99,6 +99,11 @@ def test_commands() -> None:
         assert f"### `kvstore {command.name}`" in section("commands.md", command.section.capitalize())
 
 
+def test_examples_are_not_shown_as_prose() -> None:
+    prose = re.sub(r"```.*?```|`[^`]*`", "", (DOCS / "python.md").read_text(encoding="utf-8"), flags=re.DOTALL)
+    assert not re.findall(r".*\w\.\w+\(.*", prose)
+
+
 def test_methods_of_the_client() -> None:
     documented = entries("python.md")
     for name, _ in inspect.getmembers(kvstore.Client, inspect.isfunction):

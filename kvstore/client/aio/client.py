@@ -91,8 +91,8 @@ class AsyncClient(AsyncSpace[bytes]):
 
     Without a URL the cluster is found as described at `kvstore.connect`. Options can be given in the URL
     (`?consistency=leader&timeout=2s`) or as arguments; see `with_options`. `?zone=Z` is the zone of this client: where
-    any replica can serve a request, replicas in this zone are preferred. `link` replaces gRPC by another transport (see
-    `kvstore.client.rpc.transport`), for example that of an embedded node.
+    any replica can serve a request, replicas in this zone are preferred. `link` replaces gRPC by another transport,
+    for example that of an embedded node.
 
     A `kvs://` URL uses TLS. `tls_ca` is the PEM file of the cluster's CA; `tls_cert` and `tls_key` are those of this
     client, if it has a certificate.
@@ -453,7 +453,7 @@ class AsyncClient(AsyncSpace[bytes]):
         self, name: str, *, if_exists: bool = False, force: bool = False, timeout: float | str | None = None
     ) -> None:
         """Delete a keyspace with all its data. This cannot be undone. Raises UnknownKeyspace unless `if_exists` is
-        set. From format level 2 on, a retry or a delayed request never drops a newer keyspace of that name.
+        set. A retry or a delayed request never drops a newer keyspace of that name.
 
         In leader mode it raises ChangeIncomplete, and drops nothing, while a partition has no leader or its
         transactions have not reached another keyspace. With `force` it is dropped anyway; other keyspaces may then lose
