@@ -39,6 +39,7 @@ nav:
   - Guides:
       - guides/python.md
       - guides/transactions.md
+      - guides/causal-transactions.md
       - guides/leaderless-transactions.md
       - guides/hash-tags.md
       - guides/locks.md

@@ -19,6 +19,7 @@ from weakref import WeakKeyDictionary
 
 from kvstore import __version__
 from kvstore.client.aio.batch import AsyncBatch
+from kvstore.client.aio.causal_transaction import CausalSpace
 from kvstore.client.aio.crdt_values import AsyncCrdtHandle
 from kvstore.client.aio.documents import AsyncDocuments
 from kvstore.client.aio.edits import AsyncContainer
@@ -57,7 +58,7 @@ _TRACED: Final = (
     _Traced("edits", "Hash", "value get update remove increment", "hash."),
     _Traced("edits", "Members", "value contains add remove", "members."),
     _Traced("batch", "Batch", "send", "batch."),
-    _Traced("transaction", "TransactionSpace", "get get_for_update read put delete scan"),
+    _Traced("transaction", "TransactionSpace", "get get_for_update get_many read put delete scan"),
     _Traced("transaction", "Transaction", "commit rollback"),
     _Traced("lock", "Lock", "acquire renew release", "lock."),
     _Traced("documents", "Documents", "get put delete find create_index drop_index", "documents."),
@@ -95,6 +96,8 @@ def instrument(tracer_provider: trace.TracerProvider | None = None, *, record_ke
             for name in traced.methods.split():
                 wrap = _wrap_scan if name in _SCANS else _wrap_call
                 _replace(owner, name, wrap(vars(owner)[name], traced.prefix + name, spans))
+    for name in ("get", "get_for_update", "get_many", "read"):  # it overrides these
+        _replace(CausalSpace, name, _wrap_call(vars(CausalSpace)[name], name, spans))
     _trace_transaction_blocks(spans)
 
 

@@ -172,12 +172,12 @@ def as_sentence(finding: str, history: Iterable[Operation]) -> str:
 
 def _phrase(operation: Operation) -> str | None:
     """Describe an operation of `chaos.models.causal_register`."""
-    who = f"by {operation.process} at {operation.invoked_at:.3f} s"
+    origin = f"by {operation.process} at {operation.invoked_at:.3f} s"
     match operation.kind, operation.input, operation.output:
         case "write" | "delete", (str(name), tuple(), *_), _:
-            return f"the {operation.kind} of {name!r} {who}"
+            return f"the {operation.kind} of {name!r} {origin}"
         case "read", int(), tuple(versions) if all(isinstance(each, tuple) and each for each in versions):
-            return f"the read {who} (it found {' and '.join(repr(each[0]) for each in versions) or 'nothing'})"
+            return f"the read {origin} (it found {' and '.join(repr(each[0]) for each in versions) or 'nothing'})"
     return None
 
 

@@ -2,6 +2,7 @@
 
 from chaos.workloads.atomic_pairs import AtomicPairs
 from chaos.workloads.causal_register import CausalRegisters
+from chaos.workloads.causal_transactions import CausalTransactions
 from chaos.workloads.consumer_group import ConsumerGroups
 from chaos.workloads.crdt import Carts, Counters, Sets
 from chaos.workloads.edits import Edits
@@ -17,7 +18,7 @@ from chaos.workloads.workload import MODES, Workload, WorkloadConfig
 
 WORKLOADS: tuple[type[Workload], ...] = (
     Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, SloppyPuts,
-    Deletes, Edits, AtomicPairs, ConsumerGroups, LeaderlessAppends, Checkouts,
+    Deletes, Edits, AtomicPairs, ConsumerGroups, CausalTransactions, LeaderlessAppends, Checkouts,
 )  # fmt: skip
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 

@@ -89,12 +89,24 @@ def test_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ("text", "shown", "now"),
     [
         ("", IDLE, None),
-        ("put", "put KEY VALUE|-|@FILE [--if-absent | --if-version V | --context V] [--ttl TIME]", None),
-        ("put ", "put KEY VALUE|-|@FILE [--if-absent | --if-version V | --context V] [--ttl TIME]", "KEY"),
-        ("PUT k ", "put KEY VALUE|-|@FILE [--if-absent | --if-version V | --context V] [--ttl TIME]", "VALUE|-|@FILE"),
+        (
+            "put",
+            "put KEY VALUE|-|@FILE [--if-absent | --if-version V | --context V] [--level causal] [--ttl TIME]",
+            None,
+        ),
+        (
+            "put ",
+            "put KEY VALUE|-|@FILE [--if-absent | --if-version V | --context V] [--level causal] [--ttl TIME]",
+            "KEY",
+        ),
+        (
+            "PUT k ",
+            "put KEY VALUE|-|@FILE [--if-absent | --if-version V | --context V] [--level causal] [--ttl TIME]",
+            "VALUE|-|@FILE",
+        ),
         (
             "3 put k v --if-version ",
-            "put KEY VALUE|-|@FILE [--if-absent | --if-version V | --context V] [--ttl TIME]",
+            "put KEY VALUE|-|@FILE [--if-absent | --if-version V | --context V] [--level causal] [--ttl TIME]",
             "--if-version V",
         ),
         ("get a -k ", "-k NAME   the keyspace (default: 'default')", "-k NAME"),

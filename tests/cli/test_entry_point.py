@@ -72,7 +72,7 @@ USAGE = [
     (["local", "loss", "n1", "10%"], "before any nodes"),
     (["local", "reorder", "10%"], "reorder takes no percentage"),
     (["get"], "error: get needs KEY...\n  get KEY... [--raw | --meta]"),
-    (["put", "a"], "put KEY VALUE|-|@FILE [--if-absent | --if-version V | --context V] [--ttl TIME]"),
+    (["put", "a"], "put KEY VALUE|-|@FILE [--if-absent | --if-version V | --context V] [--level causal] [--ttl TIME]"),
     (["put", "a", "b", "c"], "error: got unexpected extra argument (c)"),
     (["get", "a", "--nope"], "no such option: --nope"),
     (["get", "a", "-o", "xml"], "'xml' is not one of table, raw, json, jsonl, csv"),
