@@ -844,8 +844,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         level: TransactionLevel = "serializable",
         timeout: float | str | None = None,
     ) -> "AsyncTransaction[V]":
-        """Begin a transaction: several reads and writes that succeed or fail together, of any keys in keyspaces with a
-        leader.
+        """Begin a transaction: several reads and writes that succeed or fail together, by default of any keys.
 
             async with db.transaction() as tx:
                 await tx.put("a", b"1")
