@@ -360,9 +360,9 @@ class Locks:
 
 
 class TransactionsStub:
-    """Transactions that read before they decide what to write, over any keys of keyspaces with a leader. The node that
-    begins a transaction keeps its state, so all its calls must go to that node, with the same user. After ABORTED
-    nothing was written: run the whole transaction again.
+    """Transactions that read before they decide what to write, over the same keys as Kv.Transact. The node that begins a
+    transaction keeps its state, so all its calls must go to that node, with the same user. After ABORTED nothing was
+    written: run the whole transaction again.
     """
 
     def __init__(self, channel):
@@ -399,9 +399,9 @@ class TransactionsStub:
 
 
 class TransactionsServicer:
-    """Transactions that read before they decide what to write, over any keys of keyspaces with a leader. The node that
-    begins a transaction keeps its state, so all its calls must go to that node, with the same user. After ABORTED
-    nothing was written: run the whole transaction again.
+    """Transactions that read before they decide what to write, over the same keys as Kv.Transact. The node that begins a
+    transaction keeps its state, so all its calls must go to that node, with the same user. After ABORTED nothing was
+    written: run the whole transaction again.
     """
 
     def Begin(self, request, context):
@@ -472,9 +472,9 @@ def add_TransactionsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Transactions:
-    """Transactions that read before they decide what to write, over any keys of keyspaces with a leader. The node that
-    begins a transaction keeps its state, so all its calls must go to that node, with the same user. After ABORTED
-    nothing was written: run the whole transaction again.
+    """Transactions that read before they decide what to write, over the same keys as Kv.Transact. The node that begins a
+    transaction keeps its state, so all its calls must go to that node, with the same user. After ABORTED nothing was
+    written: run the whole transaction again.
     """
 
     @staticmethod

@@ -235,7 +235,7 @@ class BaseClient(Space[bytes]):
         self, name: str, *, if_exists: bool = False, force: bool = False, timeout: float | str | None = None
     ) -> None:
         """Delete a keyspace with all its data. This cannot be undone. Raises UnknownKeyspace unless `if_exists` is
-        set. From format level 2 on, a retry or a delayed request never drops a newer keyspace of that name.
+        set. A retry or a delayed request never drops a newer keyspace of that name.
 
         In leader mode it raises ChangeIncomplete, and drops nothing, while a partition has no leader or its
         transactions have not reached another keyspace. With `force` it is dropped anyway; other keyspaces may then lose

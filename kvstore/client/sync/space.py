@@ -96,9 +96,11 @@ class Space(EditableSpace[V], SpaceHandle[V]):
             carts.put("42", b"tea", context=record)          # leaderless: replaces what was read
 
         `if_version` and `context` accept a Version, a Record, or the text of a version. `acks` is `majority`, `all` or
-        `leader`; the default is a setting of the keyspace. Retries carry the same operation id, so the write takes
-        effect at most once. After `ttl` the value no longer exists, for reads and conditions alike. A put without `ttl`
-        never expires, even if it replaces a value that would.
+        `leader`; the default is a setting of the keyspace. After `ttl` the value no longer exists, for reads and
+        conditions alike. A put without `ttl` gets that of the keyspace, if any, not that of the value it replaces.
+
+        Retries carry the same operation id, so with a leader the write takes effect at most once. In the other modes,
+        a second replica may execute it again if the first fails or stalls.
 
         In a leaderless keyspace a put replaces the versions that `context` covers, and becomes a sibling of all others.
         Without a `context` it replaces nothing. The returned version is a context for the next put. `write` is the
@@ -261,19 +263,19 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         resolver: ConflictResolution | None = None,
         timeout: float | str | None = None,
     ) -> V:
-        """Read a value, change it, and write it if the key has not changed meanwhile; otherwise repeat. Returns the new
-        value.
+        """Read a value, change it, and write the result. Returns the new value.
 
             count = db.space(codec=codecs.json).update("visits", lambda n: (n or 0) + 1)
 
         `change` gets None if the key does not exist. It may be called several times, so it should have no side effects;
-        its exceptions are passed on. `ttl` is as in `put`. Raises the errors of `put`.
+        its exceptions are passed on. As with `put`, the former expiry is not kept. Raises the errors of `put`.
 
-        After four conflicts the key is locked while `change` runs, for about a second at most. In a session it is not,
-        so DeadlineExceeded is raised there if other clients keep changing the key.
+        With a leader no update is lost: the call begins again if the key has changed. After four conflicts the key is
+        locked while `change` runs, for about a second at most. In a session it is not, so DeadlineExceeded is raised
+        there if other clients keep changing the key.
 
-        In a leaderless keyspace `change` gets the same value as `get` returns, resolved if there are siblings, and the
-        result replaces all of them. Values that are written concurrently remain as siblings.
+        In the other modes `change` gets the same value as `get` returns, resolved if there are siblings, and the
+        result replaces all of them. Concurrent updates remain as siblings; with `lww`, all but one are lost.
         """
         with time_limit_of(self._inner, timeout):
             record, value = self._thread.run_direct(self._inner._read_for_update(key, read=read, resolver=resolver))
@@ -707,8 +709,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         level: TransactionLevel = "serializable",
         timeout: float | str | None = None,
     ) -> "Transaction[V]":
-        """Begin a transaction: several reads and writes that succeed or fail together, of any keys in keyspaces with a
-        leader.
+        """Begin a transaction: several reads and writes that succeed or fail together, by default of any keys.
 
             with db.transaction() as tx:
                 tx.put("a", b"1")
@@ -923,7 +924,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         watch continues without losing changes.
 
         `group`: all watches with the same group share the partitions. Each event is handled by one of them, at least
-        once, and the cluster stores their positions, so no cursor is needed. See `GroupWatch`.
+        once, and the cluster stores their positions, so no cursor is needed. A new group begins at the present.
 
         `expirations=True` adds an EXPIRE event for each value that expires. It needs a keyspace with a leader and with
         history, and a cursor is then too old once a value that expired after it has left the history.
