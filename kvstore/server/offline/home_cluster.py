@@ -68,6 +68,8 @@ CHANGE_MS_MAX = 10_000
 SYNC_POLL_S = 0.02
 LOOK_UP_AFTER_S = 1.0
 """Seconds that the known replicas get before the table is requested from other nodes."""
+CONNECTING_S_MAX = 1.0
+"""Seconds for which `sync` waits for replicas whose connection has neither opened nor failed."""
 DIVERGED_AFTER_S = 3.0
 """Seconds for which all nodes must lack writes that cannot be sent from here. Their vectors may be outdated, or another
 offline leader may send the writes.
@@ -474,7 +476,8 @@ class HomeClusterClient:
         barriers = [SyncBarrier(each.replica) for each in self._partitions(name)]
         queried: set[NodeId] = set()
         outdated = list(self._obstacles[name].by_address.values())
-        sendable_at = self._runtime.loop.time()
+        began = sendable_at = self._runtime.loop.time()
+        connecting_until = began + min(CONNECTING_S_MAX, (ends_at - began) / 2)
         while True:
             _, home = self._keyspace(name)
             if (error := self._lasting_error(name, outdated)) is not None:
@@ -491,12 +494,19 @@ class HomeClusterClient:
                 if self._runtime.loop.time() - sendable_at > DIVERGED_AFTER_S:
                     raise _diverged(home, lost)
             elif all(barrier.is_in_sync() for barrier in barriers):
-                return
+                if self._runtime.loop.time() >= connecting_until or not self._is_connecting(name, up):
+                    return
             elif is_too_early and all(barrier.has_received() for barrier in barriers):
                 raise _too_early(early_s)
             else:
                 sendable_at = self._runtime.loop.time()
             await asyncio.sleep(SYNC_POLL_S)
+
+    def _is_connecting(self, name: str, up: Collection[NodeId]) -> bool:
+        """Return whether a replica is not connected yet, although no attempt to reach it has failed."""
+        _, home = self._keyspace(name)
+        expected = home.replica_addresses - self._obstacles[name].by_address.keys()
+        return any(node.client_address in expected and home.peer(node.id) not in up for node in home.nodes)
 
     async def go_offline(self) -> None:
         """End all streams, and do not dial until `go_online`."""

@@ -1,7 +1,7 @@
 """Embedded databases as offline leaders: they are disconnected for long, and converge when they are back."""
 
 import shutil
-from asyncio import InvalidStateError
+from asyncio import InvalidStateError, sleep
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -44,6 +44,24 @@ def notes(cluster: ProcessCluster) -> Iterator[Client]:
         client.create_keyspace("notes", mode="multileader", partitions=4)
         yield client
         client.drop_keyspace("notes")
+
+
+def test_the_first_sync_waits_for_a_replica_that_connects_later(cluster, notes, tmp_path, monkeypatch):
+    exchange = home_cluster.HomeClusterClient._exchange
+    dialled = set()
+
+    async def slow_at_n3(self, name, node):
+        await sleep(2 if node == "n3" else 0)
+        dialled.add(node)
+        await exchange(self, name, node)
+
+    monkeypatch.setattr(home_cluster.HomeClusterClient, "_exchange", slow_at_n3)
+    monkeypatch.setattr(home_cluster, "CONNECTING_S_MAX", TIMEOUT_S)
+    with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="notes") as laptop:
+        laptop.put("a", b"1")
+        laptop.sync(timeout=TIMEOUT_S)
+        assert dialled == {"n1", "n2", "n3"}
+    assert [copy.values for copy in notes.replicas("a")] == [(b"1",)] * 3
 
 
 def test_both_sides_write_while_disconnected_and_converge_afterwards(
