@@ -263,7 +263,7 @@ class ScanPageCall(RequestBatch):
         if reply.page.more and not rows and resume <= self.page.start:
             raise MalformedFrame("an empty page, although more rows follow")
         if self.session is not None:
-            self.session.on_scanned(self, rows, reply.receipt)
+            self.session.on_scanned(self, rows, reply.receipt, self.page.start, resume or self.page.end)
         if self.futures and not self.futures[0].done():
             self.futures[0].set_result((rows, resume))
 

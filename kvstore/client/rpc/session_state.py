@@ -10,14 +10,17 @@ version, or when so many replicas have answered that one of them must have had i
 removed as a tombstone. While the session remembers all versions it has seen, reads start with one replica, afterwards
 with a majority.
 
+A page of a majority may lack a key that was seen on fewer replicas. So the tracker keeps such keys themselves, to find
+those in the range of a page. They are not part of the token.
+
 After a split, a new partition has the position of its parent until it has answered itself. A key moves to its new
 partition when it is next used: the session has only its hash, which does not tell the partition of a tagged key.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from kvstore.core.causality import Context, Versions, decode_context, encode_context, includes
+from kvstore.core.causality import EMPTY_VERSIONS, Context, Versions, decode_context, encode_context, includes
 from kvstore.core.commands import Kind, Result, StampRun, Status
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import TimelineId
@@ -41,6 +44,8 @@ class SessionTracker:
         self.state = SessionState() if token is None else SessionState.parse(token)
         self.batchers: dict[Any, Any] = {}
         """Managed by `batching.Batchers`."""
+        self._minority_keys: dict[int, set[bytes]] = {}
+        """By partition, the keys with versions that perhaps only a minority of the replicas has."""
 
     def check(self, timeline: TimelineId) -> None:
         """Raise WrongTimeline if the session belongs to another timeline than this cluster's."""
@@ -62,6 +67,23 @@ class SessionTracker:
             for former in route.former_groups(batch.group):
                 self.state.move_key((former, hashed), batch.group, copies_needed=majority_of(route.info.replicas))
         return batch.group, hashed
+
+    def _record(self, batch: "RequestBatch", key: bytes, context: Context, copies: int) -> None:
+        """Record that these writes of a key were seen, and that so many replicas have them."""
+        name = self._name_of(batch, key)
+        majority = majority_of(batch.route.info.replicas)
+        self.state.record_key(*name, context, copies, copies_needed=majority)
+        if self.state.keys[name].copies < majority:
+            self._minority_keys.setdefault(batch.group, set()).add(key)
+        elif batch.group in self._minority_keys:
+            self._minority_keys[batch.group].discard(key)
+
+    def _minority_keys_in(self, batch: "RequestBatch", start: bytes, end: bytes) -> set[bytes]:
+        """Return the minority keys of the batch's partition in a range. Those from before a split are moved first."""
+        for former in batch.route.former_groups(batch.group):
+            for key in self._minority_keys.pop(former, ()):
+                self._minority_keys.setdefault(batch.route.group_of(key), set()).add(key)
+        return {key for key in self._minority_keys.get(batch.group, ()) if start <= key and (not end or key < end)}
 
     # --- requests -----------------------------------------------------------------------------------------------------
 
@@ -114,35 +136,40 @@ class SessionTracker:
 
     def read(self, batch: "RequestBatch", rows: Iterable[tuple[bytes, object]], receipt: pb.Receipt) -> None:
         """Record the versions that were read. Raises NotReady if the session has already seen a newer one."""
-        for name, row in self._check_versions(batch, rows, receipt):
+        for key, row in self._check_versions(batch, rows, receipt):
             if row.context:
                 info = batch.route.info
                 copies = receipt.acknowledged if info.mode == "leaderless" else info.replicas
-                self.state.record_key(*name, row.context, copies, copies_needed=majority_of(info.replicas))
+                self._record(batch, key, row.context, copies)
+                if row.is_deleted and batch.group in self._minority_keys:  # a page may rightly lack it
+                    self._minority_keys[batch.group].discard(key)
 
-    def on_scanned(self, batch: "RequestBatch", rows: Iterable[tuple[bytes, object]], receipt: pb.Receipt) -> None:
-        """Check a page of a scan. Raises NotReady as `read` does. Its versions are not recorded: the caller may not
-        have looked at them yet, so a later put must not replace them.
+    def on_scanned(
+        self, batch: "RequestBatch", rows: Sequence[tuple[bytes, object]], receipt: pb.Receipt, start: bytes, end: bytes
+    ) -> None:
+        """Check a page that covers the keys from `start` to before `end` (empty: all). Raises NotReady as `read` does.
+
+        Its versions are not recorded: the caller may not have looked at them yet, so a later put must not replace them.
         """
-        self._check_versions(batch, rows, receipt)
+        absent = self._minority_keys_in(batch, start, end).difference(key for key, _ in rows)
+        self._check_versions(batch, [*rows, *((key, EMPTY_VERSIONS) for key in sorted(absent))], receipt)
         if batch.route.info.mode == "leaderless":
             self.state.keys_evicted = True
 
     def _check_versions(
         self, batch: "RequestBatch", rows: Iterable[tuple[bytes, object]], receipt: pb.Receipt
-    ) -> list[tuple[KeyName, Versions]]:
+    ) -> list[tuple[bytes, Versions]]:
         """Return the rows with a context; none in keyspaces with a leader. Raises NotReady if a row is older than
         the session has seen.
         """
         info, state = batch.route.info, self.state
         self.on_receipt(batch, receipt)
-        found: list[tuple[KeyName, Versions]] = [
-            (self._name_of(batch, key), row) for key, row in rows if isinstance(row, Versions)
-        ]
+        found = [(key, row) for key, row in rows if isinstance(row, Versions)]
         if info.mode != "leaderless":
             return found
         acknowledged = receipt.acknowledged
-        for name, row in found:
+        for key, row in found:
+            name = self._name_of(batch, key)
             seen = state.keys.get(name)
             if seen is None or includes(row.context, seen.context):
                 continue
@@ -167,8 +194,6 @@ class SessionTracker:
         for key, context in zip(batch.keys, contexts, strict=True):
             seen = decode_context(context) if context else {}
             if seen:
-                self.state.record_key(
-                    *self._name_of(batch, key), seen, copies, copies_needed=majority_of(info.replicas)
-                )
+                self._record(batch, key, seen, copies)
             elif context:  # a retried write that was replaced meanwhile, by an unknown version
                 self.state.keys_evicted = True

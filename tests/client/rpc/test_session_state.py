@@ -107,6 +107,32 @@ def test_keys_of_a_keyspace_with_fewer_replicas_do_not_evict_a_write_that_one_re
             there.session(session.token).get("cart")
 
 
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_scan_does_not_miss_a_key_that_was_seen_on_one_replica(has_written):
+    with SimCluster(seed=1, mode="leaderless", partitions=2) as cluster:
+        db = cluster.client(near="n1")
+        db.put_many({"a": b"old", "z": b"old"}, write="all")
+        cluster.pause_repair()
+        cluster.partition(["n1"])
+        session = db.session()
+        assert session.get("a") == b"old"
+        if has_written:
+            session.put("m", b"new", write=1)
+        else:
+            db.put("m", b"new", write=1)
+            assert session.get("m") == b"new"
+        cluster.kill("n1")
+        cluster.sleep(3)
+        cluster.heal()
+        cluster.sleep(3)
+        assert dict(session.scan(end="m")) == {b"a": b"old"}
+        assert dict(session.scan("z")) == {b"z": b"old"}
+        with pytest.raises((NotReady, QuorumUnreachable)):
+            dict(session.scan())
+        cluster.start("n1")
+        assert dict(session.scan()) == {b"a": b"old", b"m": b"new", b"z": b"old"}
+
+
 def test_writes_in_a_session_are_never_weaker_than_its_guarantee() -> None:
     partitions = [ring_pb2.RingPartition(group=4)]
     info = KeyspaceInfo.of(ring_pb2.RingKeyspace(name="weak", replicas=3, acks="leader", partitions=partitions))
