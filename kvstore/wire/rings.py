@@ -164,6 +164,7 @@ def _encode_settings(keyspace: Keyspace) -> pb.RingKeyspace:
     return pb.RingKeyspace(
         id=keyspace.id,
         **public_settings(keyspace.settings),
+        is_offline_leader=keyspace.home is not None,
         ancestors=[
             pb.RingAncestor(id=each.id, first_partition=each.first_partition, partitions=each.partitions)
             for each in keyspace.ancestors

@@ -391,6 +391,11 @@ class RestoreRun:
     async def _check_existing(self) -> list[str]:
         """Return the keyspaces of the same names that have keys. Raises KeyspaceExists unless they may be replaced."""
         existing = sorted(set(self._names.values()) & set(self._runtime.cluster_map.names))
+        if joined := [name for name in existing if self._runtime.cluster_map.route(name).is_offline_leader]:
+            raise InvalidRequest(
+                f"a restore would end the synchronization of {format_names(joined)} with its cluster; nothing was "
+                "changed. Restore under another name and copy the keys, or restore in the cluster"
+            )
         used = [name for name in existing if await self._destination.has_keys(name)]
         if used and not self._options.replace:
             raise KeyspaceExists(

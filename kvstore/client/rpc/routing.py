@@ -72,6 +72,7 @@ class Route:
         "info",
         "is_causal",
         "is_multileader",
+        "is_offline_leader",
         "is_valid",
         "shift",
         "successor",
@@ -84,6 +85,7 @@ class Route:
     def __init__(self, keyspace: ring_pb2.RingKeyspace, timeline: int) -> None:
         self.info = KeyspaceInfo.of(keyspace)
         self.is_multileader = self.info.mode == "multileader"
+        self.is_offline_leader = keyspace.is_offline_leader
         self.is_causal = self.info.is_leaderless
         """Whether replies contain siblings and contexts (`core.causality`), and any replica accepts requests."""
         self.groups = _numbers_of(keyspace)

@@ -64,6 +64,18 @@ def test_the_first_sync_waits_for_a_replica_that_connects_later(cluster, notes, 
     assert [copy.values for copy in notes.replicas("a")] == [(b"1",)] * 3
 
 
+def test_a_restore_does_not_replace_a_joined_keyspace(cluster, notes, tmp_path):
+    with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="notes") as laptop:
+        laptop.backup(tmp_path / "backups", keyspaces=["notes"])
+        for options in ({}, {"replace": True}, {"replace": True, "drop_first": True}):
+            with pytest.raises(InvalidRequest, match="under another name"):
+                laptop.restore(tmp_path / "backups", **options)
+        assert laptop.restore(tmp_path / "backups", rename="copy").keyspaces == ("copy",)
+        laptop.put("a", b"1")
+        laptop.sync(timeout=TIMEOUT_S)
+    assert (b"1",) in [copy.values for copy in notes.replicas("a")]
+
+
 def test_both_sides_write_while_disconnected_and_converge_afterwards(
     cluster: ProcessCluster, notes: Client, tmp_path: Path
 ) -> None:
