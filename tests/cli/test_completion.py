@@ -34,7 +34,7 @@ CASES = [
     ('get "us', ["user:1"]),
     ("3 get us", ["user:1"]),
     ("put user:1 v", []),
-    ("put user:1 v ", ["--if-absent", "--if-version", "--context", "--ttl"]),
+    ("put user:1 v ", ["--if-absent", "--if-version", "--context", "--level", "--ttl"]),
     ("put k v --if-absent --if-", []),
     ("put k v --key", ["--key-format", "--keyspace"]),
     ("scan --limit ", []),
