@@ -36,6 +36,7 @@ from kvstore.cli.file_formats.json_wrappers import (
     known_list,
     missing_pages,
     outline_of,
+    paging_fields,
     refuse_unknown_wrapper,
 )
 from kvstore.cli.file_formats.pairs import (
@@ -224,9 +225,13 @@ class _Answers:
                 if not (yield from self._object(path.removeprefix(f"{name}."))):
                     return False
             else:
-                self._others[name] = self._value()[:20]
+                self._note_field(name, self._value())
         scanner.skip(1)
         return True
+
+    def _note_field(self, name: str, text: bytes) -> None:
+        self._others[name] = text[:20]
+        self._others |= paging_fields(name, text)
 
     def _value(self) -> bytes:
         if not self._scanner.next_byte():

@@ -19,13 +19,17 @@ _COLON = re.compile(rb"\s*:")
 _LIST_OF_OBJECTS = re.compile(rb"\[\s*\{")
 _NAME_OF_LIST = re.compile(r"[\w.-]+")
 """Keys such as cart:1 are no names of a wrapper's fields."""
+_USUAL_LISTS = {"data", "items", "records", "results", "rows"}
+"""Other lists beside one of these hold related objects, as `included` does in JSON:API."""
 _DEPTH_MAX = 3
 _FIRST_LIST = re.compile(rb'\s*\{\s*(?:"header"\s*:\s*\{[^{}]*\}\s*,\s*)?"(kvs|Items)"\s*:\s*\[')
 _DYNAMODB_NAMES = {"Items", "Count", "ScannedCount", "LastEvaluatedKey", "NextToken", "ConsumedCapacity"}
 _COUCHDB_NAMES = {"total_rows", "offset", "rows", "update_seq"}
 _NEXT_PAGE = re.compile(
-    r"(has_?)?more|LastEvaluatedKey|(@odata\.)?next_?(page)?_?(token|cursor|link|url)?", re.IGNORECASE
+    r"(has_?)?more|LastEvaluatedKey|(@odata\.|has_?)?next_?(page)?_?(token|cursor|link|url)?", re.IGNORECASE
 )
+_PAGING_OBJECT = re.compile(r"_?links|(response_)?meta(data)?|paging|pagination|page_?info", re.IGNORECASE)
+_FIELD = re.compile(rb'"(\w+)"\s*:\s*(""|\{\}|\w+|.)')
 _NO_NEXT_PAGE = (b"false", b"null", b'""', b"{}", b"0")
 
 
@@ -85,14 +89,22 @@ def known_list(head: bytes, outline: Outline) -> str | None:
 
 def refuse_unknown_wrapper(outline: Outline) -> None:
     """Raise CommandRefused if an object consists mainly of one list of objects."""
-    for path, length in outline.lists.items():
+    lists = outline.lists
+    if usual := lists.keys() & _USUAL_LISTS:
+        lists = {max(sorted(usual), key=lists.__getitem__): sum(lists.values())}
+    for path, length in lists.items():
         others = outline.length - length
-        if _NAME_OF_LIST.fullmatch(path) and length > others * (1 if len(outline.lists) == 1 else 4):
+        if _NAME_OF_LIST.fullmatch(path) and length > others * (1 if len(lists) == 1 else 4):
             raise CommandRefused(
                 f"the file is one object that consists mainly of the list {path}; nothing was written",
                 f"add --records {path} to import its elements, or --records . to take each field as a key",
                 exit_code=REFUSED,
             )
+
+
+def paging_fields(name: str, text: bytes) -> dict[str, bytes]:
+    """Return the beginning of each field at any depth of a value, if its name says that it describes the page."""
+    return {inner.decode(): start for inner, start in _FIELD.findall(text)} if _PAGING_OBJECT.fullmatch(name) else {}
 
 
 def missing_pages(fields: Mapping[str, bytes], count: int) -> str:

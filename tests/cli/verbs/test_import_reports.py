@@ -83,6 +83,22 @@ def test_only_a_file_without_its_last_page_gets_a_warning(last, more):
         assert ("the export is incomplete" in run.err) == (pages[-1] != last)
 
 
+@pytest.mark.parametrize(
+    ("fields", "has_more"),
+    [
+        ({"links": {"self": "/1", "next": "/2"}}, True),
+        ({"links": {"self": "/1", "next": None}}, False),
+        ({"meta": {"pageInfo": {"hasNextPage": True}}}, True),
+        ({"response_metadata": {"next_cursor": ""}}, False),
+        ({"song": {"next": "b"}}, False),
+    ],
+)
+def test_a_nested_field_may_announce_a_further_page(fields, has_more):
+    run, values = imported({"data": [PAIR]} | fields, "--records", "data")
+    assert values == {b"a": b"1"}
+    assert ("the export is incomplete" in run.err) == has_more
+
+
 def test_answers_without_documents_write_nothing():
     run, values = imported({"header": ETCD["header"]})
     assert "no keys" in run.err and not values
@@ -94,6 +110,7 @@ def test_answers_without_documents_write_nothing():
     ("file", "path"),
     [
         ({"data": [PAIR] * 3_000, "page": 1}, "data"),
+        ({"data": [PAIR], "included": [ROW] * 9, "links": {}}, "data"),
         ({"took": 1, "hits": {"hits": [PAIR] * 3}}, "hits.hits"),
         ({"shop.users": [{"PutRequest": {"Item": ITEM}}]}, "shop.users"),
     ],
