@@ -81,6 +81,7 @@ class CausalState:
         self.operations = RecentOperations(self._client_table, self._meta.stamp)
         # The protocols see records and operations as one table.
         self.remember = self.operations.remember
+        self.remember_once = self.operations.remember_once
         self.remember_all = self.operations.remember_all
         self.remember_fingerprint = self.operations.remember_fingerprint
         self.fingerprint = self.operations.fingerprint

@@ -136,6 +136,10 @@ class RecordTable(Protocol):
         """Remember that the operation was written with this stamp."""
         ...
 
+    def remember_once(self, client: int, sequence: int, stamp: int) -> None:
+        """Like `remember`, but of a known operation only the stamp counts: the clock starts beyond it."""
+        ...
+
     def remember_all(self, client: int, sequence: int, count: int, stamp: int) -> None:
         """Remember `count` new operations (`is_new`) with consecutive sequences and stamps."""
         ...

@@ -260,11 +260,6 @@ def _remember(table: RecordTable, write: Sibling) -> None:
     """Remember an operation unless it is remembered already."""
     if not write.client:
         return
-    try:
-        is_known = table.outcome(write.client, write.sequence) is not None
-    except Corruption:
-        is_known = False
-    if not is_known:
-        table.remember(write.client, write.sequence, write.stamp)
+    table.remember_once(write.client, write.sequence, write.stamp)
     if write.fingerprint:
         table.remember_fingerprint(write)

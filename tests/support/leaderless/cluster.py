@@ -101,6 +101,10 @@ class DictTable:
         self.operations[client, sequence] = (0, stamp)
         self.stamp = max(self.stamp, stamp)
 
+    def remember_once(self, client: int, sequence: int, stamp: int) -> None:
+        self.operations.setdefault((client, sequence), (0, stamp))
+        self.stamp = max(self.stamp, stamp)
+
     def remember_all(self, client: int, sequence: int, count: int, stamp: int) -> None:
         assert self.is_new(client, sequence)
         for offset in range(count):
