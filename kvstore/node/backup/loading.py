@@ -12,16 +12,16 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions
+from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, encode, joined
 from kvstore.core.crdt import deltas
 from kvstore.core.crdt.data_types import counter_value
 from kvstore.core.crdt.maps import Fields
 from kvstore.core.crdt.state import merge_states
 from kvstore.core.crdt.updates import INTEGER_MAX, Type
-from kvstore.core.errors import WrongMode
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.errors import InvalidRequest, WrongMode
+from kvstore.core.hybrid_clock import STAMP_MAX, stamp_at
 from kvstore.core.request_failures import before_any_change
-from kvstore.node.causal.client_records import ROWS, decode_rows
+from kvstore.node.causal.client_records import decode_rows
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.kinds import AnyPartition
@@ -30,6 +30,9 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.change_sets import Change
+
+RESTORED_STAMP_MAX = STAMP_MAX // 2
+"""A replica's clock advances to the stamps that it stores, and must have room for further ones."""
 
 
 def load(out: StepOutput, partition: AnyPartition, place: Place, rows: bytes) -> None:
@@ -40,12 +43,25 @@ def load(out: StepOutput, partition: AnyPartition, place: Place, rows: bytes) ->
     merges = place.keyspace.settings.merges
     with before_any_change:
         decoded = decode_rows(rows, merges=merges)
-    check_partition(list(decoded), place)
+        check_partition(list(decoded), place)
+    if any(each.stamp > RESTORED_STAMP_MAX for versions in decoded.values() for each in versions.siblings):
+        raise InvalidRequest("a row was written after the year 4000, so the backup is damaged: restore another one")
     if isinstance(partition, MultileaderPartition):
         _write_anew(out, partition, decoded, merges=merges)
     else:
-        partition.replica.merge(ROWS.decode(rows))
+        with before_any_change:
+            records = [(key, _replaceable(versions, merges=merges)) for key, versions in decoded.items()]
+        partition.replica.merge(records)
     partition.step_replica(out, TimePassed())  # the end of a step logs the changes
+
+
+def _replaceable(versions: Versions, *, merges: bool) -> bytes:
+    """Encode a record with a context that a client may send back, and that covers all parts of a CRDT."""
+    updates = deltas.covering_context(merge_states(versions).fields) if merges else {}
+    if max(updates.values(), default=0) > INTEGER_MAX:
+        raise InvalidRequest("a CRDT has a dot out of range, so the backup is damaged: restore another one")
+    context = {actor: min(counter, INTEGER_MAX) for actor, counter in joined(versions.context, updates).items()}
+    return encode(Versions(context, versions.siblings))
 
 
 def _write_anew(
@@ -57,16 +73,17 @@ def _write_anew(
     replica = partition.replica
     counter = partition.replica.counter
     changes: list[Change] = []
-    for key, versions in records.items():
-        if replica.table.record(key):
-            continue
-        if merges:
-            siblings = list(_crdt_writes(key, versions, replica.actor, counter, stamp_at(out.now.wall)))
-        else:
-            values = enumerate([each for each in versions.siblings if each.value is not None], counter + 1)
-            siblings = [replace(each, actor=replica.actor, counter=number) for number, each in values]
-        changes += [Change(key, sibling) for sibling in siblings]
-        counter += len(siblings)
+    with before_any_change:
+        for key, versions in records.items():
+            if replica.table.record(key):
+                continue
+            if merges:
+                siblings = list(_crdt_writes(key, versions, replica.actor, counter, stamp_at(out.now.wall)))
+            else:
+                values = enumerate([each for each in versions.siblings if each.value is not None], counter + 1)
+                siblings = [replace(each, actor=replica.actor, counter=number) for number, each in values]
+            changes += [Change(key, sibling) for sibling in siblings]
+            counter += len(siblings)
     key = b""
     known = EMPTY_VERSIONS
     for change in changes:

@@ -40,6 +40,7 @@ def checked_record(key: bytes, record: bytes, *, merges: bool) -> Versions:
     """Decode and check the record of a key. Raises Corruption or InvalidRequest."""
     check_key(key)
     versions = causality.decode(record)
+    _check_context(versions)
     for sibling in versions.siblings:
         _check_sibling(sibling)
         if merges and sibling.value is not None:
@@ -60,6 +61,14 @@ def checked_commit(data: bytes, *, merges: bool) -> Commit:
         elif len(change.sibling.value or b"") > VALUE_BYTES_MAX:
             raise Corruption(f"a value has more than {VALUE_BYTES_MAX} bytes")
     return commit
+
+
+def _check_context(versions: Versions) -> None:
+    """Check that a client which has read the record can replace it."""
+    if not all(actor > 0 and counter > 0 for actor, counter in versions.context.items()):
+        raise Corruption("a context has a number out of range")
+    if not all(0 < each.counter <= min(versions.context.get(each.actor, 0), DOT_MAX - 1) for each in versions.siblings):
+        raise Corruption("a context does not cover one of its siblings")
 
 
 def _check_sibling(one: Sibling) -> None:
