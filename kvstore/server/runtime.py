@@ -16,7 +16,7 @@ from collections.abc import Callable
 from random import Random
 from threading import get_ident
 
-from kvstore.core.errors import KvError, NotReady, StorageFull, VersionSkew
+from kvstore.core.errors import KvError, NotReady, RequestFailed, StorageFull, VersionSkew
 from kvstore.core.hybrid_clock import wall_of
 from kvstore.core.ids import GroupId, Instant, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
@@ -36,12 +36,14 @@ from kvstore.node.effects import (
 from kvstore.node.environment import Environment, execute_effects
 from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
-from kvstore.node.requests.messages import Answer, Request
+from kvstore.node.requests.messages import Answer, Failure, Request
 from kvstore.node.storage.older_disk import check_rows_owner, recover_if_older
 from kvstore.placement.ring import Ring
+from kvstore.server.access.audit import client_address
 from kvstore.server.access.gate import Gate
 from kvstore.server.exposure import Exposure
 from kvstore.server.monitoring.event_log import ClusterEventLog
+from kvstore.server.monitoring.failed_requests import log_failure
 from kvstore.server.monitoring.metrics import Metrics
 from kvstore.server.offline.sync_streams import SyncStreams
 from kvstore.server.peers.peer_connections import PeerConnections
@@ -314,10 +316,14 @@ class NodeRuntime:
             return self.node.reads.read_key(group, key, self.clock.monotonic())
 
     async def request(self, request: Request, deadline_ms: int) -> Answer:
-        """Submit a request and wait for the answer."""
+        """Submit an administrative request and wait for the answer."""
         future: asyncio.Future[Answer] = self.loop.create_future()
         self.submit_request(request, deadline_ms, lambda answer: None if future.done() else future.set_result(answer))
-        return await future
+        answer = await future
+        if isinstance(answer, Failure) and answer.code == RequestFailed.code:
+            self.metrics.errors.labels("admin", answer.code).inc()
+            log_failure(type(request).__name__, answer, client_address.get())
+        return answer
 
     def reply(self, handle: int, answer: Answer) -> None:
         self._handles.pop(handle)(answer)

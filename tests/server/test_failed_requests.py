@@ -4,7 +4,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvstore.core.errors import RequestFailed
+from kvstore.server.admin.api import AdminApi
 from kvstore.server.monitoring import failed_requests
+from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.server.real_nodes import RawSession, put, running_cluster
 
@@ -27,3 +30,13 @@ async def test_failures_are_all_counted_and_logged_once(function, tmp_path, monk
         await session.end()
         assert b'kvstore_errors_total{code="RequestFailed",operation="write"} 2.0' in cluster.one.metrics.text()
     assert caplog.text.count("failed with RequestFailed: the node could not handle this request (KeyError in") == 1
+
+
+async def test_a_failed_admin_call_is_counted_and_logged(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(failed_requests, "_quiet_until", {})
+    monkeypatch.setattr("kvstore.node.requests.admin_router.read_key_copy", Mock(side_effect=KeyError(0)))
+    async with running_cluster(tmp_path, 1) as cluster:
+        with pytest.raises(RequestFailed):
+            await AdminApi(cluster.one).call(admin_pb2.ReadReplicaRequest(keyspace="default", key=b"k"), 30_000)
+        assert b'kvstore_errors_total{code="RequestFailed",operation="admin"} 1.0' in cluster.one.metrics.text()
+    assert "KeyCopyRequest of a local client failed with RequestFailed" in caplog.text

@@ -22,6 +22,7 @@ from kvstore.core.errors import NotReady
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at
 from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
+from kvstore.core.request_failures import before_any_change
 from kvstore.node.backup.causal_sources import LeaderlessSource, MultileaderSource
 from kvstore.node.backup.loading import load
 from kvstore.node.backup.raft_source import RaftSource
@@ -132,15 +133,18 @@ class BackupService:
                 return source.mark()
             case BackupPageRequest():
                 check_bound(max(request.start, request.end, key=len))
-                answer = source.page(request)
+                with before_any_change:
+                    answer = source.page(request)
                 self.bytes["pages"] += len(answer.data)
                 return answer
             case BackupLogRequest():
-                answer = source.log(request.after)
+                with before_any_change:
+                    answer = source.log(request.after)
                 self.bytes["logs"] += len(answer.data)
                 return answer
             case RestorePageRequest():
-                source.check_applied(request.after)
+                with before_any_change:
+                    source.check_applied(request.after)
                 self._admission.check_write(len(request.rows), frees_space=False, place=place)
                 load(out, partition, place, request.rows)
                 self._replicas.touch(request.group)

@@ -15,7 +15,7 @@ so their stamps may be far ahead. They advance the stamps of their partition, bu
 
 from typing import Any, NamedTuple
 
-from kvstore.core.errors import Corruption, KvError, NotReady, OutcomeUnknown, RequestTooLarge
+from kvstore.core.errors import Corruption, KvError, NotReady, OutcomeUnknown, RequestFailed, RequestTooLarge
 from kvstore.core.hybrid_clock import HybridClock, Stamp, last_stamp_at, wall_of
 from kvstore.core.ids import GroupId, Instant, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
@@ -185,7 +185,7 @@ class CausalPartition(EventDrivenReplica):
         for handle, answer in replies:
             try:
                 out.reply(handle, self._convert_answer(out, answer, now))
-            except RequestTooLarge as error:
+            except (RequestTooLarge, RequestFailed) as error:
                 out.reply(handle, Failure.of(error))
         replies.clear()
 
@@ -196,7 +196,7 @@ class CausalPartition(EventDrivenReplica):
     def _convert_answer(self, out: StepOutput, answer: Any, now: Millis) -> Answer:
         """Convert an answer of the replica into one of the node. Values that have expired by `now` count as deleted.
 
-        Raises RequestTooLarge.
+        Raises RequestTooLarge or RequestFailed, but only for reads.
         """
         raise NotImplementedError
 

@@ -11,6 +11,7 @@ from kvstore.core.errors import RequestTooLarge
 from kvstore.core.ids import Millis
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry, Merger
+from kvstore.core.request_failures import before_any_change
 from kvstore.node.leader.serving.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, encode_rows
 from kvstore.node.requests.messages import PageRequest
 from kvstore.node.step_output import StepOutput
@@ -36,15 +37,18 @@ class ReaderView:
     def visible(self, records: list[bytes], now: Millis) -> list[bytes | None]:
         """Return the records of a read by keys; None for a key without one. Raises RequestTooLarge."""
         check_response_size(records)
-        return [self._for_reader(record, now) if record else None for record in records]
+        with before_any_change:
+            return [self._for_reader(record, now) if record else None for record in records]
 
     def digests(self, records: list[bytes], now: Millis) -> list[bytes]:
         """Return the digests of what `visible` returns."""
-        return [record_digest(record and self._for_reader(record, now)) for record in records]
+        with before_any_change:
+            return [record_digest(record and self._for_reader(record, now)) for record in records]
 
     def encode_page(self, out: StepOutput, records: list[tuple[bytes, bytes]], now: Millis) -> bytes:
         """Encode the (key, record) pairs of a scan."""
-        return encode_rows(out, [(key, self._for_reader(record, now)) for key, record in records])
+        with before_any_change:
+            return encode_rows(out, [(key, self._for_reader(record, now)) for key, record in records])
 
     def siblings_after_write(self, stored: int) -> int:
         """Return how many siblings readers will get of a key with this many stored ones."""

@@ -22,6 +22,7 @@ import msgspec
 from kvstore.core.errors import InvalidRequest, NotReady, Unavailable
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, NodeId, Term, timeline_after
+from kvstore.core.request_failures import before_any_change
 from kvstore.node.metadata.commands.recovery import Recover, recovered
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.pending_writes import PendingWrites
@@ -61,10 +62,11 @@ def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, reque
     require_level(Feature.RECOVERY, metadata.level)
     if behind := [node for node, each in request.inventories.items() if each.epoch != metadata.epoch]:
         raise Unavailable(f"the ring of {', '.join(behind)} is not that of the metadata group: try again")
-    plan = plan_recovery(metadata.ring(), request.lost_nodes, request.inventories)
-    if plan.refusals:
-        raise InvalidRequest("; ".join(plan.refusals))
-    plan = _without_source(plan, metadata.hand_over, request.inventories)
+    with before_any_change:
+        plan = plan_recovery(metadata.ring(), request.lost_nodes, request.inventories)
+        if plan.refusals:
+            raise InvalidRequest("; ".join(plan.refusals))
+        plan = _without_source(plan, metadata.hand_over, request.inventories)
     if not (plan.groups or plan.lost_nodes):
         if plan.is_partial:
             raise Unavailable(f"a hand-over has to end first ({metadata.hand_over}): try again")
@@ -76,7 +78,8 @@ def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, reque
         tuple(each.group for each in plan.groups if each.loss is Loss.EVERYTHING),
         timeline_after(metadata.timeline) if plan.needs_timeline else metadata.timeline,
     )
-    plan = msgspec.structs.replace(plan, change=recovered(metadata, command).next_change - 1)
+    with before_any_change:
+        plan = msgspec.structs.replace(plan, change=recovered(metadata, command).next_change - 1)
     group.propose(out, handle, command, msgspec.json.encode(plan))
 
 

@@ -11,6 +11,7 @@ may have deleted groups that older metadata still lists, and would create them a
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from random import Random
 from typing import NamedTuple
 
@@ -18,9 +19,10 @@ from kvstore.core import format_levels
 from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, OutcomeUnknown, Unavailable
 from kvstore.core.ids import METADATA_GROUP, ClusterId, Index, Millis, NodeId, Term, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL, Entry
+from kvstore.core.request_failures import before_any_change
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.access import ChangeAccess
-from kvstore.node.metadata.commands.apply import Change, encode_change
+from kvstore.node.metadata.commands.apply import Change, apply_change, decode_change, encode_change
 from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel
 from kvstore.node.metadata.commands.hand_overs import BeginHandOver
 from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, DropKeyspace
@@ -247,7 +249,8 @@ class MetadataGroup(RaftGroup):
         return NotLeader(f"{leader} leads the metadata group", leader=leader)
 
     def _plan(self, request: ChangeRequest) -> Change:
-        return plan_request(self._latest, request, self._partition_limits)
+        with before_any_change:
+            return plan_request(self._latest, request, self._partition_limits)
 
     @property
     def _has_settled_level(self) -> bool:
@@ -261,10 +264,19 @@ class MetadataGroup(RaftGroup):
 
     def propose(self, out: StepOutput, handle: int, change: Change, result: bytes = b"") -> None:
         """Propose a change that was planned from the present metadata, and answer `handle` with `result` when
-        it is applied. Raises NotLeader, NoLeader or Unavailable.
+        it is applied. Raises NotLeader, NoLeader, Unavailable or RequestFailed.
         """
         self.check_idle()
+        if handle != NO_HANDLE:
+            self._try_out(change)
         self._propose(out, handle, change, result)
+
+    def _try_out(self, change: Change) -> None:
+        """Raise RequestFailed for a change that would end every node that applies it, also after a restart."""
+        with before_any_change:
+            logged = decode_change(encode_change(change))
+            with suppress(KvError):  # only the log can refuse it, because another node may lead by now
+                apply_change(self._latest, logged)
 
     def _propose(self, out: StepOutput, handle: int, change: Change, result: bytes = b"") -> None:
         effects = self.step_replica(out, ProposalRequested((encode_change(change),)))

@@ -25,6 +25,7 @@ from kvstore.core.errors import (
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import has_same_origin
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.request_failures import before_any_change
 from kvstore.node.config import MEMBERS_MAX
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.commands.cluster import SetNode
@@ -50,11 +51,13 @@ def on_join_request(
     _check_level(group, request)
     known = metadata.ring().nodes.get(node.id)
     if known is None:
-        _check_new(metadata, request)
+        with before_any_change:
+            _check_new(metadata, request)
         joining = replace(node, standing=MembershipState.JOINING)
         group.propose(out, handle, SetNode(joining, request.incarnation))
         return
-    _check_known(metadata, known, request, liveness)
+    with before_any_change:
+        _check_known(metadata, known, request, liveness)
     if metadata.member_list is None:  # a founder has lost its disk, and needs a list to find its peers
         group.propose(out, handle, SetNode(known, request.incarnation))
     else:

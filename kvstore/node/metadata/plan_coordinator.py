@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.request_failures import before_any_change
 from kvstore.node.config import NodeConfig
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
@@ -97,14 +98,17 @@ class PlanCoordinator:
                 change.number: MoveProgress(copied, (now - since) / 1000, self._changes.waits_for(metadata, change))
                 for change, since, copied in self._running.values()
             }
-            plan = show_plan(metadata, executor, down, progress, self._bytes_per_s)
+            with before_any_change:
+                plan = show_plan(metadata, executor, down, progress, self._bytes_per_s)
             split = self._splits.view(now, group).running
             plan = replace(plan, split=split, moves_done=self._recent.moves, bytes_done=self._recent.bytes)
             out.reply(handle, AdminResult(msgspec.json.encode(plan)))
         else:
             require_level(Feature.PLANS, metadata.level)
             group.check_idle()
-            group.propose(out, handle, command_for(metadata, request.action, down, executor.goal))
+            with before_any_change:
+                command = command_for(metadata, request.action, down, executor.goal)
+            group.propose(out, handle, command)
 
     def on_report(self, out: StepOutput, group: MetadataGroup, report: NodeReport) -> None:
         leadership = self._leadership_of(out.now.monotonic, group)

@@ -11,9 +11,10 @@ all are done, the next step is proposed.
 from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.request_failures import before_any_change
 from kvstore.node.leaderless.change_checks import check_direct_move, is_outdated, must_cancel
 from kvstore.node.members.liveness import Liveness
-from kvstore.node.metadata.commands.apply import apply_change
+from kvstore.node.metadata.commands.apply import Change, apply_change
 from kvstore.node.metadata.commands.replicas import AdvanceChange, BeginChange, CancelChange
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import Metadata
@@ -33,12 +34,15 @@ class ChangeCoordinator:
 
     def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: ChangeReplicasRequest) -> None:
         """Begin or cancel a change. The answer does not wait for its end. Raises InvalidRequest or Unavailable."""
-        metadata = group.metadata
+        with before_any_change:
+            command = self._plan(group.metadata, request)
+        group.propose(out, handle, command)
+
+    def _plan(self, metadata: Metadata, request: ChangeReplicasRequest) -> Change:
         require_level(Feature.REPLICA_CHANGES, metadata.level)
         target = _group_of(metadata, request.partition)
         if not request.replicas:
-            group.propose(out, handle, _cancellation(metadata, target))
-            return
+            return _cancellation(metadata, target)
         begin = BeginChange(target, tuple(map(NodeId, request.replicas)))
         change = change_of(apply_change(metadata, begin).changes, target)
         place = metadata.keyspaces.place_of(target)
@@ -47,7 +51,7 @@ class ChangeCoordinator:
             check_direct_move(place.keyspace.settings, present, len(change.after))
         if change is not None and (down := [node for node in change.arriving if not self._is_up(node)]):
             raise Unavailable(f"{', '.join(down)} is down, and cannot get a replica: start it, and try again")
-        group.propose(out, handle, begin)
+        return begin
 
     def on_report(self, out: StepOutput, group: MetadataGroup, report: ChangeReport) -> None:
         for change in group.metadata.changes:

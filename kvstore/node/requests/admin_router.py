@@ -11,6 +11,7 @@ import msgspec
 from kvstore.core.errors import InvalidRequest, NotReady, WrongMode
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.core.request_failures import before_any_change
 from kvstore.node.backup.service import BackupService
 from kvstore.node.causal.conflict_ledger import ConflictLedger
 from kvstore.node.causal.ledger_hand_over import LedgerHandOver
@@ -65,6 +66,9 @@ from kvstore.node.storage.lost_writes import LostWrites
 from kvstore.node.storage.quota_meter import QuotaMeter
 from kvstore.node.storage.scrubber import Scrubber
 from kvstore.replication.raft import effects as raft
+
+Inspection = KeyCopyRequest | InventoryRequest | SplitCheckRequest | CountRowsRequest | ConflictsRequest | StatusRequest
+"""The requests that only read the state of this node."""
 
 
 class AdminRouter:
@@ -125,16 +129,14 @@ class AdminRouter:
             case WhyNotGcRequest():
                 leader = self._replicas.multileader_partition(request.group)
                 if leader is not None:
-                    out.reply(handle, leader.why_not_gc(request.key, out.now.wall))
+                    with before_any_change:
+                        out.reply(handle, leader.why_not_gc(request.key, out.now.wall))
                 else:
                     self._leaderless_partition(request.group).why_not_gc(
                         out, handle, request, self._open_requests.deadline_of(handle)
                     )
             case BackupMarkRequest() | BackupPageRequest() | BackupLogRequest() | RestorePageRequest():
                 self._backups.on_request(out, handle, request)
-            case KeyCopyRequest():
-                copy = read_key_copy(self._replicas, request.group, request.key, out.now.wall)
-                out.reply(handle, AdminResult(msgspec.msgpack.encode(copy)))
             case ScrubRequest():
                 self._check_founded()
                 self._scrubber.request_pass(handle)
@@ -148,19 +150,10 @@ class AdminRouter:
                 self._epoch_waiters.add(handle, epoch)
             case HoldLevelRequest(held=held):
                 self._level_raise.hold(out, handle, held=held)
-            case InventoryRequest():
-                out.reply(handle, AdminResult(msgspec.msgpack.encode(inventory_of(self._replicas))))
-            case SplitCheckRequest():
-                check = self._split_check.answer(out.now.monotonic, request)
-                out.reply(handle, AdminResult(msgspec.json.encode(check)))
-            case CountRowsRequest():
-                out.reply(handle, AdminResult(msgspec.json.encode(self._split_check.count_rows(request))))
             case AcknowledgeLossRequest():
                 self._lost_writes.acknowledge(out, handle)
             case ForceVoterRequest():
                 self._recovery.on_force_request(out, handle, request)
-            case ConflictsRequest():
-                out.reply(handle, AdminResult(msgspec.msgpack.encode(self._ledger.read_page(out, request))))
             case LedgerPart() | LedgerPartStored():
                 self._ledger_hand_over.on_request(out, request)
                 out.reply(handle, AdminResult())
@@ -173,10 +166,27 @@ class AdminRouter:
             case FeedCopyPage():
                 self._feed_copies.on_page(out, request)
                 out.reply(handle, AdminResult())
-            case StatusRequest():
-                out.reply(handle, AdminResult(msgspec.json.encode(self._status.report(out.now))))
+            case _ if isinstance(request, Inspection):
+                with before_any_change:
+                    result = self._inspect(out, request)
+                out.reply(handle, AdminResult(result))
             case _:
                 self._route_to_leader(out, handle, request, forwarded)
+
+    def _inspect(self, out: StepOutput, request: Inspection) -> bytes:
+        match request:
+            case KeyCopyRequest():
+                return msgspec.msgpack.encode(read_key_copy(self._replicas, request.group, request.key, out.now.wall))
+            case InventoryRequest():
+                return msgspec.msgpack.encode(inventory_of(self._replicas))
+            case SplitCheckRequest():
+                return msgspec.json.encode(self._split_check.answer(out.now.monotonic, request))
+            case CountRowsRequest():
+                return msgspec.json.encode(self._split_check.count_rows(request))
+            case ConflictsRequest():
+                return msgspec.msgpack.encode(self._ledger.read_page(out, request))
+            case StatusRequest():
+                return msgspec.json.encode(self._status.report(out.now))
 
     def _route_to_leader(
         self,
@@ -186,7 +196,8 @@ class AdminRouter:
         forwarded: bool,
     ) -> None:
         if isinstance(request, CreateKeyspaceRequest) and request.settings.function:
-            self._functions.check(request.settings.function, self._me)
+            with before_any_change:
+                self._functions.check(request.settings.function, self._me)
         replica = self._replicas.touch_partition(request.group)
         if replica is None and request.group != METADATA_GROUP:
             replicas = self._replicas.place_of(request.group).partition.replicas

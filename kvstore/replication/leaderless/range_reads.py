@@ -8,8 +8,9 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from kvstore.core.causality import decode, encode, merged, newest_only
-from kvstore.core.errors import Corruption, KvError, NotReady, QuorumNotMet
+from kvstore.core.errors import Corruption, KvError, NotReady, QuorumNotMet, RequestFailed
 from kvstore.core.ids import Instant, Millis, NodeId
+from kvstore.core.request_failures import before_any_change
 from kvstore.replication.leaderless.configuration import count_among, second_quorum
 from kvstore.replication.leaderless.effects import Effects, PageDone, PageRequested, Refused
 from kvstore.replication.leaderless.messages import FetchPage, PageFetched, Record
@@ -219,9 +220,10 @@ class Pages:
         del self._open[number]
         parts = [(reply.records, reply.upto) for reply in page.responses.values()]
         try:
-            if page.counts_self:
-                parts.append(replica.table.page(request.start, request.end, request.limit, request.bytes_max))
-            records, upto = merged_pages(parts, lww=replica.settings.lww)
+            with before_any_change:
+                if page.counts_self:
+                    parts.append(replica.table.page(request.start, request.end, request.limit, request.bytes_max))
+                records, upto = merged_pages(parts, lww=replica.settings.lww)
             answer = PageDone(records, upto, answered)
             stores_twice = bool(replica.second_set) and (request.needed != 1 or not replica.peers)
             if page.needed == 1 and not stores_twice:
@@ -231,7 +233,7 @@ class Pages:
                 out.replies.append((request.handle, Refused(NotReady(why))))
             else:
                 self._repair(replica, now, page, answer, _differing_keys(records, parts), out)
-        except Corruption as error:
+        except (Corruption, RequestFailed) as error:
             out.replies.append((request.handle, Refused(error)))
 
     def _repair(

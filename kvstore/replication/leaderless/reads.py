@@ -15,10 +15,11 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, encode, merged, most_siblings
-from kvstore.core.errors import Corruption, KvError, QuorumNotMet, RequestTooLarge
+from kvstore.core.errors import Corruption, KvError, QuorumNotMet, RequestFailed, RequestTooLarge
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
 from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.core.request_failures import before_any_change
 from kvstore.replication.leaderless.configuration import copies_in_both, count_among, second_quorum
 from kvstore.replication.leaderless.effects import Effects, ReadDone, ReadRequested, Refused
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Record
@@ -185,7 +186,8 @@ class QuorumReads:
         read = Read(replica.next_number(), request.handle, request.keys, needed, request.deadline)
         try:
             replica.check_reachable(needed, counts_self=not replica.is_recovering)
-            ours = None if replica.is_recovering else self._own_records(replica, request.keys)
+            with before_any_change:
+                ours = None if replica.is_recovering else self._own_records(replica, request.keys)
             if ours is None:
                 replica.row_repair.check_not_lost(replica, request.keys)
         except KvError as error:
@@ -501,9 +503,13 @@ def _answer_locally(replica: "LeaderlessReplica", request: ReadRequested, out: E
     if replica.is_recovering:
         return False
     try:
-        records = replica.table.records(request.keys)
+        with before_any_change:
+            records = replica.table.records(request.keys)
     except Corruption:
         return False
+    except RequestFailed as error:
+        out.replies.append((request.handle, Refused(error)))
+        return True
     out.replies.append((request.handle, ReadDone(records, 1, most_siblings(records), ())))
     return True
 

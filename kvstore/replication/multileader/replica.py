@@ -14,6 +14,7 @@ from kvstore.core.errors import Corruption, KvError, NotReady, QuorumUnreachable
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
+from kvstore.core.request_failures import before_any_change
 from kvstore.placement.hashing import key_hash
 from kvstore.placement.keyspaces import ALL_TO_ALL
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
@@ -497,9 +498,8 @@ class MultileaderReplica:
     def _on_read_requested(self, request: ReadRequested, out: Effects) -> None:
         try:
             self._check_readable()
-            records = []
-            for key in request.keys:
-                records.append(self.record_for_client(key))
+            with before_any_change:
+                records = list(map(self.record_for_client, request.keys))
         except KvError as error:
             out.replies.append((request.handle, Refused(error)))
             return
@@ -508,7 +508,8 @@ class MultileaderReplica:
     def _on_page_requested(self, request: PageRequested, out: Effects) -> None:
         try:
             self._check_readable()
-            records, upto = self.table.page(request.start, request.end, request.limit, request.bytes_max)
+            with before_any_change:
+                records, upto = self.table.page(request.start, request.end, request.limit, request.bytes_max)
             self.row_repair.check_range(self, request.start, upto or request.end)
         except KvError as error:
             self._note_damage(error)

@@ -310,8 +310,10 @@ class AdminApi(AccessApi, BackupApi):
     async def join(self, request: pb.JoinRequest, deadline_ms: int) -> pb.JoinReply:
         try:
             decoded = msgspec.msgpack.decode(request.request, type=JoinRequest)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise InvalidRequest(f"not the request of a node that joins: {error}") from error
+        if decoded.group != METADATA_GROUP:
+            raise InvalidRequest(f"not the request of a node that joins: it names group {decoded.group}")
         return pb.JoinReply(member_list=await self._submit(decoded, deadline_ms))
 
     async def repair(self, request: pb.RepairRequest, deadline_ms: int) -> pb.RepairReply:

@@ -181,5 +181,5 @@ def _grant(grant: pb.RoleGrant) -> Grant:
 def _saved(data: bytes) -> Access:
     try:
         return msgspec.msgpack.decode(data, type=Access)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise InvalidRequest(f"not the users and roles of a backup: {error}") from error

@@ -50,6 +50,36 @@ def test_an_exception_before_any_change_fails_one_attempt(mode, function, monkey
         use(db)
 
 
+def get(db):
+    return db.get("k")
+
+
+def scan(db):
+    return list(db.scan())
+
+
+@pytest.mark.parametrize(
+    ("mode", "function", "read"),
+    [
+        *((mode, "reader_view.visible_at", read) for mode in ("leaderless", "multileader") for read in (get, scan)),
+        ("leaderless", "state.CausalState.records", get),
+        ("leaderless", "state.CausalState.record", lambda db: db.get("k", read=2)),
+        ("leaderless", "state.CausalState.page", scan),
+        ("multileader", "state.CausalState.record", get),
+        ("multileader", "state.CausalState.page", scan),
+    ],
+)
+def test_an_exception_in_a_read_without_a_leader_fails_that_read(mode, function, read, monkeypatch):
+    with SimCluster(2, partitions=1, mode=mode) as cluster:
+        db = cluster.client().with_options(read=1 if mode == "leaderless" else None)
+        db.put("k", b"1")
+        cluster.sleep(1)
+        with monkeypatch.context() as patch, pytest.raises(RequestFailed, match="KeyError in "):
+            patch.setattr(f"kvstore.node.causal.{function}", Mock(side_effect=KeyError))
+            read(db)
+        assert read(db)
+
+
 @pytest.mark.parametrize(
     ("mode", "function"),
     [

@@ -1,5 +1,6 @@
 """Changes one field of a call. Fields inside MessagePack count, at any depth: batches, contexts, cursors, CRDTs."""
 
+from google.protobuf.message import Message
 from msgspec import DecodeError, Raw
 from msgspec.msgpack import Ext, decode, encode
 
@@ -17,14 +18,24 @@ def nested(depth):
 
 def change_call(call, rng):
     """Change one field of a `pb.Call` in place."""
-    body = getattr(call, call.WhichOneof("body"))
-    encoded = [field for field, value in body.ListFields() if isinstance(value, bytes) and _unpacked(value)]
     if rng.random() < 0.02:
-        message = call
-        field = call.DESCRIPTOR.fields_by_name[rng.choice(["group", "deadline_ms"])]
+        _change(call, call.DESCRIPTOR.fields_by_name[rng.choice(["group", "deadline_ms"])], rng)
     else:
-        message = body
-        field = rng.choice(encoded if encoded and rng.random() < 0.8 else body.DESCRIPTOR.fields)
+        change_field(getattr(call, call.WhichOneof("body")), rng)
+
+
+def change_field(message, rng):
+    """Change one field of any message in place, mostly one that has fields itself."""
+    composite = [
+        field
+        for field, value in message.ListFields()
+        if field.message_type or (isinstance(value, bytes) and _unpacked(value))
+    ]
+    if fields := message.DESCRIPTOR.fields:
+        _change(message, rng.choice(composite if composite and rng.random() < 0.8 else fields), rng)
+
+
+def _change(message, field, rng):
     value = getattr(message, field.name)
     if isinstance(value, bool):
         setattr(message, field.name, not value)
@@ -36,6 +47,10 @@ def change_call(call, rng):
         setattr(message, field.name, rng.choice([each for each in ("", "n1", "n2", "n9", "é" * 500) if each != value]))
     elif isinstance(value, bytes):
         setattr(message, field.name, _changed_bytes(value, rng))
+    elif field.message_type:
+        change_field(value if isinstance(value, Message) else rng.choice(value or [value.add()]), rng)
+    elif field.type == field.TYPE_STRING:
+        value[:1] = rng.choice([[], [*value, *value], [""], ["n9"]])
     else:
         value[:1] = rng.choice([[], [*value, *value], [b""], [b"k" * 481], [b"other"]])
 

@@ -28,6 +28,7 @@ class GatedNode:
         host = SimHost(self._simulator, machine, self.loop)
         self.request, self.watch_ring, self.unwatch_ring = host.request, host.watch_ring, host.unwatch_ring
         self.node, self.config, self.metrics = machine.node, replace(machine.config, auth=auth), Metrics()
+        self.compact = host.compact
         self.ended = self.loop.create_future()
         self.gate = Gate(self)
         self.watch_ring(self.gate.follow_metadata)

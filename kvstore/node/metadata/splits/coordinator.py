@@ -8,6 +8,7 @@ import msgspec
 
 from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Millis, Term
+from kvstore.core.request_failures import before_any_change
 from kvstore.node.config import LimitsConfig
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.commands.apply import apply_change
@@ -70,7 +71,8 @@ class SplitCoordinator:
 
     def _begin(self, out: StepOutput, handle: int, group: MetadataGroup, request: SplitRequest) -> None:
         down = [node.id for node in group.metadata.nodes if node.is_member and self._liveness.is_down(node.id)]
-        plan, command = plan_split(group.metadata, request, down, self._limits)
+        with before_any_change:
+            plan, command = plan_split(group.metadata, request, down, self._limits)
         if plan.refusals and not request.is_dry_run:
             raise InvalidRequest(f"keyspace {plan.name} was not split: {'; '.join(plan.refusals)}")
         if command is None or request.is_dry_run:
@@ -107,6 +109,7 @@ def _propose(
     out: StepOutput, handle: int, group: MetadataGroup, command: SplitChange, plan: SplitPlan | None = None
 ) -> None:
     """Propose a command. Its answer is known already, because no other command can come before it."""
-    after = apply_change(group.metadata, command)
+    with before_any_change:
+        after = apply_change(group.metadata, command)
     running = SplitProgress(after.split, plan.name) if after.split and plan else None
     group.propose(out, handle, command, msgspec.json.encode(SplitView(after.epoch, running, after.last_split, plan)))
