@@ -43,7 +43,8 @@ def test_a_token_that_moves_to_a_node_that_is_behind_finds_what_it_has_seen(clus
         moved = there.session(token)
         for mode in MODES:
             assert moved.keyspace(mode).get_many(KEYS) == dict.fromkeys(KEYS, b"new"), mode
-        alone = there.keyspace("multileader").get_many(KEYS)
+        with near(cluster, "z3") as newcomer:  # `there` stays with the leader that it has read
+            alone = newcomer.keyspace("multileader").get_many(KEYS)
         assert alone == dict.fromkeys(KEYS, b"old"), "the node was behind, as a client without a session sees"
         cluster.heal()
         for mode in MODES:
