@@ -304,3 +304,23 @@ def test_a_restore_has_whole_transactions_also_where_clocks_are_behind(cluster, 
             assert dict(client.keyspace("carts").scan()) == {b"a": b"70", b"b": b"130"}
             commit(client.keyspace("carts"), a=b"1", b=b"2")
             assert dict(client.keyspace("carts").scan()) == {b"a": b"1", b"b": b"2"}
+
+
+def test_backups_under_load_have_whole_transfers(cluster, db, carts, tmp_path):
+    async def transfer(tx):
+        await tx.put("a", b"%d" % (int(await tx.get("a", b"0")) - 1))
+        await tx.keyspace("default").put("b", b"%d" % (int(await tx.keyspace("default").get("b", b"0")) + 1))
+
+    async def back_up(client):
+        return [await client.backup(tmp_path, incremental=bool(number)) for number in range(3)]
+
+    async def load(client):
+        backups = asyncio.create_task(back_up(client))
+        while not backups.done():
+            await client.keyspace("carts").run_transaction(transfer)
+        return await backups
+
+    for backup in cluster.run(load(cluster.async_client())):
+        db.restore(tmp_path, backup=backup.name, replace=True)
+        assert -int(carts.get("a", b"0")) == int(db.get("b", b"0"))
+    assert int(db.get("b")) > 0
