@@ -27,7 +27,7 @@ UNUSED_ID: Final = "1-0"
 """Stands for the id of a commit that has none of its own, so that its outcome stays unknown."""
 PUBLICATION_S: Final = 10.0
 """The time in which healthy nodes must publish the commits of clients that gave up."""
-CARTS: Final = ("cart:1", "cart:2", "cart:3")
+CARTS: Final = ("cart:1", "cart:2")
 ORDERS: Final = "orders"
 
 
@@ -73,7 +73,7 @@ class LeaderlessTransactions(Transactions):
             has_written = tx.writes > 0
             if me.is_final:
                 return output
-            if me.rng.random() < 0.3:  # other transactions may come and go meanwhile
+            if me.rng.random() < 0.5:  # other transactions may come and go meanwhile
                 await asyncio.sleep(me.rng.uniform(0, 2 * self.pause_s))
             if me.rng.random() < DYING_SHARE:
                 try:
@@ -135,7 +135,7 @@ class Checkouts(LeaderlessTransactions):
             await tx.keyspace(self.leader_keyspace).put(str(number), items)
             return _elements(items)
 
-        if me.rng.random() < 0.6:
+        if me.rng.random() < 0.5:
             await me.call("add", cart, number, add())
         else:
             await me.call("checkout", cart, number, self.in_transaction(me, check_out))

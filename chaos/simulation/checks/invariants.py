@@ -44,6 +44,7 @@ from kvstore.core.transaction_messages import (
     DecisionForgotten,
     DecisionQuery,
     PrepareRequest,
+    Publication,
     Release,
     decode_any,
 )
@@ -389,6 +390,7 @@ class Invariants:
         results = decode_results(answer.results)
         if isinstance(batch, Release) or (isinstance(batch, CommitRequest) and results[0].status != Status.WRITTEN):
             return  # locks are not logged, and a refused commit is in the log of a participant
+        assert not isinstance(batch, Publication), "only nodes send it"
         if isinstance(batch, DecisionForgotten) and not batch.transactions:
             return  # the query before a drop
         assert not isinstance(batch, Decision | DecisionQuery | DecisionForgotten), "clients do not send these"
