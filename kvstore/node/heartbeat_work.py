@@ -18,8 +18,8 @@ from kvstore.node.causal.clock_refusals import ClockRefusals
 from kvstore.node.causal.conflict_ledger import ConflictLedger
 from kvstore.node.causal.ledger_hand_over import LedgerHandOver
 from kvstore.node.feeds.watchers import Feeds
-from kvstore.node.leader.txn.publisher import Publisher
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.leaderless.publisher import Publisher
 from kvstore.node.members.change_reports import ChangeReporter
 from kvstore.node.members.clock_guard import ClockGuard
 from kvstore.node.members.liveness import Liveness

@@ -40,8 +40,8 @@ from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.heartbeat_work import ClusterDuties, HealthChecks, Housekeeping
 from kvstore.node.leader.group.hand_over import HandOverMember
 from kvstore.node.leader.group.shared_group import SharedGroup
-from kvstore.node.leader.txn.publisher import Publisher
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.leaderless.publisher import Publisher
 from kvstore.node.members.change_reports import ChangeReporter
 from kvstore.node.members.clock_guard import ClockGuard
 from kvstore.node.members.disaster_recovery import ReplicaRecovery

@@ -8,7 +8,7 @@ from kvstore.client.transactions import attempt, leaderless
 from kvstore.client.transactions.read_write_set import ReadWriteSet
 from kvstore.core.causality import fully_expired_at
 from kvstore.core.commands import Command, Kind
-from kvstore.node.leader.txn import publisher
+from kvstore.node.leaderless import publisher
 from kvstore.node.requests import write_router
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.replication.leaderless import replica, tombstone_gc

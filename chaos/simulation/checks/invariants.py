@@ -390,10 +390,11 @@ class Invariants:
         results = decode_results(answer.results)
         if isinstance(batch, Release) or (isinstance(batch, CommitRequest) and results[0].status != Status.WRITTEN):
             return  # locks are not logged, and a refused commit is in the log of a participant
-        assert not isinstance(batch, Publication), "only nodes send it"
         if isinstance(batch, DecisionForgotten) and not batch.transactions:
             return  # the query before a drop
-        assert not isinstance(batch, Decision | DecisionQuery | DecisionForgotten), "clients do not send these"
+        assert not isinstance(batch, Decision | DecisionQuery | DecisionForgotten | Publication), (
+            "only nodes send these"
+        )
         is_one = isinstance(batch, PrepareRequest | CommitRequest)
         sequences = [batch.sequence] if is_one else [command.sequence for command in batch.commands]  # type: ignore[union-attr]
         for sequence, result in zip(sequences, results, strict=True):

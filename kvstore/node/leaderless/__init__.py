@@ -8,6 +8,8 @@
     retained_log.py       the entries that are kept for watches and backups
     replica_changes.py    the metadata's replicas, in the terms of the protocol
     change_checks.py      refuses or cancels changes of replicas that would lose writes
+    publisher.py          brings the writes of committed transactions to the replicas
+    kept_tombstones.py    counts the tombstones that stay for transactions
     hint_stores.py        all hint stores of a node
     hint_store_driver.py  one of them
 

@@ -21,7 +21,7 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.leader.serving.reads import STEP_EFFORT_MAX
 from kvstore.node.leader.serving.spanning import partition_ids_of
-from kvstore.node.leader.txn.publisher import Publisher
+from kvstore.node.leaderless.publisher import Publisher
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.backlog import Backlog

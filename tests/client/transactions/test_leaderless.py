@@ -9,8 +9,8 @@ import pytest
 from kvstore import errors
 from kvstore.client.transactions import attempt
 from kvstore.core import format_levels
-from kvstore.node.leader.txn.publisher import Publisher
 from kvstore.node.leaderless import kept_tombstones
+from kvstore.node.leaderless.publisher import Publisher
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.sim.faults import MoveReplicas
 from kvstore.testing import SimCluster

@@ -27,6 +27,7 @@ from kvstore.core.transaction_messages import (
     DecisionQuery,
     LockRequest,
     PrepareRequest,
+    Publication,
     RangeCheck,
     Release,
 )
@@ -70,7 +71,8 @@ async def is_untouched(cluster):
 
 async def test_every_request_batch_and_command_has_a_rule_or_is_sent_only_by_nodes(cluster):
     assert set(data_rules.REQUEST_RULES) == set(get_args(DataRequest))
-    assert set(get_args(AnyBatch)) - set(data_rules.BATCH_RULES) == {Decision, DecisionQuery, DecisionForgotten}
+    of_nodes = {Decision, DecisionQuery, DecisionForgotten, Publication}
+    assert set(get_args(AnyBatch)) - set(data_rules.BATCH_RULES) == of_nodes
     assert set(data_rules.COMMAND_READS) == set(Kind)
     user, group = await add_user(cluster, *may("rw", prefix=b"mine:")), cluster.group_of(MINE, "leader")
     assert is_denied(await user.write(group, CommandBatch(CLIENT, 0, False, [Command(1, 99, MINE)])))
