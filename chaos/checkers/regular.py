@@ -4,7 +4,7 @@
                     intersect the read's, or its replacement (Lamport's regular register; a key with several siblings
                     has several latest writes)
 `check_monotonic`   a later read, of any client, does not miss what an earlier read returned, if their quorums must
-                    intersect; scans are exempt as earlier reads, since a scan repairs nothing
+                    intersect
 
 Both take time linear in the reads, times the number of different quorums.
 """
@@ -52,12 +52,17 @@ def check(histories: Iterable[KeyHistory], replicas: int, *, lww: bool = False) 
     return verdict_of(tuple(findings), excused)
 
 
-def check_monotonic(histories: Iterable[KeyHistory], replicas: int, quorum_min: int, *, lww: bool = False) -> Verdict:
-    """Check all reads against the earlier ones whose quorum was at least `quorum_min`."""
+def check_monotonic(
+    histories: Iterable[KeyHistory], replicas: int, quorum_min: int, *, lww: bool = False, scans_repair: bool = True
+) -> Verdict:
+    """Check all reads against the earlier ones whose quorum was at least `quorum_min`.
+
+    The scans of released nodes repair nothing. Without `scans_repair`, a scan does not count as an earlier read.
+    """
     findings = []
     excused: set[Excused] = set()
     for history in histories:
-        reads = [read for read in history.reads if read.quorum >= quorum_min and not read.is_scan]
+        reads = [read for read in history.reads if read.quorum >= quorum_min and (scans_repair or not read.is_scan)]
         found = ((read.returned_at, replicas - read.quorum + 1, history.set_of(read.versions)) for read in reads)
         findings += _find_violations(
             history, RequiredWrites(found, replicas), replicas, lww, "misses a write read before"

@@ -104,13 +104,15 @@ def test_reads_that_go_back_are_noticed(operations: tuple[Operation, ...]) -> No
     assert "misses a write read before" in verdict.findings[0]
 
 
-def test_a_scan_finds_what_was_read_and_leaves_nothing_for_others() -> None:
+def test_a_scan_finds_what_was_read_and_later_reads_find_what_it_found() -> None:
     def scan(begin: int, *versions: Version) -> Operation:
         return replace(read(begin, *versions), kind="scan")
 
     u = seen("u", 1)
     assert check_monotonic(histories_of(unknown("u", 1), read(2, u), scan(5)), N, 2).answer is Answer.INVALID
-    assert check_monotonic(histories_of(unknown("u", 1), scan(2, u), read(5)), N, 2).answer is Answer.VALID
+    goes_back = (unknown("u", 1), scan(2, u), read(5))
+    assert check_monotonic(histories_of(*goes_back), N, 2).answer is Answer.INVALID
+    assert check_monotonic(histories_of(*goes_back), N, 2, scans_repair=False).answer is Answer.VALID
     assert check(histories_of(A, scan(3)), N).answer is Answer.INVALID
 
 
