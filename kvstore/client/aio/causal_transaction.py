@@ -1,7 +1,7 @@
 """Transactions and conditional writes at the level `causal`. They have the methods of `AsyncTransaction`."""
 
 from asyncio import sleep
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from dataclasses import replace
 from itertools import count
 from typing import Any, NoReturn, TypeVar
@@ -85,6 +85,9 @@ class CausalSpace(AsyncTransactionSpace[V]):
         if not context or (isinstance(token, Record) and not token.exists):
             return row.is_deleted
         return not row.is_deleted and decode_context(context) == row.context
+
+    def _write(self, route: Route, command: Command, deadline: float) -> Awaitable[None]:
+        return self._attempt.write(route, command, deadline)
 
     async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> NoReturn:
         raise edits_unavailable("multileader")

@@ -1,6 +1,6 @@
 """AsyncTransaction: several reads and writes that succeed or fail together, for asyncio."""
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Awaitable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -147,19 +147,19 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
             self._on_limit(error)
             raise
         ttl_ms = 0 if ttl is None else ttl_ms_of(ttl)
-        if route.is_causal:
-            await leaderless.write(self._attempt, route, stored, data, ttl_ms, deadline)
-        else:
-            await self._attempt.write(route, Command(0, _PUT, stored, data, 0, 0, b"", ttl_ms), deadline)
+        await self._write(route, Command(0, _PUT, stored, data, 0, 0, b"", ttl_ms), deadline)
 
     async def delete(self, key: Key, *, timeout: float | str | None = None) -> None:
         """Delete a key at the commit, if it exists."""
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
-        if route.is_causal:
-            await leaderless.write(self._attempt, route, stored, None, 0, deadline)
-        else:
-            await self._attempt.write(route, Command(0, Kind.DELETE, stored), deadline)
+        await self._write(route, Command(0, Kind.DELETE, stored), deadline)
+
+    def _write(self, route: Route, command: Command, deadline: float) -> Awaitable[None]:
+        if not route.is_causal:
+            return self._attempt.write(route, command, deadline)
+        value = command.value if command.is_put else None
+        return leaderless.write(self._attempt, route, command.key, value, command.ttl_ms, deadline)
 
     def _on_limit(self, error: KvError) -> None:
         self._attempt.read_write_set.refuse(error)

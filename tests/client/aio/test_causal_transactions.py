@@ -242,7 +242,7 @@ def test_a_transaction_stays_in_one_tag_and_so_survives_a_split(db):
 
 @pytest.mark.detects("causal-refuses-lww")
 def test_last_writer_wins_is_refused(db):
-    with pytest.raises(errors.WrongMode, match="lww"):
+    with pytest.raises(errors.WrongMode, match="could drop a part"):
         commit(keyspace_with(db, conflicts="lww"), a=b"1")
 
 
