@@ -40,7 +40,7 @@ def use(db):
 )
 def test_an_exception_before_any_change_fails_one_attempt(mode, function, monkeypatch):
     with SimCluster(3, partitions=1, mode=mode) as cluster:
-        db = cluster.client().route_to("n1") if mode != "leader" else cluster.client()
+        db = cluster.client()
         faulty = Mock(side_effect=KeyError("a stored secret"))
         with monkeypatch.context() as patch, pytest.raises(RequestFailed, match="KeyError in ") as raised:
             patch.setattr(f"kvstore.{function}", faulty)
