@@ -107,7 +107,6 @@ class Campaign:
         """Return the live run with this number. The modes take turns, and so do the workloads of a mode."""
         round_number, position = divmod(number, len(MODES))
         mode = MODES[position]
-        workloads = [kind.name for kind in WORKLOADS if mode in kind.modes]
         rng = Random(f"campaign {number}")
         nemesis = f"{rng.choice(NEMESES)},{rng.choice(CHANGES)}" + (",hand-over" if mode == LEADER else "")
         nemesis += rng.choice(("", ",small-limits"))
@@ -117,6 +116,7 @@ class Campaign:
         if round_number % MIXED_ROUNDS == 1 and (releases := available_releases()):
             previous = releases[round_number // MIXED_ROUNDS % len(releases)]
             nemesis = "kill,stop,partition"  # each restart changes the version
+        workloads = [kind.name for kind in WORKLOADS if mode in kind.modes and (kind.runs_on_releases or not previous)]
         workload = workloads[round_number % len(workloads)]
         return Live(mode, workload, nemesis, FIRST_SEED + number, self.plan.live_seconds, self.plan.folder, previous)
 

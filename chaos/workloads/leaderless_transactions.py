@@ -35,6 +35,7 @@ class LeaderlessTransactions(Transactions):
     """Common part of the two workloads."""
 
     modes = (LEADERLESS,)
+    runs_on_releases = False
     clients = 4
     pause_s = 0.25
     _commits = 0

@@ -10,6 +10,7 @@ import pytest
 from chaos.checkers.verdict import Answer
 from chaos.runner import run as run_module
 from chaos.runner.run import Run
+from chaos.workloads.leaderless_transactions import LeaderlessTransactions
 from chaos.workloads.registry import WORKLOADS, kind_for, workload_for
 from chaos.workloads.workload import WorkloadConfig
 from tests.support.chaos.one_node import OneNode
@@ -22,6 +23,7 @@ FEW_LINES = 40
 @pytest.mark.parametrize("name, mode", [(kind.name, mode) for kind in WORKLOADS for mode in kind.modes])
 async def test_a_correct_store_is_valid(name: str, mode: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run_module, "QUIET_PHASE_S", 0.0)
+    monkeypatch.setattr(LeaderlessTransactions, "pause_s", 0.01)
     testbed, enough, lines = OneNode(tmp_path), asyncio.Event(), count()
 
     def on_line(line: str) -> None:
