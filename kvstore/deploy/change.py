@@ -147,7 +147,7 @@ class Change:
             raise ConfigError("node.processes: lower it with `kvstore cluster apply`, or stop the node first")
         notes = self.stage(sources)
         self.host.place(self.target)
-        if self.target.needs_restart and not self.is_new:
+        if self.stops_node:
             notes.append("the changed settings apply after `kvstore cluster apply` or `kvstore node restart`")
         return notes
 

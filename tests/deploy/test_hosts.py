@@ -42,7 +42,7 @@ pytestmark = [
     pytest.mark.heavy,
     pytest.mark.cluster,
     pytest.mark.timeout(3600),
-    pytest.mark.skipif(not IMAGE, reason="tests/hosts.sh prepares the hosts"),
+    pytest.mark.skipif(not IMAGE, reason="needs root, and the image of tests/hosts.sh"),
 ]
 
 

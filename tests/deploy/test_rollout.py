@@ -229,7 +229,7 @@ def test_only_what_a_node_reads_at_its_start_restarts_it(world):
     assert "write node.pem" in world.apply().err
     assert not world.starts
     Path("shop/settings.toml").write_text("raft.lease_reads = false")
-    world.run("install shop db2")
+    assert "settings apply after" in world.run("install shop db2").err
     assert not world.starts
     world.apply()
     assert world.starts == HOSTS
