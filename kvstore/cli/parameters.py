@@ -93,8 +93,7 @@ class Option:
         return self.metavar or "|".join(self.choices) or _METAVARS.get(self.kind, self.name.upper())
 
     def __str__(self) -> str:
-        value = f"[{self.shown_value}]" if self.bare_value else self.shown_value
-        return f"{self.short or self.long} {value}".strip()
+        return f"{self.short or self.long} {self.shown_value}".strip()
 
 
 _METAVARS = {

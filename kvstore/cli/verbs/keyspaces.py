@@ -437,7 +437,7 @@ COMMANDS = (
                 kind=ArgumentType.CHOICE,
                 choices=("optimistic", "pessimistic", "serializable"),
                 bare_value="serializable",
-                help="leaderless: without a value, turn serializable transactions on; leader: their default strategy",
+                help="leader: strategy of transactions (default optimistic); leaderless: the bare option turns them on",
             ),
             Option("if_absent", kind=ArgumentType.FLAG, help="do nothing if the keyspace exists"),
         ),
