@@ -155,7 +155,7 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         route = self._known_route() or await self._route(deadline)
         await self._write(route, Command(0, Kind.DELETE, stored), deadline)
 
-    def _write(self, route: Route, command: Command, deadline: float) -> Awaitable[None]:
+    def _write(self, route: Route, command: Command, deadline: float) -> Awaitable[object]:
         if not route.is_causal:
             return self._attempt.write(route, command, deadline)
         value = command.value if command.is_put else None
