@@ -166,10 +166,10 @@ def test_no_commit_counts_twice_when_connections_break(cluster, db):
             unknown[key] = error
     cluster.heal()
     cluster.sleep(3)
-    assert any(error.maybe_applied for error in unknown.values())
     for key in map(str, range(40)):
         is_written = key not in unknown or counters.outcome(unknown[key]).verdict == "written"
         assert counters.counter(key).value() == is_written
+    assert any(error.maybe_applied for error in unknown.values())
 
 
 def test_updates_of_crdts_are_read_back_and_written_together(db):
