@@ -18,6 +18,7 @@ import kvstore.testing
 from kvstore.cli.entry_point import make_registry
 from kvstore.cli.registry import Availability
 from kvstore.node.config import NodeConfig
+from kvstore.released_paths import MOVED
 
 CONTRACTS = ("access", "admin", "coordination", "details", "kv", "ring")
 
@@ -48,7 +49,8 @@ def python_api():
 
 
 def exported(module):
-    own = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
+    home = MOVED.get(module.__name__, module.__name__)  # `import kvstore.errors` replaces the attribute by an alias
+    own = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == home]
     return [(name, getattr(module, name)) for name in getattr(module, "__all__", own) if not name.startswith("_")]
 
 
