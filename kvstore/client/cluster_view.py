@@ -164,7 +164,7 @@ class ClusterView:
     problems: tuple[tuple[str, str], ...] = field(default=())
     """(reporting node, problem). The nodes with the same problem follow each other."""
     node_warnings: tuple[str, ...] = ()
-    """What nodes report about their certificates and listeners, each with its node."""
+    """What nodes report about their certificates and listeners, each with its nodes."""
     leader_zone: str = field(default="", kw_only=True)
     """The zone that the nodes prefer for leaders; empty: none."""
     keyspaces: int = 0
@@ -275,10 +275,18 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         offline_leaders=tuple(_offline_leaders(answered)),
         problems=tuple(_problems(reports)),
         leader_zone=newest.get("leader_zone", ""),
-        node_warnings=tuple(f"{each['node']}: {text}" for each in answered for text in each.get("warnings", ())),
+        node_warnings=_node_warnings(answered),
         keyspaces=newest.get("keyspaces")
         or len({each.keyspace for each in partitions if each.group != METADATA_GROUP}),
     )
+
+
+def _node_warnings(answered: Sequence[Report]) -> tuple[str, ...]:
+    reporters: dict[str, set[str]] = {}
+    for report in answered:
+        for text in report.get("warnings", ()):
+            reporters.setdefault(text, set()).add(report["node"])
+    return tuple(f"{format_names(nodes)}: {text}" for text, nodes in reporters.items())
 
 
 def _outages(nodes: Iterable[NodeView], answered: Sequence[Report]) -> Iterator[OutageView]:

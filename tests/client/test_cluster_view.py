@@ -150,3 +150,10 @@ def test_different_versions_are_a_warning():
     view = combine_reports(reports, healthy=True)
     assert [node.version for node in view.nodes] == ["0.4.1", "0.1.0", "0.4.1"]
     assert view.warnings == ["the nodes run different versions: 0.1.0 on n2; 0.4.1 on n1, n3"]
+
+
+def test_a_warning_of_several_nodes_is_shown_once():
+    reports = [report(node) | {"warnings": ["a restore is running"]} for node in NODES]
+    reports[1]["warnings"].append("its certificate expires")
+    view = combine_reports(reports, healthy=True)
+    assert view.warnings == ["n1, n2, n3: a restore is running", "n2: its certificate expires"]
