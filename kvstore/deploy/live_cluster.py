@@ -11,6 +11,7 @@ from kvstore.deploy.host.layout import CA_FILE, PASSWORD_FILE
 from kvstore.deploy.host_folder import HostFolder
 from kvstore.local.process import readiness_problem
 from kvstore.placement.cluster_plan import Member
+from kvstore.placement.keyspaces import MERGE_FUNCTION_PREFIX
 from kvstore.placement.nodes import MembershipState
 
 CALL_S_MAX: Final = 15
@@ -69,11 +70,25 @@ class LiveCluster:
 
     def stop_obstacles(self, host: HostFolder) -> list[str]:
         """Ask for the machine, and for each of its nodes, because the node that answers may not know machines."""
-        obstacles = []
-        for name in {host.machine, *self.members_on(host)}:
+        for name in dict.fromkeys([host.machine, *self.members_on(host)]):
             with suppress(InvalidRequest):  # it is no member
-                obstacles += self._client.cluster.stop_obstacles(name)
-        return sorted(set(obstacles))
+                if obstacles := self._client.cluster.stop_obstacles(name):
+                    return list(obstacles)
+        return []
+
+    def missing_merge_functions(self, host: HostFolder) -> list[str]:
+        """Return the functions that a keyspace uses and a node of the host lacks. Such a node is still ready."""
+        rules = {keyspace.conflicts for keyspace in self._client.list_keyspaces()}
+        used = {rule.removeprefix(MERGE_FUNCTION_PREFIX) for rule in rules if rule.startswith(MERGE_FUNCTION_PREFIX)}
+        if not used:
+            return []
+        reports = {report["node"]: report for report in self._client.status().nodes if "merge_functions" in report}
+        missing: set[str] = set()
+        for node in self.members_on(host):
+            if node not in reports:
+                raise Unavailable(f"{node} has not reported its status")
+            missing |= used.difference(reports[node]["merge_functions"])
+        return sorted(missing)
 
     def readiness_problem(self, host: HostFolder, removed: Collection[str] = ()) -> str:
         """Return why a node of the host is not ready; empty if all are. This needs no login and raises nothing."""

@@ -15,6 +15,7 @@ from kvstore.deploy.change import Change, Sources, naming_host
 from kvstore.deploy.live_cluster import LiveCluster
 
 POLL_S: Final = 0.5
+REPORT_WAIT_S_MAX: Final = 30
 
 
 def wait_for(problem_now: Callable[[], str], seconds: float) -> str:
@@ -144,7 +145,7 @@ class Rollout:
         if problem := obstacles():
             self.note(f"{change.folder.host}: waiting until it may stop (--force accepts an outage): {problem}")
             if problem := wait_for(obstacles, self.wait_s):
-                raise ConfigError(f"it may not stop, and was not changed: {problem}")
+                raise ConfigError(f"it may not stop, and was not changed (--force accepts an outage): {problem}")
 
     def _is_ready(self, change: Change) -> bool:
         return not self.cluster.readiness_problem(change.folder, self._removed)
@@ -152,7 +153,7 @@ class Rollout:
     def _finish(self, change: Change) -> None:
         """Commit the switch when all nodes of the host are ready, or else undo it."""
         if self.wait_s:
-            if problem := self._wait_until_ready(change):
+            if problem := self._wait_until_ready(change) or self._merge_function_problem(change):
                 raise ConfigError(f"{problem}; {change.host.log_tail()}\n{change.host.undo()}")
             self.note(f"{change.folder.host}: ready")
         change.host.commit()
@@ -168,3 +169,20 @@ class Rollout:
 
         problem = wait_for(problem_while_running, self.wait_s)
         return "the node has ended" if has_ended() else problem
+
+    def _merge_function_problem(self, change: Change) -> str:
+        """A keyspace stops serving once its merge function is gone from all hosts."""
+        missing: list[str] = []
+
+        def ask() -> str:
+            try:
+                missing.extend(self.cluster.missing_merge_functions(change.folder))
+            except KvError as error:
+                return str(error)
+            return ""
+
+        if failure := wait_for(ask, min(self.wait_s, REPORT_WAIT_S_MAX)):
+            self.note(f"warning: the merge functions of {change.folder.host} were not checked: {failure}")
+        if not missing:
+            return ""
+        return f"it lacks the merge function {', '.join(missing)}: keep that installed while a keyspace uses it"

@@ -4,10 +4,11 @@ import sys
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from kvstore.core.errors import ConfigError
+from kvstore.core.errors import ConfigError, Unavailable
 from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.deploy import live_cluster, rollout, wheel
 from kvstore.deploy.host import builds, installation
@@ -120,6 +121,9 @@ class World:
     def readiness_problem(self, host, removed=()):
         return "not ready" if "hangs" in self.services[host.host].variables else ""
 
+    def missing_merge_functions(self, host):
+        return ["cart@1"] if "cannot-merge" in self.services[host.host].variables else []
+
     def close(self):
         pass
 
@@ -190,7 +194,7 @@ def test_a_rollback_of_half_an_upgrade_leaves_the_other_half(world):
     assert len(list(Path("db1/builds").glob("*/bin"))) == 2
 
 
-@pytest.mark.parametrize("fault", ["crash", "hangs", "ends"])
+@pytest.mark.parametrize("fault", ["crash", "hangs", "ends", "cannot-merge"])
 @pytest.mark.parametrize("is_installed", [False, True])
 def test_a_failing_host_is_put_back_and_ends_the_rollout(world, fault, is_installed):
     before = world.files()
@@ -203,6 +207,23 @@ def test_a_failing_host_is_put_back_and_ends_the_rollout(world, fault, is_instal
     assert world.files() == before
     assert world.codes() == ["old"] * 3
     assert set(world.starts) == {"db1"}
+
+
+def test_a_restarted_node_is_asked_again_for_its_merge_functions(world):
+    world.missing_merge_functions = Mock(side_effect=[Unavailable("no answer"), ["cart@1"]])
+    assert "lacks the merge function cart@1" in world.run("apply shop --yes").err
+    world.missing_merge_functions = Mock(side_effect=Unavailable("no answer"))
+    assert "merge functions of db3 were not checked" in world.apply().err
+    assert world.codes() == ["new"] * 3
+
+
+def test_builds_do_not_pile_up_when_only_packages_change(world):
+    for package in "abcde":
+        Path("shop/requirements.txt").write_text(package)
+        assert world.apply().code == 0
+    assert len(list(Path("db1/builds").glob("*/bin"))) == 3
+    world.apply("--rollback")
+    assert world.codes() == ["old"] * 3
 
 
 def test_all_hosts_are_checked_before_the_first_changes(world):

@@ -124,8 +124,13 @@ class Builds:
         if not self.current:  # a switch was interrupted before it had created the link
             return
         replace_file(self._former_file, self.current.encode(), 0o644)
+        self.prune(name)
+
+    def prune(self, *needed: str) -> None:
+        """Delete all builds but these, the current one and the former one."""
+        kept = {*needed, self.current, self.former}
         for path in self._folder.iterdir():
-            if path.is_dir() and not path.is_symlink() and path.name not in (name, self.current):
+            if path.is_dir() and not path.is_symlink() and path.name not in kept:
                 shutil.rmtree(path)
 
     def activate(self, name: str) -> None:

@@ -141,6 +141,8 @@ class Installation:
         return self._builds.further_sources()
 
     def create_build(self, name: str, sources: Mapping[str, bytes]) -> None:
+        if self._undo_record() is None:  # an unfinished change may need a further build to go back to
+            self._builds.prune(name)
         self._builds.create(name, self._base_python, sources)
         self._builds.check_packages(name)
 
