@@ -9,7 +9,7 @@ import pytest
 import kvstore
 from chaos.mixed_versions.package import Package
 from chaos.mixed_versions.revisions import node_command
-from kvstore.core.errors import NotReady, NotYetAvailable
+from kvstore.core.errors import NotReady, NotYetAvailable, WrongMode
 from kvstore.local.cluster import NODE_COMMAND, ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
@@ -120,6 +120,27 @@ def test_a_new_leader_raises_the_level_to_that_of_the_oldest_node(packages, monk
         with pytest.raises(NotYetAvailable, match="format level 3"):
             db.alter_keyspace("leaderless", partitions=2)
         check_keyspaces(db)
+
+
+def test_transactions_without_a_single_leader_wait_for_the_last_old_node(packages, monkeypatch):
+    versions = SimulatedVersions(monkeypatch, packages[3], ["n3"])
+    with SimCluster() as cluster:
+        db = cluster.client()
+        fill_keyspaces(db)
+        calls = [
+            lambda: db.keyspace("multileader").put("name", b"ann", if_absent=True, level="causal"),
+            lambda: db.alter_keyspace("leaderless", transactions=True),
+            lambda: db.create_keyspace("carts", mode="leaderless", transactions=True),
+            lambda: db.keyspace("leaderless").put("name", b"ann", if_absent=True),
+        ]
+        for call in calls:
+            with pytest.raises((NotYetAvailable, WrongMode), match=r"format level 4|--transactions"):
+                call()
+        check_keyspaces(db)
+        versions.upgrade(cluster, "n3")
+        for call in calls:
+            call()
+        assert db.keyspace("multileader").get("name") == db.keyspace("leaderless").get("name") == b"ann"
 
 
 def test_a_released_node_joins_a_held_cluster_and_keeps_it_at_level_2(packages, monkeypatch):
