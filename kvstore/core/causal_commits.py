@@ -15,7 +15,6 @@ import msgspec
 
 from kvstore.core.commands import CommandBatch, check_command, check_key
 from kvstore.core.errors import InvalidRequest, WrongMode
-from kvstore.core.mode_names import transaction_advice
 
 CAUSAL: Final = "causal"
 DIGEST_BYTES: Final = 16
@@ -64,7 +63,10 @@ def record_digest(record: bytes | None) -> bytes:
 def check_causal_keyspace(name: str, mode: str, conflicts: str) -> None:
     """Raise WrongMode unless a keyspace with these settings has causal transactions."""
     if mode != "multileader":
-        raise WrongMode(f"the level causal is for multileader mode, and {name!r} is {mode}: {transaction_advice(mode)}")
+        raise WrongMode(
+            f"the level causal is for multileader mode, and {name!r} is {mode}: leave the level out, which makes it "
+            "serializable"
+        )
     if conflicts == "lww":
         raise WrongMode(
             f"keyspace {name!r} has conflicts=lww, which could drop a part of a transaction: use a keyspace with "

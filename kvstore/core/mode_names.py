@@ -5,15 +5,13 @@ MODE_ALIASES = {"leader-follower": "leader", "single-leader": "leader", "multi-l
 
 
 def transaction_advice(mode: str) -> str:
-    """Return how to get transactions and conditional writes in a mode, for the message of a refusal."""
+    """Return how to get transactions and conditional writes without a single leader, for the message of a refusal."""
     if mode == "multileader":
         return (
             'ask for level="causal" (not with conflicts=lww), at which two leaders may both succeed during a fault, or '
             "use a keyspace with a leader"
         )
-    if mode == "leaderless":
-        return (
-            "enable transactions for the keyspace (keyspace alter --transactions; it needs conflicts=siblings), or use "
-            "a keyspace with a leader"
-        )
-    return "leave the level out, which makes it serializable"
+    return (
+        "enable transactions for the keyspace (keyspace alter --transactions; it needs conflicts=siblings), or use a "
+        "keyspace with a leader"
+    )

@@ -68,7 +68,7 @@ async def test_a_user_has_its_rights_to_the_keys_and_no_more(api):
         await tx.put("ann:cart", await tx.get("all:offer", b"tea"))
     assert await carts.get("ann:cart") == b"tea"
     for work in (lambda tx: tx.get("bob:cart"), lambda tx: tx.put("all:offer", b"free")):
-        with pytest.raises(errors.PermissionDenied):
+        with pytest.raises(errors.PermissionDenied, match="of keyspace 'carts';"):
             await carts.run_transaction(work)
     with pytest.raises(errors.PermissionDenied):
         await client.keyspace("carts~txn").history("bob:cart")

@@ -43,7 +43,9 @@ async def commit_if(
         known, receipt = await leaderless.read(attempt, route, key, deadline, exclusive=True)
         if not leaderless.has_version(known, seen):
             current = space._record(route.latest, key, known, receipt)
-            state = f"its version is {current.version}" if current.exists else "it does not exist"
+            state = (
+                f"its version is {current.version}" if current.exists else "it does not exist (if_absent creates it)"
+            )
             message = f"the condition for {inner!r} does not hold: {state}; nothing was written"
             raise PreconditionFailed(message, key=key, current=current)
         value = command.value if command.is_put else None

@@ -16,6 +16,7 @@ from kvstore.core.commands import Command, CommandBatch, FingerprintedBatch, Kin
 from kvstore.core.errors import InvalidRequest, PermissionDenied
 from kvstore.core.ids import GroupId
 from kvstore.core.rights import ALL_RIGHTS, NO_RIGHTS, Right
+from kvstore.core.staged_names import owner_name
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
     CommitBatch,
@@ -98,7 +99,8 @@ class DataRules:
             return
         for key in keys:
             if not allows(right, keyspace, key) and not self._is_own_group(keyspace, key):
-                raise self._caller.denied(f"{right} on key {quoted(key)} of keyspace {quoted(keyspace)}", key=key)
+                name = quoted(owner_name(keyspace))
+                raise self._caller.denied(f"{right} on key {quoted(key)} of keyspace {name}", key=key)
 
     def _is_own_group(self, keyspace: str, key: bytes) -> bool:
         """Return whether the key belongs to the state of a watch group that the caller may use.
