@@ -1,9 +1,11 @@
 """AsyncTransaction: several reads and writes that succeed or fail together, for asyncio."""
 
+from asyncio import ensure_future, gather
 from collections.abc import AsyncIterator, Awaitable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from random import Random
 from types import TracebackType
 from typing import Any, Final, Literal, Self, TypeVar, overload
@@ -50,6 +52,7 @@ W = TypeVar("W")
 D = TypeVar("D")
 K = TypeVar("K", str, bytes)
 _PUT: Final = int(Kind.PUT)
+CONCURRENT_READS: Final = 256
 
 
 @with_method_hints
@@ -122,10 +125,15 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
 
     async def get_many(self, keys: Iterable[K], *, timeout: float | str | None = None) -> dict[K, V]:
         """Return the values of the keys that exist. A causal transaction reads them in one request, and the others
-        one by one, each within the `timeout`.
+        in batches, each within the `timeout`.
         """
         missing: Any = object()
-        found = {key: await self.get(key, missing, timeout=timeout) for key in keys}
+        found: dict[K, V] = {}
+        remaining = iter(keys)
+        while some := list(islice(remaining, CONCURRENT_READS)):
+            reads = [ensure_future(self.get(key, missing, timeout=timeout)) for key in some]
+            await gather(*reads, return_exceptions=True)  # no read outlives the error of another
+            found.update(zip(some, [read.result() for read in reads], strict=True))
         return {key: value for key, value in found.items() if value is not missing}
 
     async def read(self, key: Key, *, timeout: float | str | None = None) -> Record[V]:

@@ -72,7 +72,7 @@ class TransactionSpace(EditableSpace[V]):
 
     def get_many(self, keys: Iterable[K], *, timeout: float | str | None = None) -> dict[K, V]:
         """Return the values of the keys that exist. A causal transaction reads them in one request, and the others
-        one by one, each within the `timeout`.
+        in batches, each within the `timeout`.
         """
         return self._thread.run(self._inner.get_many(list(keys), timeout=timeout))
 

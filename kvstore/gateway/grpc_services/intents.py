@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final, NamedTuple
 
-from kvstore.client.aio.transaction import AsyncTransaction
+from kvstore.client.aio.transaction import CONCURRENT_READS, AsyncTransaction
 from kvstore.client.aio.view import time_limit_of
 from kvstore.client.records import Record
 from kvstore.client.rpc.routing import Route
@@ -16,7 +16,6 @@ from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import encode_record
 from kvstore.v1 import kv_pb2 as pb
 
-CONCURRENT_READS: Final = 256
 _NO_VERSION: Final = 2
 """A stamp that no row has."""
 

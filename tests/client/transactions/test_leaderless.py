@@ -170,8 +170,10 @@ def test_conditions(cluster, carts):
     assert carts.delete("a", if_version=carts.read("a"))
     lease = carts.put("a", b"3", if_version=carts.read("a"), ttl=1)
     cluster.sleep(1.5)
-    with pytest.raises(errors.PreconditionFailed):
+    with pytest.raises(errors.PreconditionFailed, match="if_absent"):
         carts.put("a", b"4", if_version=lease)
+    with pytest.raises(errors.WrongMode, match="leave the level out"):
+        carts.put("a", b"4", if_absent=True, level="causal")
     with pytest.raises(errors.InvalidRequest, match="combined"):
         carts.put("a", b"4", if_absent=True, context=lease)
 
@@ -201,6 +203,27 @@ def test_a_large_transaction_is_published(db, carts):
     values = {f"k{number}": bytes([number]) * 500_000 for number in range(24)}
     commit(carts, **values)
     assert carts.get_many(values) == values and intents(db) == []
+    assert carts.run_transaction(lambda tx: tx.get_many(values)) == values
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+@pytest.mark.parametrize("keyspace", ["carts", "default"])
+def test_many_keys_are_read_without_a_round_trip_for_each(db, carts, keyspace, strategy):
+    space = db.keyspace(keyspace)
+    values = {f"k{number}": b"%d" % number for number in range(600)}
+    space.put_many(values)
+    with space.transaction(strategy=strategy, timeout=0.3) as tx:  # virtual time
+        assert tx.get_many([*values, "missing"]) == values
+
+
+def test_a_failed_read_of_many_keys_leaves_the_transaction_usable(carts):
+    carts.put("a", b"1")
+    carts.put("a", b"2")
+    with carts.transaction() as tx:
+        with pytest.raises(errors.ConflictError):
+            tx.get_many(["a", "b"])
+        tx.put("a", b"3")
+    assert carts.get("a") == b"3"
 
 
 def test_an_existing_keyspace_gets_transactions_and_keeps_them_through_a_split(db):
