@@ -130,11 +130,11 @@ def test_a_dead_leader_is_replaced():
 @pytest.mark.detects("new-leader-observes-clocks")
 def test_a_new_leader_writes_with_larger_stamps_than_the_old_one_has_used():
     with moving_leaders(2, 1) as moving:
-        old = moving.node(moving.old[0]).clock
+        old = moving.host(moving.old[0]).replica.clock
         now = moving.simulator.machines[moving.old[0]].clock.instant(moving.simulator.now)
         old.observe(stamp_at(now.wall + 60_000))
         moving.move(*moving.spare)
-        assert moving.node(moving.spare[0]).clock.latest >= old.latest
+        assert moving.host(moving.spare[0]).replica.clock.latest >= old.latest
 
 
 @pytest.mark.detects("offline-leaders-follow-moves")
