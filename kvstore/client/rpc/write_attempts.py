@@ -27,8 +27,11 @@ READS_RETURN_S: Final = 1.0
 def attempt_s(batch: RequestBatch, usual_latency_s: float) -> float:
     """Return the seconds after which an attempt expires: half of the write's timeout. It is more at a distant node,
     and after a late refusal: on a slow link, the next attempt would expire on its way, too.
+
+    Once a lagging replica has refused the write, it is half of the remaining time. However many of the other replicas
+    are silent, time is left to return to that one.
     """
-    half_s = (max(batch.deadlines) - batch.first_sent) / 2
+    half_s = (max(batch.deadlines) - (batch.last_sent if batch.lagging else batch.first_sent)) / 2
     expected_s = max(usual_latency_s, batch.answered_after_s)
     return max(min(half_s, ATTEMPT_S_MAX * 2.0**batch.timeouts), 2 * expected_s, ATTEMPT_S_MIN)
 

@@ -39,6 +39,20 @@ def test_a_client_returns_to_a_restarted_leader_when_that_has_caught_up(cluster,
     assert (last.value, last.receipt.node) == (b"130", "n1")
 
 
+def test_a_write_returns_to_a_lagging_leader_when_all_others_fall_silent(cluster):
+    db = cluster.client(near=3)
+    for node in cluster.nodes:
+        db.route_to(node=node)
+        db.get("connected")
+    db.route_to(zone=cluster.zone_of(3))
+    cluster.stop(3)
+    db.put("missed", b"v")
+    cluster.partition([3])
+    cluster.start(3, wait=False)
+    cluster.sleep(3)
+    assert db.write("later", b"v").receipt.node == "n3"
+
+
 @pytest.mark.detects("reads-wait-for-slow-writes")
 def test_reads_follow_the_writes_that_a_cut_off_leader_refuses(cluster):
     db = client_of(cluster, 1, write=2)
