@@ -117,6 +117,8 @@ class PartitionView:
     """Multileader: the replication topology, and the current hub if there is one: `star n1`."""
     stands_for: int = 1
     """This partition, and those of its Raft group that the reports do not list."""
+    kept_tombstones: int = 0
+    """Leaderless: deleted or expired keys whose rows stay, because a transaction has written them."""
 
     @property
     def needs_leader(self) -> bool:
@@ -240,6 +242,10 @@ class ClusterView:
     def hints(self) -> int:
         """Number of hints for replicas that were down."""
         return sum(node.hints for node in self.nodes)
+
+    @property
+    def kept_tombstones(self) -> int:
+        return sum(partition.kept_tombstones for partition in self.partitions)
 
 
 def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
@@ -421,6 +427,7 @@ def _replicas(members: Sequence[tuple[str, Mapping[str, Any]]]) -> PartitionView
         mode=str(group["mode"]),
         hints=sum(sum(replica.get("hints", {}).values()) for _, replica in members),
         topology=_topology(members),
+        kept_tombstones=max(replica.get("kept_tombstones", 0) for _, replica in members),
     )
 
 

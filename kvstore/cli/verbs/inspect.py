@@ -161,6 +161,8 @@ def _headline(view: ClusterView) -> StyledLine:
         parts.append(format_count(len(view.moves), "move"))
     if view.hints:
         parts.append(format_count(view.hints, "hint"))
+    if view.kept_tombstones:
+        parts.append(format_count(view.kept_tombstones, "kept tombstone"))
     return StyledLine(f"{view.cluster}: {healthy}   {' · '.join(parts)}", "good" if view.healthy else "bad")
 
 
@@ -215,6 +217,7 @@ def _document(view: ClusterView, detail: bool) -> dict[str, Any]:
         "partitions_short_of_replicas": view.under_replicated,
         "partitions_without_leader": view.without_leader,
         "hints": view.hints,
+        "kept_tombstones": view.kept_tombstones,
         "problems": [{"node": node, "problem": problem} for node, problem in view.problems],
         "warnings": view.warnings,
         "outages": msgspec.to_builtins(list(view.outages)),
