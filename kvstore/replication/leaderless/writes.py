@@ -40,10 +40,12 @@ from kvstore.core.causality import (
 from kvstore.core.commands import Command, Kind, PutBatch, StampRun
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.dropped_values import DroppedValue, dropped_by_merge, keep_newest
-from kvstore.core.errors import Corruption, KvError, QuorumNotMet
+from kvstore.core.errors import ClockTooFarAhead, Corruption, InvalidRequest, KvError, QuorumNotMet
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import Instant, Millis
+from kvstore.core.intents import last_commit_of
 from kvstore.core.request_failures import before_any_change
+from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 from kvstore.placement.hashing import digests_of_change
 from kvstore.replication.leaderless.configuration import copies_in_both, count_among, second_quorum
 from kvstore.replication.leaderless.crdt_updates import check_contexts, replacement_for
@@ -307,7 +309,10 @@ def _execute(
         known = _known_before(replica, commands)
         if any(_has_unused_dots(replica, versions) for versions in known):
             replica.write_as_another()
-        contexts = [client_context(replica, command.key, command.context) for command in commands]
+        contexts = [
+            _checked_context(replica, now, command.key, command.context, versions)
+            for command, versions in zip(commands, known, strict=True)
+        ]
         proposals = list(map(Proposal, commands, contexts, known))
         if replica.settings.merges:
             check_contexts(commands, contexts, known, (replica.actor, replica.counter))
@@ -372,6 +377,18 @@ def _known_before(replica: "LeaderlessReplica", commands: Sequence[Command]) -> 
     return known
 
 
+def _checked_context(replica: "LeaderlessReplica", now: Instant, key: bytes, data: bytes, known: Versions) -> Context:
+    """Like `client_context`. A commit in the future would make all transactions of the key conflict until then."""
+    context = client_context(replica, key, data)
+    commit = context.get(TRANSACTION_ACTOR)
+    if commit and commit > last_commit_of(known):
+        try:
+            replica.clock.check(now.wall, Stamp(commit))
+        except ClockTooFarAhead as error:
+            raise InvalidRequest("the context contains a commit in the future; read the key again", key=key) from error
+    return context
+
+
 def _put_beside_siblings(
     replica: "LeaderlessReplica", now: Instant, key: bytes, record: bytes, context: bytes, write: Sibling
 ) -> tuple[bytes, bytes, int] | None:
@@ -381,7 +398,7 @@ def _put_beside_siblings(
     known = without_expired(decode(record) if record else EMPTY_VERSIONS, replica.clock.expiry_time(now.wall))
     if covers(known.context, write.dot):
         return None
-    after = after_write(known, write, client_context(replica, key, context))
+    after = after_write(known, write, _checked_context(replica, now, key, context, known))
     if exceeds_limits(replica.settings, known, after):
         return None
     return encode(after), encode_context(context_for_writer(after, write.dot)), after.sibling_count

@@ -5,10 +5,15 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from kvstore import errors
+from kvstore.cli.verbs.inspect import _headline
+from kvstore.client.cluster_view import combine_reports
 from kvstore.client.transactions import attempt
 from kvstore.core import format_levels
+from kvstore.core.causality import encode_context
+from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 from kvstore.node.leaderless import kept_tombstones
 from kvstore.node.leaderless.publisher import Publisher
 from kvstore.replication.leaderless.replica import LeaderlessReplica
@@ -154,6 +159,17 @@ def test_a_late_publication_revives_nothing_and_the_status_counts_the_row(cluste
     assert (carts.get("a"), intents(db)) == (None, [])
     assert "transaction" in str(carts.why_not_gc("a").objections)
     assert sum(each["kept_tombstones"] for each in db.status().nodes[0]["groups"]) == 1
+    assert _headline(combine_reports(db.status().nodes, True)).text.endswith(" 1 kept tombstone")
+
+
+def test_a_context_with_a_future_commit_is_refused(carts):
+    version = carts.put("a", b"1", if_absent=True)
+    future = replace(version, context=encode_context({TRANSACTION_ACTOR: 1 << 62}))
+    for write in (lambda: carts.put("a", b"2", context=future), lambda: carts.delete("a", context=future)):
+        with pytest.raises(errors.InvalidRequest, match="future"):
+            write()
+    carts.put("a", b"3", context=version)
+    assert read(carts, "a") == [b"3"]
 
 
 def test_conditions(cluster, carts):
