@@ -12,7 +12,7 @@ from kvstore.testing import SimCluster
 from tests.support.node.disks import MIB, log_bytes, table_bytes
 from tests.support.node.leaderless_moves import Moving
 
-SMALL_LOGS = {"raft": {"log_bytes_max": MIB}, "multileader": {"log_bytes_max": 4 * MIB}}
+SMALL_LOGS = {"raft": {"log_bytes_max": MIB}, "multileader": {"log_bytes_max": MIB}}
 MODES = {"leader": {}, "multileader": {"conflicts": "lww"}}
 
 

@@ -20,9 +20,14 @@ KEYS = [f"key:{i}" for i in range(20)]
 
 
 @pytest.fixture(scope="module", params=RELEASES)
-def tree(request) -> Iterator[Path]:
+def release(request) -> str:
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def tree(release: str) -> Iterator[Path]:
     try:
-        with checkout(request.param) as folder:
+        with checkout(release) as folder:
             yield folder
     except ConfigError as error:
         pytest.skip(str(error))
@@ -52,7 +57,7 @@ def test_every_event_of_the_release_is_found_by_its_present_name(package: Packag
 
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
-def test_nothing_is_lost_while_nodes_change_their_version(package: Package, mode: str) -> None:
+def test_nothing_is_lost_while_nodes_change_their_version(package: Package, release: str, mode: str) -> None:
     with mixed_nodes(package) as versions, SimCluster(nodes=3, seed=7, mode=mode) as cluster:
         with cluster.client().session() as db:
             for turn, node in enumerate(cluster.nodes * 2):
@@ -63,5 +68,5 @@ def test_nothing_is_lost_while_nodes_change_their_version(package: Package, mode
                 cluster.start(node)
                 assert db.get_many(KEYS) == dict.fromkeys(KEYS, b"%d" % turn)
         assert versions == {"ours": 5, "other": 4}
-        level = 2 if "level" in package.effects.Effects.__annotations__ else 1
+        level = RELEASES.index(release) + 1
         assert {machine.format_level for machine in cluster._cluster.machines.values()} == {level}

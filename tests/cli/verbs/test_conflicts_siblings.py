@@ -91,7 +91,7 @@ def test_a_put_that_creates_a_sibling_is_reported(line: Line) -> None:
     run = line[0]("put", "user:1", "Eve")
     assert run.code == 0 and run.err == "! user:1 has 2 siblings now; resolve replaces them by one value\n"
     run = line[0]("put", "user:1", "Eve", "--if-absent")
-    assert run.code == 2 and "is leaderless" in run.err and "put KEY VALUE --context V" in run.err
+    assert run.code == 2 and "is leaderless" in run.err and "enable transactions" in run.err
     assert "Nothing was written" in run.err
 
 
