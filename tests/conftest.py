@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from xdist.scheduler import Scheduling
 
 ROOT = Path(__file__).parents[1]
+pytest.register_assert_rewrite("tests.support.grid")
 
 # No deadline: a slow machine must not fail a property. Printed blobs make a failing example replayable.
 # Every run tries the same examples, unless it has `--hypothesis-profile explore`.

@@ -116,8 +116,8 @@ def test_reads_never_go_back_while_values_move_to_the_disk(tmp_path: Path, monke
     small = StorageConfig(flush_rows_max=20, flush_slice_rows=5, flush_interval_ms=5, journal_bytes=64 << 10)
     create = EmbeddedTransport.__init__
 
-    def with_small_flushes(link: EmbeddedTransport, *arguments: Any) -> None:
-        create(link, *arguments)
+    def with_small_flushes(link: EmbeddedTransport, *arguments: Any, **options: Any) -> None:
+        create(link, *arguments, **options)
         object.__setattr__(link._config, "storage", small)
 
     monkeypatch.setattr(EmbeddedTransport, "__init__", with_small_flushes)

@@ -20,9 +20,9 @@ class SlowLink:
 
     def __init__(self):
         self.relayed, self.servers, self.writers, self._busy = 0, [], [], asyncio.Lock()
-        self._open = framed_transport._open
+        self._open = framed_transport.connect
 
-    async def open(self, connection, host, port, tls):
+    async def open(self, protocol, host, port, tls):
         async def relay(reader, writer):
             node_reader, node_writer = await asyncio.open_connection(host, port)
             self.writers += [writer, node_writer]
@@ -31,7 +31,7 @@ class SlowLink:
         listener = socket.create_server(("127.0.0.1", 0))
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 << 10)  # the rest waits at the sender
         self.servers.append(await asyncio.start_server(relay, sock=listener, limit=8 << 10))
-        await self._open(connection, *listener.getsockname(), tls)
+        return await self._open(protocol, *listener.getsockname(), tls)
 
     async def _copy(self, reader, writer):
         with suppress(OSError):
@@ -51,7 +51,7 @@ async def far(tmp_path, monkeypatch):
         async with AsyncClient(url, timeout=60) as near, near.watch() as watch:
             cursor = watch.cursor
             await near.put_many(PAIRS)
-        monkeypatch.setattr(framed_transport, "_open", link.open)
+        monkeypatch.setattr(framed_transport, "connect", link.open)
         async with AsyncClient(url, timeout=60) as db:
             await db.get_many([str(number) for number in range(50)])
             connections = [each for each in db._runtime.pool.connections if each.transport is not None]

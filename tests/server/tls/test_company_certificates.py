@@ -86,6 +86,7 @@ def test_constraints_that_grpc_lacks_are_refused(tmp_path):
 
 
 async def test_a_reload_can_let_clients_in_and_never_locks_them_out(tmp_path, monkeypatch):
+    monkeypatch.setenv("KVSTORE_GRPC", "grpcio")  # the channel in Python accepts an Ed25519 key
     monkeypatch.setattr(node_tls, "RELOAD_INTERVAL_S", 0.01)
     pki = CompanyPki(tmp_path)
     tls = pki.config(key="ed25519")
