@@ -9,6 +9,9 @@ event in this step. The metadata group (group 0) replicates the *ring*, which sa
 """
 
 from random import Random
+from typing import get_args
+
+import msgspec
 
 from kvstore.core.errors import Corruption, NotConnected
 from kvstore.core.hybrid_clock import HybridClock
@@ -63,18 +66,40 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.requests.admin_router import AdminRouter
 from kvstore.node.requests.answers import Answers
+from kvstore.node.requests.cluster_requests import (
+    AcknowledgeLossRequest,
+    BackupRequest,
+    CountRowsRequest,
+    FeedCopyPage,
+    FeedCopyRequest,
+    ForceVoterRequest,
+    LedgerPart,
+    LedgerPartStored,
+    QuotaReport,
+    SplitCheckRequest,
+)
 from kvstore.node.requests.epoch_waiters import EpochWaiters
 from kvstore.node.requests.forwards import Forwards
-from kvstore.node.requests.messages import Failure, Request
+from kvstore.node.requests.leader_requests import LeaderRequests
+from kvstore.node.requests.messages import (
+    ConflictsRequest,
+    Failure,
+    HoldLevelRequest,
+    Request,
+    RingRequest,
+    StatusRequest,
+)
 from kvstore.node.requests.older_clients import OlderClients
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.read_router import ReadRouter
 from kvstore.node.requests.redirects import Redirects
+from kvstore.node.requests.replica_requests import ReplicaRequests
 from kvstore.node.requests.request_router import RequestRouter
 from kvstore.node.requests.write_router import WriteRouter
 from kvstore.node.split.copies import SplitCopies
 from kvstore.node.split.lagging_watches import LaggingWatches
 from kvstore.node.split.member import SplitMember
+from kvstore.node.status import sections
 from kvstore.node.status.health import Health
 from kvstore.node.status.readiness import Readiness
 from kvstore.node.status.report import StatusReporter
@@ -259,9 +284,7 @@ class Node:
             found = dict.fromkeys(f"group {group}: {damage}" for group, damage in out.damaged)
             self.damage.extend(damage for damage in found if damage not in self.damage)
         if self.epoch_waiters.waiting:
-            self.epoch_waiters.answer_ready(out, self.replicas.metadata.epoch)
-        if self.stored_epoch_waiters.waiting:
-            self.stored_epoch_waiters.answer_ready(out, self.replicas.stored_epoch)
+            self.epoch_waiters.answer_ready(out)
         if effects.replies or out.refusals:
             self._answers.deliver(out)
         self._disk_writes.submit(out)
@@ -415,8 +438,7 @@ class Node:
             operations=self.operations,
             started_at=now.monotonic,
         )
-        self.epoch_waiters = EpochWaiters(self.open_requests)
-        self.stored_epoch_waiters = EpochWaiters(self.open_requests)
+        self.epoch_waiters = EpochWaiters(self.identity, self.replicas, self.open_requests)
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
         self._publisher = Publisher(self.replicas, self.transaction_coordinators, client=self.identity.boot)
 
@@ -461,35 +483,44 @@ class Node:
             damage=self.damage,
             refused_peers=self.refused_peers,
         )
-        self.status = StatusReporter(
-            me=self.me,
-            config=self.config,
-            identity=self.identity,
-            engine=self.engine,
-            liveness=self.liveness,
-            replicas=self.replicas,
-            open_requests=self.open_requests,
-            metadata_leader=self.metadata_leader,
-            level_raise=self.level_raise,
-            transaction_coordinators=self.transaction_coordinators,
-            clock_guard=self.clock_guard,
-            clock_refusals=self.clock_refusals,
-            functions=self.functions,
-            disk_space=self.disk_space,
-            scrubber=self.scrubber,
-            quota_meter=self.quota_meter,
-            lost_writes=self.lost_writes,
-            ledger=self.ledger,
-            readiness=self.readiness,
-            health=self.health,
-            splits=self.split_observer,
-            operations=self.operations,
-            call_durations=call_durations,
-        )
+        self.status = StatusReporter(self.liveness, self.replicas)
+        register = self.status.register
+        register(lambda _: sections.identity_section(self.config, self.identity))
+        register(lambda _: sections.health_section(self.health, self.readiness, self.clock_guard, self.lost_writes))
+        register(lambda _: sections.requests_section(self.open_requests, self.operations, call_durations))
+        register(lambda _: sections.storage_section(self.config, self.engine, self.disk_space))
+        register(lambda _: sections.conflicts_section(self.ledger, self.clock_refusals, self.functions))
+        register(lambda _: sections.cluster_section(self.replicas, self.metadata_leader, self.split_observer))
+        register(lambda now: sections.replicas_section(now, self.replicas, self.transaction_coordinators))
+        register(lambda now: sections.peers_section(now, self.liveness, self.replicas))
+        register(lambda _: {"scrub": self.scrubber.status})
+        register(lambda _: {"quotas": self.quota_meter.usage()})
+        register(lambda _: {"format_level": self.level_raise.status})
+
+    def _build_admin_router(self, redirects: Redirects) -> AdminRouter:
+        to_leader = LeaderRequests(self.me, self.replicas, redirects, self.metadata_leader, self.functions)
+        recovery = ReplicaRecovery(self.me, self.replicas, self.lifecycle, self.pending_writes)
+        admin = AdminRouter(to_leader.route)
+        ReplicaRequests(self.identity, self.replicas, self.open_requests, self.scrubber).register(admin)
+        for kind in get_args(BackupRequest):
+            admin.register(kind, self.backups.on_request)
+        admin.register(RingRequest, self.epoch_waiters.on_request)
+        admin.register(HoldLevelRequest, lambda out, handle, hold: self.level_raise.hold(out, handle, held=hold.held))
+        admin.register(AcknowledgeLossRequest, lambda out, handle, _: self.lost_writes.acknowledge(out, handle))
+        admin.register(ForceVoterRequest, recovery.on_force_request)
+        admin.register_notice(LedgerPart, self.ledger_hand_over.on_request)
+        admin.register_notice(LedgerPartStored, self.ledger_hand_over.on_request)
+        admin.register_notice(QuotaReport, lambda out, report: self.quota_meter.on_report(out.now.monotonic, report))
+        admin.register_notice(FeedCopyRequest, self.feed_copies.on_request)
+        admin.register_notice(FeedCopyPage, self.feed_copies.on_page)
+        admin.register_query(SplitCheckRequest, lambda out, check: self.split_check.answer(out.now.monotonic, check))
+        admin.register_query(CountRowsRequest, lambda _, request: self.split_check.count_rows(request))
+        admin.register_query(ConflictsRequest, self.ledger.read_page, msgspec.msgpack.encode)
+        admin.register_query(StatusRequest, lambda out, _: self.status.report(out.now))
+        return admin
 
     def _build_routers(self) -> None:
         redirects = Redirects(self.me, self.config, self.liveness, self.replicas, self.forwards)
-        recovery = ReplicaRecovery(self.me, self.replicas, self.lifecycle, self.pending_writes)
         writes = WriteRouter(
             replicas=self.replicas,
             open_requests=self.open_requests,
@@ -513,28 +544,6 @@ class Node:
             usage=self.usage,
             operations=self.operations,
         )
-        admin = AdminRouter(
-            me=self.me,
-            identity=self.identity,
-            replicas=self.replicas,
-            open_requests=self.open_requests,
-            redirects=redirects,
-            metadata_leader=self.metadata_leader,
-            level_raise=self.level_raise,
-            split_check=self.split_check,
-            quota_meter=self.quota_meter,
-            recovery=recovery,
-            functions=self.functions,
-            scrubber=self.scrubber,
-            lost_writes=self.lost_writes,
-            ledger=self.ledger,
-            ledger_hand_over=self.ledger_hand_over,
-            feed_copies=self.feed_copies,
-            backups=self.backups,
-            epoch_waiters=self.epoch_waiters,
-            stored_epoch_waiters=self.stored_epoch_waiters,
-            status=self.status,
-        )
         self._answers = Answers(self.open_requests, self.forwards, self.transaction_coordinators)
         self._router = RequestRouter(
             me=self.me,
@@ -542,7 +551,7 @@ class Node:
             forwards=self.forwards,
             writes=writes,
             reads=self.reads,
-            admin=admin,
+            admin=self._build_admin_router(redirects),
             answers=self._answers,
         )
         self.peer_frames = PeerFrames(

@@ -34,7 +34,7 @@ async def test_failures_are_all_counted_and_logged_once(function, tmp_path, monk
 
 async def test_a_failed_admin_call_is_counted_and_logged(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(failed_requests, "_quiet_until", {})
-    monkeypatch.setattr("kvstore.node.requests.admin_router.read_key_copy", Mock(side_effect=KeyError(0)))
+    monkeypatch.setattr("kvstore.node.requests.replica_requests.read_key_copy", Mock(side_effect=KeyError(0)))
     async with running_cluster(tmp_path, 1) as cluster:
         with pytest.raises(RequestFailed):
             await AdminApi(cluster.one).call(admin_pb2.ReadReplicaRequest(keyspace="default", key=b"k"), 30_000)

@@ -7,7 +7,9 @@ request_router.py    the entrance, for clients, peers and the node itself
 open_requests.py     admission, limits and deadlines
 write_router.py      writes and commits; `default_ttl.py` adds the keyspace's expiry
 read_router.py       reads, pages and polls; `backlog.py` spreads them over steps
-admin_router.py      all others; `key_copies.py` and `epoch_waiters.py` answer two of them
+admin_router.py      all others, by a table of handlers
+leader_requests.py   admin requests that need the leader of a Raft group
+replica_requests.py  admin requests about replicas; `key_copies.py` and `epoch_waiters.py` answer two more
 validation.py        checks of reads and writes
 redirects.py         chooses another node for a request
 forwards.py          the requests that are on their way between nodes

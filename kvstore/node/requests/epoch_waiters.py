@@ -5,26 +5,39 @@ creation of a keyspace sends each node a `RingRequest`, so that it returns only 
 calls `answer_ready` at the end of a step.
 """
 
-from kvstore.node.requests.messages import AdminResult
+from kvstore.core.errors import NotReady
+from kvstore.core.ids import METADATA_GROUP
+from kvstore.node.members.identity import Identity
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.messages import LEADERS_EPOCH, AdminResult, RingRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
 
 
 class EpochWaiters:
-    """Open requests (`RingRequest`), each with the epoch that it waits for."""
+    """Open requests (`RingRequest`), by their handles."""
 
-    def __init__(self, open_requests: OpenRequests) -> None:
+    def __init__(self, identity: Identity, replicas: Replicas, open_requests: OpenRequests) -> None:
+        self._identity = identity
+        self._replicas = replicas
         self._open_requests = open_requests
-        self.waiting: dict[int, int] = {}
+        self.waiting: dict[int, RingRequest] = {}
 
-    def add(self, handle: int, epoch: int) -> None:
-        """Add a request. It is answered at the end of the step if the node has that epoch already."""
-        self.waiting[handle] = epoch
+    def on_request(self, out: StepOutput, handle: int, request: RingRequest) -> None:
+        """A request is answered at the end of the step if the node has its epoch already."""
+        if request.epoch != LEADERS_EPOCH:
+            self.waiting[handle] = request
+            return
+        if not self._identity.founded:
+            raise NotReady("the node has not been founded yet")
+        self._replicas.touch(METADATA_GROUP)
+        self._replicas.metadata_group.read_epoch(out, handle)
 
-    def answer_ready(self, out: StepOutput, known: int) -> None:
+    def answer_ready(self, out: StepOutput) -> None:
         """Answer the requests whose epoch has come, and drop those that were closed."""
-        for handle, epoch in list(self.waiting.items()):
-            if epoch <= known:
+        for handle, request in list(self.waiting.items()):
+            known = self._replicas.stored_epoch if request.is_stored else self._replicas.metadata.epoch
+            if request.epoch <= known:
                 out.reply(handle, AdminResult())
-            if epoch <= known or not self._open_requests.is_open(handle):
+            if request.epoch <= known or not self._open_requests.is_open(handle):
                 del self.waiting[handle]

@@ -1,6 +1,6 @@
 """Reads what one node has of a key, so that an operator can compare its replicas.
 
-`AdminRouter` calls it for a `KeyCopyRequest`. No peer is asked, and nothing is repaired. Besides its own copy, a node
+It answers a `KeyCopyRequest`. No peer is asked, and nothing is repaired. Besides its own copy, a node
 may have *hints*: leaderless writes that it keeps for replicas that were down, their *owners*.
 """
 

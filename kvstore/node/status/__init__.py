@@ -1,7 +1,8 @@
 """What a node tells operators and orchestrators about itself. These modules only read.
 
 document.py     the fields of the status report
-report.py       builds that report from the parts below
+report.py       builds that report from its sections
+sections.py     the sections, which use the parts below
 replicas.py     one entry for each replica
 totals.py       sums over all replicas: hints, conflicts, transactions
 future_stamps.py    keyspaces whose stamps a wrong clock has advanced

@@ -168,7 +168,7 @@ def test_an_exception_before_any_change_fails_only_its_admin_call(monkeypatch):
         info = db.info()
         group = db.where("k").group
         for function, request in {
-            "requests.admin_router.read_key_copy": pb.ReadReplicaRequest(keyspace=info.name, key=b"k"),
+            "requests.replica_requests.read_key_copy": pb.ReadReplicaRequest(keyspace=info.name, key=b"k"),
             "backup.causal_sources._records": pb.BackupPageRequest(group=group, level=CLIENT_LEVEL),
             "metadata.group.plan_request": pb.CreateKeyspaceRequest(name="planned", partitions=1),
             "metadata.commands.apply._after_change": pb.CreateKeyspaceRequest(name="applied", partitions=1),
