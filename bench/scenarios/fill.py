@@ -72,11 +72,14 @@ class LatencyRecorder(FailureCounter):
         self.latencies.add(latency_ns // 1_000)
 
 
-def batches(db: LoadTarget, numbers: range, plan: Fill) -> Iterator[Call]:
+def nth_key(number: int, in_order: bool) -> bytes:
+    return key_of(number if in_order else number * SCATTER % KEY_NUMBERS)
+
+
+def batches(db: LoadTarget, numbers: range, size: int, in_order: bool, batch_puts: int = BATCH_PUTS) -> Iterator[Call]:
     """Yield the calls that write the keys with these numbers. No value repeats, so none can be compressed."""
-    factor, size = 1 if plan.in_order else SCATTER, plan.value_bytes
-    for start in range(0, len(numbers), BATCH_PUTS):
-        keys = [key_of(number * factor % KEY_NUMBERS) for number in numbers[start : start + BATCH_PUTS]]
+    for start in range(0, len(numbers), batch_puts):
+        keys = [nth_key(number, in_order) for number in numbers[start : start + batch_puts]]
         values = os.urandom(size * len(keys))
         yield put_all(db, {key: values[place * size : (place + 1) * size] for place, key in enumerate(keys)})
 
@@ -98,7 +101,8 @@ async def fill(cluster: KvstoreCluster, plan: Fill) -> AsyncIterator[Step]:
         for start in range(0, plan.key_count, plan.step):
             numbers, calls = range(start, min(start + plan.step, plan.key_count)), LatencyRecorder()
             began, cpu_before = time.perf_counter(), cpu_seconds(pids)
-            await drive(batches(client.keyspace(KEYSPACE), numbers, plan), PRELOAD_OUTSTANDING, calls)
+            puts = batches(client.keyspace(KEYSPACE), numbers, plan.value_bytes, plan.in_order)
+            await drive(puts, PRELOAD_OUTSTANDING, calls)
             seconds, cpu_s = time.perf_counter() - began, cpu_seconds(pids) - cpu_before
             if calls.errors:
                 raise LoadFailed(f"{calls.errors} batches after key {start:,} failed, the first: {calls.first_error}")
@@ -132,11 +136,14 @@ def cells_of(step: Step) -> list[str]:
     return [*cells, f"{step.disk_per_user_byte:.2f}", f"{step.heap_mb:,.0f}", f"{step.files_mb:,.0f}"]
 
 
+in_order_option = click.option("--in-order", is_flag=True, help="Write the keys in ascending order, not scattered.")
+
+
 @click.command("fill")
 @click.option("--keys", "key_count", type=click.IntRange(1), default=1_000_000, show_default=True)
 @click.option("--step", type=click.IntRange(1), default=250_000, show_default=True, help="Keys for each line.")
 @click.option("--value-bytes", type=click.IntRange(0, 1 << 20), default=VALUE_BYTES, show_default=True)
-@click.option("--in-order", is_flag=True, help="Write the keys in ascending order, not scattered.")
+@in_order_option
 @click.option(
     "--quiet",
     "quiet_s",
