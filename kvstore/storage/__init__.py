@@ -6,6 +6,7 @@ to the engine.
     engine.py           Engine: the interface of an ordered map of bytes with atomic batches
     lmdb_engine/        the engine on disk
     memory_engine.py    the engine in memory, with simulated crashes
+    prefetch.py         brings rows into memory before a step reads them
     journal.py          the journal: its records, and which batches go there
     keys.py             tables, and the keys of their rows
     group_metadata.py   which state a group has, a snapshot being received, its partitions and their seals

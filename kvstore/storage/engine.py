@@ -13,6 +13,7 @@ from itertools import repeat
 from typing import Protocol
 
 from kvstore.core.errors import EmptyKey, KeyTooLarge
+from kvstore.storage.prefetch import Prefetcher
 
 Row = tuple[bytes, bytes]
 Operation = tuple[bytes, bytes | None, bytes | None]
@@ -117,6 +118,9 @@ class Snapshot(Reader, Protocol):
 
 class Engine(Reader, Protocol):
     """A durable ordered map. `get` and `scan` see every batch whose `commit` has returned."""
+
+    @property
+    def prefetcher(self) -> Prefetcher: ...
 
     def commit(self, batch: DiskBatch) -> None:
         """Apply one batch atomically and durably: on return it is on disk.

@@ -130,6 +130,12 @@ def value_prefix(data: int) -> bytes:
     return _U32.pack(VALUE, data)
 
 
+def value_range(data: int, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    """Return the row keys for the values from `start` to before `end` (empty: no end)."""
+    prefix = value_prefix(data)
+    return prefix + start, prefix + end if end else _successor(prefix)
+
+
 def history_keys(data: int, stamps: Iterable[int]) -> list[bytes]:
     return list(map(_U32_U64.pack, repeat(HISTORY), repeat(data), stamps))
 

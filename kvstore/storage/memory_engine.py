@@ -19,6 +19,7 @@ from random import Random
 
 from kvstore.core.errors import StorageFull, Unavailable
 from kvstore.storage.engine import DiskBatch, Row, check_row_key
+from kvstore.storage.prefetch import Prefetcher
 
 ROW_BYTES = 16
 """Overhead of a row beside its key and value, about as in a B-tree page."""
@@ -41,6 +42,7 @@ class MemoryEngine:
     def __init__(self, size_bytes_max: int | None = None, reserve_bytes: int = 1 << 20) -> None:
         self.size_bytes_max = size_bytes_max
         self.reserve_bytes = reserve_bytes
+        self.prefetcher = Prefetcher()
         self._rows = _Rows()
         self._size_bytes = 0  # of the synced rows
         self._unsynced: dict[int, list[tuple[Plan, int]]] = {}  # by lane: plans, and the growth of the data by each

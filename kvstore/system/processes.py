@@ -1,4 +1,4 @@
-"""Processes: their state and identity, forks, and the limit of open files."""
+"""Processes: their state and identity, forks, page faults, and the limit of open files."""
 
 import os
 import signal
@@ -10,6 +10,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvstore.system import IS_POSIX
+
+if IS_POSIX:
+    import resource
+
+    _FAULTS_OF: Final = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
 
 POLL_S: Final = 0.005
 _STATE, _THREADS, _START_TIME = 0, 17, 19  # fields of /proc/PID/stat after the name, which may contain anything
@@ -123,10 +128,14 @@ def call_in_forked_child(function: Callable[[], object]) -> None:
 
 def raise_file_limit() -> None:
     """Allow as many open files as the system does. With the usual 1,024, idle clients could take all of them."""
-    import resource
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for limit in (hard, max(soft, _OPEN_MAX)):
         with suppress(ValueError, OSError):  # the hard limit may exceed that of the kernel
             resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
             return
+
+
+def major_faults() -> int:
+    """Return how often this thread has waited for a page from the disk. macOS counts the whole process."""
+    return resource.getrusage(_FAULTS_OF).ru_majflt

@@ -35,7 +35,8 @@ from kvstore.node.storage.client_table import PARTS_PER_ROW, ClientTable
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Record
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.keys import VALUE, table_range, value_prefix
+from kvstore.storage.keys import value_prefix, value_range
+from kvstore.storage.prefetch import Keys, Span
 
 ROW_OVERHEAD_BYTES = 120
 """Memory that a record takes besides its key and content."""
@@ -225,14 +226,21 @@ class CausalState:
             size += row_size
         return records, b""
 
+    def is_page_loaded(self, reader: object, start: bytes, limit: int, bytes_max: int) -> bool:
+        """Return whether background work may read this page now, as `Prefetcher.is_loaded` does."""
+        span = Span(*value_range(self.data, start, b""), min(limit or PAGE_ROWS_MAX, PAGE_ROWS_MAX), bytes_max)
+        return self._engine.prefetcher.is_loaded(reader, [span])
+
+    def are_loaded(self, reader: object, keys: Sequence[bytes]) -> bool:
+        """Return the same for the records of some keys."""
+        return self._engine.prefetcher.is_loaded(reader, [Keys.under(self._prefix, keys)])
+
     def _scan_records(self, start: bytes, end: bytes, chunk_keys: int) -> Iterator[tuple[bytes, bytes, bool]]:
         """Yield (key, record, False) from memory, or (key, row, True) from the engine."""
         in_memory = self._keys_in_memory(start, end, chunk_keys)
         waiting = next(in_memory, None)
-        _, table_end = table_range(VALUE, self.data)
-        last = self._prefix + end if end else table_end
         skipped = len(self._prefix)
-        for row_key, row in self._engine.scan(self._prefix + start, last):
+        for row_key, row in self._engine.scan(*value_range(self.data, start, end)):
             key = row_key[skipped:]
             while waiting is not None and waiting < key:
                 yield waiting, self.record(waiting), False

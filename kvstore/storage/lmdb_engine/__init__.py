@@ -6,6 +6,7 @@
     file_space.py    the room left in the data file, and its reserve for a full disk
     compact_copy.py  replaces the data file by a copy without free pages
     split_rows.py    large rows in pieces, if the free pages of a file that cannot grow are scattered
+    page_loader.py   threads that take the page faults of reads in advance
     readahead.py     lets the kernel read ahead while the file fits into unused memory
 
 When is a batch on disk? `WriteTransaction.commit` returns after LMDB (1) wrote every changed page to a new place in the
@@ -16,7 +17,7 @@ environment is opened: its folder is fsynced.
 Threads. A write transaction belongs to the thread that began it until it is committed or aborted, because LMDB's writer
 lock belongs to a thread; an assertion checks this. Reads and snapshots belong to one other thread, that of the event
 loop. They share one read transaction, which is renewed after each commit; an open scan or snapshot keeps the old one
-alive.
+alive. The page loader's threads have short read transactions of their own, and pause while the map moves.
 
 The map grows by doubling. Growing moves it in memory, so snapshots and scans that are open at that moment end with
 Unavailable: take a new one. The same happens to those that `close_old_snapshots` finds too old.

@@ -24,6 +24,7 @@ from kvstore.storage.lmdb_engine.environment import (
     open_environment,
 )
 from kvstore.storage.lmdb_engine.file_space import FileSpace
+from kvstore.storage.lmdb_engine.page_loader import PageLoader
 from kvstore.storage.lmdb_engine.readahead import Readahead
 from kvstore.storage.lmdb_engine.split_rows import has_dead_pieces, has_split_rows, needs_consecutive_pages
 from kvstore.storage.lmdb_engine.transactions import LmdbSnapshot, View, WriteTransaction, translated, translating
@@ -86,6 +87,7 @@ class LmdbEngine:
         """If so, batches must be written with `commit`, which deletes them."""
         self._view = View(environment, self)
         self._get = self._view.get
+        self.prefetcher = PageLoader(lambda: self._environment.begin(buffers=True))
 
     @classmethod
     def open(
@@ -341,7 +343,8 @@ class LmdbEngine:
 
     def _is_usable(self) -> bool:
         try:
-            self._environment.begin(write=True).abort()
+            with self.prefetcher.paused():
+                self._environment.begin(write=True).abort()
         except lmdb.Error:
             return False
         return True
@@ -384,7 +387,12 @@ class LmdbEngine:
 
     def _grow(self) -> bool:
         """Double the map, up to limit and reserve. No write transaction may be open. Return False if it cannot grow."""
-        with self.reading_lock, self._map_lock, translating("growing the map, which needs address space (ulimit -v)"):
+        with (
+            self.prefetcher.paused(),
+            self.reading_lock,
+            self._map_lock,
+            translating("growing the map, which needs address space (ulimit -v)"),
+        ):
             size = self._environment.info()["map_size"]
             goal = min(2 * size, self.map_bytes_max + self.reserve_bytes)
             if goal <= size:
@@ -414,11 +422,15 @@ class LmdbEngine:
         If this raises KvError, the engine can only be closed.
         """
         assert self._disk is not None, "the environment is read-only"
-        with self.reading_lock, translating(f"switching to the compacted file in {self.path}"):
+        with (
+            self.prefetcher.paused(),
+            self.reading_lock,
+            translating(f"switching to the compacted file in {self.path}"),
+        ):
             map_bytes = self._environment.info()["map_size"]
             try:
                 install_copy(self.path)
-                self.close()
+                self._close_files()
                 self._environment = open_environment(self.path, map_bytes, readonly=False)
                 self._disk = FileSpace(self.path / DATA_FILE, self._disk.reserve_bytes_max)
             except BaseException as error:
@@ -508,6 +520,10 @@ class LmdbEngine:
 
     def close(self) -> None:
         """Close the environment. The writer must have stopped: LMDB would wait forever for its open transaction."""
+        self.prefetcher.close()
+        self._close_files()
+
+    def _close_files(self) -> None:
         self._view.close("the engine was closed")
         self._environment.close()
         if self._disk is not None:

@@ -1,8 +1,7 @@
 """Lets the kernel read ahead in the data file while unused memory could hold all of it.
 
-A read of a page that is not cached blocks the event loop. Without readahead, a scan or a flush after a reboot waits for
-the disk once for each 4 KiB. But copy-on-write scatters the pages. So if memory is short, the kernel would read many
-pages to use one, and evict others for them.
+Without readahead, a scan or a flush after a reboot waits for the disk once for each 4 KiB. But copy-on-write scatters
+the pages. So if memory is short, the kernel would read many pages to use one, and evict others for them.
 
 LMDB advises MADV_RANDOM whenever it maps the file, and has no call that changes this. So this module looks the address
 of the map up in /proc. Without /proc, readahead stays off.

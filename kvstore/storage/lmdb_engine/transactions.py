@@ -153,7 +153,8 @@ class WriteTransaction:
         if not self._is_finished:
             self._check_thread()
             self._is_finished = True
-            self._transaction.abort()
+            with self._engine.prefetcher.paused():  # py-lmdb waits for a moment in which no thread reads
+                self._transaction.abort()
             self._engine.on_transaction_end(None)
 
     def _check_thread(self) -> None:

@@ -1,0 +1,280 @@
+"""The prefetcher of LMDB (`storage/prefetch.py`): threads read the rows of loads, only to take their page faults.
+
+py-lmdb releases the interpreter lock while it searches the tree and touches the pages of a value, so the event loop
+runs meanwhile. The kernel's count of major faults shows whether a read has waited for the disk.
+
+A thread works on a load for one *turn*, in a read transaction of its own. There are three queues:
+
+    new         a turn ends at its first fault, so rows that are in memory never queue behind those that are not
+    slow        loads that have faulted share `SLOW_THREADS`; small ones pass large ones that came shortly before
+    background  one thread while other loads run, otherwise `BACKGROUND_THREADS`
+
+The threads start when the engine first turns cold.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from heapq import heappop, heappush
+from threading import Condition, Thread
+from time import monotonic
+from typing import Final
+
+import lmdb
+
+from kvstore.core.errors import Corruption
+from kvstore.storage.prefetch import Keys, Load, Prefetcher, Rows, Span
+from kvstore.system.processes import major_faults
+
+THREADS: Final = 16
+SLOW_THREADS: Final = 8
+BACKGROUND_THREADS: Final = 4
+TURN_FAULTS: Final = 16
+COLD_S: Final = 3.0
+"""The engine stays cold for this long after a fault."""
+SAMPLE_STRIDE: Final = 32
+"""A sample has one row in this many."""
+SPAN_ROWS: Final = 256
+"""What a span counts at most in the size of a load."""
+_OVERFLOW_BYTES: Final = 4_080
+"""A larger value takes several pages."""
+
+
+class _QueuedLoad(Load):
+    def __init__(self, items: deque[bytes | Span]) -> None:
+        super().__init__()
+        self.items = items
+        """The row keys and spans that no thread has taken."""
+        self.size = sum(min(item.rows_max, SPAN_ROWS) if isinstance(item, Span) else 1 for item in items)
+        self.rank = 0
+        """The faults of all loads before its arrival, plus its size."""
+        self.turns = 0
+        """The threads that work on it."""
+        self.is_in_heap = False
+
+    def __lt__(self, other: "_QueuedLoad") -> bool:
+        return self.rank < other.rank
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self.items) and not self.is_cancelled
+
+
+class _SharedQueue:
+    """Loads by their rank. Several threads may work on the first one."""
+
+    def __init__(self) -> None:
+        self._heap: list[_QueuedLoad] = []
+        self.turns = 0
+
+    def add(self, load: _QueuedLoad) -> None:
+        if not load.is_in_heap:
+            load.is_in_heap = True
+            heappush(self._heap, load)
+
+    def first(self) -> _QueuedLoad | None:
+        while self._heap and not self._heap[0].has_work:
+            heappop(self._heap).is_in_heap = False
+        return self._heap[0] if self._heap else None
+
+
+class PageLoader(Prefetcher):
+    """`load` and `update` belong to the thread of the event loop. It stays warm until `on_done` is set."""
+
+    def __init__(self, begin: Callable[[], "lmdb.Transaction[memoryview]"]) -> None:
+        """`begin` returns a new read transaction that does not copy values."""
+        super().__init__()
+        self._begin = begin
+        self.on_done: Callable[[], None] | None = None
+        """Called on a loading thread when a load is done."""
+        self.faults = 0
+        """The major faults of the loading threads."""
+        self.loop_faults = major_faults()
+        """Those of the event loop's thread."""
+        self._cold_until = 0.0
+        self._changed = Condition()
+        self._new: deque[_QueuedLoad] = deque()
+        self._slow = _SharedQueue()
+        self._background = _SharedQueue()
+        self._threads: list[Thread] = []
+        self._turns = 0
+        self._pauses = 0
+        self._is_closed = False
+
+    def load(self, rows: Rows, *, is_background: bool = False) -> Load | None:
+        rows = list(rows)
+        if rows and not self.is_cold:
+            self._read_sample(rows)
+        self.update()
+        if not self.is_cold:
+            return None
+        items: deque[bytes | Span] = deque()
+        for each in rows:
+            items.extend(each.to_row_keys(each.keys) if isinstance(each, Keys) else [each])
+        if not items:
+            return None
+        load = _QueuedLoad(items)
+        load.rank = self.faults + load.size
+        with self._changed:
+            if is_background:
+                self._background.add(load)
+            else:
+                self._new.append(load)
+            self._changed.notify()
+        return load
+
+    def update(self) -> None:
+        """Turn cold if this thread has waited for the disk since the last call, and warm if none has for a while."""
+        faults = major_faults()
+        if faults != self.loop_faults and self.on_done is not None:
+            self._cold_until = monotonic() + COLD_S
+            self._start_threads()
+        self.loop_faults = faults
+        self.is_cold = bool(self._threads) and (self._slow.turns > 0 or monotonic() < self._cold_until)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Keep the threads out of LMDB. It waits until each has read its present row."""
+        with self._changed:
+            self._pauses += 1
+            self._changed.wait_for(lambda: not self._turns)
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._pauses -= 1
+                self._changed.notify_all()
+
+    def close(self) -> None:
+        """End the threads. Unfinished loads are never done."""
+        with self.paused():
+            self._is_closed = True
+        for thread in self._threads:
+            thread.join()
+
+    def _read_sample(self, rows: list[Keys | Span]) -> None:
+        """Read a few of the rows, until the first fault."""
+        sample: deque[bytes | Span] = deque()
+        skipped = 0
+        for each in rows:
+            if isinstance(each, Span):
+                sample.append(
+                    Span(each.start, each.end, each.rows_max // SAMPLE_STRIDE, each.bytes_max // SAMPLE_STRIDE)
+                )
+                continue
+            if skipped < len(each.keys):
+                sample.extend(each.to_row_keys(each.keys[skipped::SAMPLE_STRIDE]))
+            skipped = (skipped - len(each.keys)) % SAMPLE_STRIDE
+        self._read(sample, lambda: major_faults() != self.loop_faults)
+
+    def _start_threads(self) -> None:
+        with suppress(RuntimeError):  # the process may start no more threads
+            while len(self._threads) < THREADS:
+                thread = Thread(target=self._run, name="kvstore-page-loader", daemon=True)
+                thread.start()
+                self._threads.append(thread)
+
+    # ── on the loading threads ──
+
+    def _run(self) -> None:
+        while turn := self._begin_turn():
+            load, queue = turn
+            faults = self._take_turn(load, 1 if queue is None else TURN_FAULTS)
+            if self._end_turn(load, queue, faults) and self.on_done is not None:
+                self.on_done()
+
+    def _begin_turn(self) -> tuple[_QueuedLoad, _SharedQueue | None] | None:
+        """Wait for work. Return a load and its queue (None: it is new), or None when the engine is closed."""
+        with self._changed:
+            while not self._is_closed:
+                if self._pauses or (turn := self._next_turn()) is None:
+                    self._changed.wait()
+                    continue
+                load, queue = turn
+                self._turns += 1
+                load.turns += 1
+                if queue is None:
+                    self._new.popleft()
+                else:
+                    queue.turns += 1
+                if self._next_turn() is not None:
+                    self._changed.notify()
+                return turn
+        return None
+
+    def _next_turn(self) -> tuple[_QueuedLoad, _SharedQueue | None] | None:
+        """Each shared queue gets one thread before new loads get any, so that a stream of these starves neither."""
+        slow_max = 1 if self._new else SLOW_THREADS
+        background_max = 1 if self._new or self._turns > self._background.turns else BACKGROUND_THREADS
+        for queue, turns_max in (self._slow, slow_max), (self._background, background_max):
+            if queue.turns < turns_max and (load := queue.first()) is not None:
+                return load, queue
+        return (self._new[0], None) if self._new else None
+
+    def _take_turn(self, load: _QueuedLoad, faults_max: int) -> int:
+        """Read rows of a load. Return the number of faults."""
+        before = major_faults()
+        self._read(load.items, lambda: self._pauses > 0 or load.is_cancelled or major_faults() - before >= faults_max)
+        return major_faults() - before
+
+    def _end_turn(self, load: _QueuedLoad, queue: _SharedQueue | None, faults: int) -> bool:
+        """Return whether the load is done."""
+        with self._changed:
+            self._turns -= 1
+            load.turns -= 1
+            if queue is not None:
+                queue.turns -= 1
+            if faults:
+                self.faults += faults
+                self._cold_until = monotonic() + COLD_S
+            if load.has_work:
+                (queue or self._slow).add(load)
+            if self._pauses:
+                self._changed.notify_all()
+            load.is_done = not (load.turns or load.has_work)
+            return load.is_done
+
+    def _read(self, items: deque[bytes | Span], must_stop: Callable[[], bool]) -> None:
+        """Take items and read their rows. After an error the rest is left to the step, which reports it."""
+        try:
+            with self._begin() as transaction, suppress(IndexError):  # other threads take items, too
+                while not must_stop():
+                    item = items.popleft()
+                    if isinstance(item, Span):
+                        _read_span(transaction, item, items, must_stop)
+                    elif (value := transaction.get(item)) is not None:
+                        _touch_last_page(transaction, value)
+        except (lmdb.Error, Corruption):
+            items.clear()
+
+
+def _read_span(
+    transaction: "lmdb.Transaction[memoryview]", span: Span, items: deque[bytes | Span], must_stop: Callable[[], bool]
+) -> None:
+    """Read rows of a span. Add its rest to `items`, and the keys that its rows refer to."""
+    rows_left = span.rows_max
+    bytes_left = span.bytes_max
+    check_at = bytes_left
+    cursor = transaction.cursor()
+    for found, value in cursor.iternext() if cursor.set_range(span.start) else ():
+        key = bytes(found)
+        _touch_last_page(transaction, value)
+        if key >= span.end or rows_left <= 0 or bytes_left <= 0:
+            return
+        if span.refers_to is not None and (other := span.refers_to(key, bytes(value))) is not None:
+            items.append(other)
+        rows_left -= 1
+        bytes_left -= len(key) + len(value)
+        if bytes_left <= check_at:  # about once for each page
+            check_at = bytes_left - _OVERFLOW_BYTES
+            if must_stop():
+                items.appendleft(span._replace(start=key + b"\0", rows_max=rows_left, bytes_max=bytes_left))
+                return
+
+
+def _touch_last_page(transaction: "lmdb.Transaction[memoryview]", value: memoryview) -> None:
+    """py-lmdb touches every 4,096th byte of a value, which may miss its last page. A search for the last byte reads
+    that page without the interpreter lock.
+    """
+    if len(value) > _OVERFLOW_BYTES:
+        transaction.get(value[-1:])
