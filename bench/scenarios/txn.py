@@ -37,7 +37,7 @@ class LoadKind:
     hot_keys: int = 0
     """Number of keys drawn by a zipfian distribution; 0: all keys, uniformly."""
     settings: tuple[tuple[str, str], ...] = ()
-    """Settings of a keyspace of its own; empty: it uses the common one."""
+    """Settings of a keyspace of its own, which has the default partitions of its mode; empty: the common one."""
     wanted: float | None = None
     """Target throughput, relative to puts, with 64 outstanding calls."""
 
@@ -105,7 +105,7 @@ def measure_scenarios(
 def plan_of(scenario: LoadKind, plan: LoadPlan) -> LoadPlan:
     """Return the plan of a scenario; the keys are loaded already."""
     if scenario.settings:
-        plan = replace(plan, keyspace=dict(scenario.settings)["mode"], settings=dict(scenario.settings))
+        plan = replace(plan, keyspace=dict(scenario.settings)["mode"], settings=dict(scenario.settings), partitions=0)
     return replace(
         plan,
         op=scenario.op,
