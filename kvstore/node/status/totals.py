@@ -21,9 +21,10 @@ def transactions_status(replicas: Replicas, transaction_coordinators: Transactio
     ]
     leading = [group for group in replicas.raft_groups() if isinstance(group, PartitionGroup) and group.raft.is_leader]
     states = [group.state_of(number) for group in leading for number in group.with_open_transactions()]
+    causal = [partition.replica.writes.transactions for partition in replicas.multileader_partitions()]
     return TransactionsStatus(
-        committed=sum(partition.admission.committed for partition in partitions),
-        refused=sum(partition.admission.refused for partition in partitions),
+        committed=sum(each.admission.committed for each in partitions) + sum(each.committed for each in causal),
+        refused=sum(each.admission.refused for each in partitions) + sum(each.refused for each in causal),
         recovered=transaction_coordinators.recovered,
         prepared=sum(len(state.open.locks.prepared) for state in states if state is not None),
         locked_keys=sum(

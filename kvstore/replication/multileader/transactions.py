@@ -4,7 +4,8 @@ A transaction is an atomic batch with checks. Its checks and writes happen in on
 leader are serializable. The writes of a step are replicated as one commit, so all leaders show them together.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from kvstore.core.causal_commits import CausalCommit, record_digest
@@ -18,6 +19,21 @@ from kvstore.replication.write_rules import Decision, Proposal
 
 if TYPE_CHECKING:
     from kvstore.replication.multileader.replica import MultileaderReplica
+
+
+@dataclass(slots=True)
+class TransactionCounts:
+    """The transactions that a leader has committed, and those that it has refused because of a conflict."""
+
+    committed: int = 0
+    refused: int = 0
+
+    def add(self, transactions: Sequence[CausalCommit], decisions: list[Decision]) -> None:
+        first = 0
+        for transaction in transactions:
+            self.committed += decisions[first].is_accepted
+            self.refused += decisions[first].result[0] == Status.CONFLICT
+            first += transaction.writes
 
 
 def commit_each(

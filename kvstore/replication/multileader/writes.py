@@ -38,7 +38,7 @@ from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, SIBLINGS, ProposedWrite, encode_record
 from kvstore.replication.multileader.effects import Effects, Refused, WriteDone, WriteRequested
 from kvstore.replication.multileader.settings import MultileaderSettings
-from kvstore.replication.multileader.transactions import commit_each
+from kvstore.replication.multileader.transactions import TransactionCounts, commit_each
 from kvstore.replication.write_rules import (
     Decision,
     Proposal,
@@ -145,6 +145,7 @@ class OpenWrites:
         self._unpersisted: deque[Write] = deque()
         self._unreplicated: list[Write] = []
         """Writes that are on this leader's disk, but not on as many others as the client requested."""
+        self.transactions = TransactionCounts()
 
     def __len__(self) -> int:
         return len(self._early) + len(self._unpersisted) + len(self._unreplicated)
@@ -212,6 +213,7 @@ class OpenWrites:
         counter = replica.counter
         if request.transactions:
             decisions = commit_each(replica, now, request, contexts, partial(_write, replica, now, request))
+            self.transactions.add(request.transactions, decisions)
         else:
             known = [replica.table.known(command.key) for command in request.rows]
             decisions = _write(replica, now, request, list(map(Proposal, request.rows, contexts, known)))

@@ -53,6 +53,15 @@ def count_calls(monkeypatch, kind):
     return calls
 
 
+def test_the_status_counts_commits_and_conflicts(db):
+    commit(db, a=b"1", b=b"1")
+    with pytest.raises(errors.TransactionConflict), db.transaction(level="causal") as tx:
+        tx.put("b", tx.get("a"))
+        commit(db, a=b"2")
+    (counts,) = [node["transactions"] for node in db.status().nodes if node["node"] == leaders_of(db)[0]]
+    assert (counts["committed"], counts["refused"]) == (2, 1)
+
+
 def test_a_transaction_reads_its_own_writes_and_survives_a_restart(cluster, db):
     db.put("a", b"old")
     db.put("b", b"old")

@@ -31,6 +31,7 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.ranges import KeySet
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
+from kvstore.core.staged_names import owner_name
 from kvstore.core.transaction_messages import LockRequest, decode_lock_request
 from kvstore.node.leader.serving.admission import Admission
 from kvstore.node.leader.serving.read_results import (
@@ -151,10 +152,8 @@ class LeaderPartitionReads:
         """Return the error for requests that need the leader."""
         leader = self.raft.leader
         if leader is None or leader == self._me:
-            return NoLeader(
-                f"partition {self._partition_place.number} of {self._partition_place.keyspace.name} has no leader "
-                f"right now"
-            )
+            place = self._partition_place
+            return NoLeader(f"partition {place.number} of {owner_name(place.keyspace.name)} has no leader right now")
         return NotLeader(f"{leader} is the leader", leader=leader)
 
     def fail(self, out: StepOutput, handles: list[int], error: KvError) -> None:
