@@ -51,6 +51,8 @@ RECORD_COST_BYTES: Final = 512
 """A smaller record counts with this size for the throttle: it costs the clients CPU time rather than bandwidth."""
 MERGED_PAGES_MAX: Final = 2
 """One step merges as many records as these pages may have, which takes some 25 ms."""
+COMPARED_PAGES_MAX: Final = 8
+"""One fetched page is compared with this many of the leader's own. After many deletes it may span all of them."""
 PATIENCE_MS_MAX: Final = 30_000
 _OFFLINE_PATIENCE: Final = 30
 """If no node serves, an offline leader has this many times `stuck_ms` to send lost writes."""
@@ -253,12 +255,12 @@ class StateTransfer:
             self._base = vector
         size = sum(len(key) + len(record) for key, record in page.records)
         replica.fetched_bytes += size
+        self._start = self._compare(replica, page, vector)
         if replica.is_arriving:
             free_at = replica.settings.throttle(now.monotonic, max(size, len(page.records) * RECORD_COST_BYTES))
-            self.throttled_until = Millis(int(free_at)) if page.upto else None
-        self._compare(replica, page, vector)
-        self._start, settings = page.upto, replica.settings
-        if not page.upto:
+            self.throttled_until = Millis(int(free_at)) if self._start else None
+        settings = replica.settings
+        if not self._start:
             self._on_last_page(replica, sender)
         if not (self._has_all_pages or replica.is_recovering or self._differing_bytes > settings.kept_bytes_max):
             self._send_request(replica, now, out)
@@ -308,13 +310,16 @@ class StateTransfer:
         for link in replica.links.values():
             link.request_vector(replica, out)
 
-    def _compare(self, replica: "MultileaderReplica", page: StateFetched, vector: Context) -> None:
-        """Collect the records that differ from this leader's, including keys that only this leader has."""
+    def _compare(self, replica: "MultileaderReplica", page: StateFetched, vector: Context) -> bytes:
+        """Collect the records that differ from this leader's, including keys that only this leader has.
+
+        Return the key at which the next page begins; b"" after the last one.
+        """
         theirs, start = dict(page.records), self._start
         for key in page.damaged:  # unknown here as well, unless another leader has the record
             replica.on_missing(key)
         ours: dict[bytes, bytes] = {}
-        while True:
+        for _ in range(COMPARED_PAGES_MAX):
             records, start, damaged = readable_page(
                 replica.table, start, page.upto, replica.settings.page_records, replica.settings.page_bytes
             )
@@ -325,10 +330,13 @@ class StateTransfer:
             if not start:
                 break
         for key in sorted((theirs.keys() | ours.keys()) - {*page.damaged}):
+            if start and key >= start:
+                break
             record = theirs.get(key, b"")
             if record != ours.get(key, b""):
                 self._differing.append((key, record, vector))
                 self._differing_bytes += len(key) + len(record)
+        return start or page.upto
 
     def _merge(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         """Merge the next collected records, and go on with the transfer after the last one. No client is served from

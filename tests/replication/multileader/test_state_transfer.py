@@ -315,3 +315,24 @@ def test_a_commit_that_arrives_twice_does_not_restore_a_replaced_value() -> None
     cluster.in_flight += repeated
     cluster.settle()
     assert cluster.tables[N2].known(b"k").values == [b"new"]
+
+
+def test_a_page_that_spans_many_deleted_keys_is_compared_in_several_steps() -> None:
+    cluster = MultileaderCluster(log_bytes_max=100, page_records=2)
+    keys = [b"%02d" % number for number in range(60)]
+    for key in keys:
+        cluster.write(N1, key, b"old")
+    cluster.run(500)
+    cluster.cut_off(N3)
+    for key in keys:
+        cluster.write(N1, key, None, cluster.tables[N1].known(key).context)
+    cluster.write(N1, b"z", b"new")
+    cluster.run(3_000)
+    cluster.flush(N1)
+    cluster.flush(N2)
+    cluster.heal()
+    replica = cluster.replicas[N3]
+    run_until(cluster, lambda: replica.state_transfer and replica.state_transfer._differing)
+    assert len(replica.state_transfer._differing) < len(keys)
+    cluster.run(3_000)
+    assert list(cluster.tables[N3].rows) == [b"z"] and same_rows(cluster)

@@ -286,6 +286,8 @@ class Comparison:
                 if len(found) >= self._settings.pull_keys or not end:
                     yield from self._repair(found)
                     found = []
+                if not listed_all:  # one page of a peer with few keys may span all of this replica's
+                    yield ExchangePause(Millis(1))
             if not start:
                 return
 

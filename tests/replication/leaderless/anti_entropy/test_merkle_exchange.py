@@ -280,3 +280,14 @@ def test_a_recovering_replica_does_not_wait() -> None:
 
 def test_the_examples() -> None:
     assert doctest.testmod(merkle_exchange).failed == 0
+
+
+def test_the_comparison_with_an_empty_peer_reads_one_page_in_each_step(monkeypatch) -> None:
+    cluster = ExchangeCluster(page_keys=10)
+    cluster.fill([N1], {key(i): versions_of(1, i + 1) for i in range(200)})
+    read_at = []
+    page = cluster.maps[N1].page
+    monkeypatch.setattr(cluster.maps[N1], "page", lambda *args: read_at.append(cluster.now) or page(*args))
+    (outcome,) = cluster.request_exchanges(check=True)
+    assert outcome.differing == 200
+    assert len(set(read_at)) == 20
