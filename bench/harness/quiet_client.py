@@ -6,7 +6,7 @@ import time
 from multiprocessing.connection import Connection
 from typing import NamedTuple, Self
 
-import kvstore
+from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError
 
 PAUSE_S = 0.05
@@ -47,7 +47,7 @@ class QuietClient:
 
 
 def _run(url: str, pipe: Connection) -> None:
-    with kvstore.connect(url) as db:
+    with Client(url) as db:
         while True:
             durations_ms: list[float] = []
             failed = 0

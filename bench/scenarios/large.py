@@ -23,7 +23,6 @@ from typing import Any
 import click
 import uvloop
 
-import kvstore
 from bench.harness.node_usage import NodeUsage
 from bench.harness.quiet_client import QuietClient
 from bench.harness.report import print_progress_line
@@ -187,7 +186,7 @@ def _open_cluster(folder: Path, *, keep: bool) -> ProcessCluster:
 
 
 def _measure_on(cluster: ProcessCluster, plan: Plan, phases: Sequence[str], backups: Path) -> Iterator[Figure]:
-    with cluster, kvstore.connect(cluster.url, timeout=CALL_S_MAX) as db, QuietClient(cluster.url) as quiet:
+    with cluster, Client(cluster.url, timeout=CALL_S_MAX) as db, QuietClient(cluster.url) as quiet:
         work = Phases(cluster, db, plan, backups)
         for name, part in (each for phase in phases for each in work.parts_of(phase).items()):
             began = time.perf_counter()
