@@ -22,9 +22,10 @@ Replicas of one cluster trust each other, and a client that did this would only 
 *What the tree cannot detect.* It is updated by writes and does not read rows. A row that was damaged on disk after it
 was counted is not detected here, but when it is read, by its checksum. A change that was applied twice, or with a wrong
 old digest, leaves its nodes wrong permanently: exchanges then find leaves that differ although every key is equal. They
-count these (`ExchangeResult.phantom`), and the tree is rebuilt.
+count these (`ExchangeResult.phantom`). A start after a crash builds the tree anew.
 """
 
+import sys
 from array import array
 from collections import defaultdict
 from collections.abc import Iterable
@@ -89,6 +90,20 @@ class Tree:
         self._inner: dict[int, _Level] = {}
         """The levels between root and leaves, by depth; computed on demand and dropped by the next change."""
 
+    @classmethod
+    def from_leaves(cls, bits: int, leaves: dict[int, int] | bytes) -> "Tree":
+        """Return the tree whose `export_leaves` returned these."""
+        tree = cls(bits)
+        tree._leaves = defaultdict(int, leaves) if isinstance(leaves, dict) else _little_endian(array("Q", leaves))
+        tree.root = reduce(xor, tree.hashes(FIRST_BITS, range(1 << FIRST_BITS)))
+        return tree
+
+    def export_leaves(self) -> dict[int, int] | bytes:
+        """Return a copy of the leaves in a form that can be stored."""
+        if isinstance(self._leaves, dict):
+            return dict(self._leaves)
+        return _little_endian(self._leaves[:]).tobytes()
+
     def change(self, hashed: int, old: int, new: int) -> None:
         """Replace the digest of the key with this hash; 0 stands for no record."""
         delta = old ^ new
@@ -147,6 +162,13 @@ class Tree:
             return self.depths[self.depths.index(depth) + 1]
         except (ValueError, IndexError) as error:
             raise InvalidRequest(f"a tree of {self.bits} bits has nothing below depth {depth}") from error
+
+
+def _little_endian(hashes: "array[int]") -> "array[int]":
+    """Convert in place between the byte order of this machine and the stored one."""
+    if sys.byteorder == "big":
+        hashes.byteswap()
+    return hashes
 
 
 def _fold_level(level: _Level, depth: int) -> _Level:

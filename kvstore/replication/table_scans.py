@@ -1,7 +1,7 @@
 """Scans of a replica's table of records: pages that skip damaged rows, and the search for tombstones.
 
 Tombstones that may be collected are the records of keys that are deleted, or were set to expire. `Tombstones`
-adds a key when it is deleted or gets a value with a time to live. After a start, and when there were too many to keep
+adds a key when it is deleted or gets a value with a time to live. After a crash, and when there were too many to keep
 in memory, a scan over all records finds them, a few at a time.
 """
 
@@ -112,6 +112,18 @@ class Tombstones:
         """Wall-clock time at which the next tombstone may be collected."""
         first = min(self._due[0][0], self._all_before) if self._due else self._all_before
         return None if first == NEVER else first
+
+    @property
+    def none_before(self) -> Millis | None:
+        """A time before which no record is due, apart from those that were popped; None during a scan."""
+        if self.is_scanning:
+            return None
+        return NEVER if self.next_at is None else self.next_at
+
+    def postpone_scan(self, none_before: Millis) -> None:
+        """At a start: leave out the scan until the time from which records may be due."""
+        self._cursor = None
+        self._all_before = none_before
 
     def record(self, key: bytes, versions: Versions) -> None:
         """Record the present versions of a key."""

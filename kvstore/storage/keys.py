@@ -30,6 +30,7 @@ are adjacent.
     pp                           the last known disk states of the peers (see `node/storage/peer_disks.py`)
     pc                           commit positions of Raft groups (see `node/storage/commit_record.py`)
     pl                           lost writes that no operator has acknowledged (see `node/storage/lost_writes.py`)
+    pt group                     what a replica knew of its rows at an orderly stop (see `node/causal/stop_summary.py`)
 
 No table begins with byte 0: the engine keeps the pieces of large rows there (see `lmdb_engine/split_rows.py`).
 
@@ -57,6 +58,7 @@ FLOOR, JOURNAL_POSITION, EXPIRY, TRANSACTION = b"f", b"j", b"e", b"x"
 POSITION, STARTS, PEER_DISKS = b"p", b"ps", b"pp"
 COMMITS = b"pc"
 LOSSES = b"pl"
+STOP_SUMMARY = b"pt"
 LEVEL_HOLD = b"u"
 SPLIT = b"y"
 PARTITION, ARCHIVE, OUTCOME_RUNS, EDIT_REPLY = b"s", b"w", b"q", b"r"
@@ -78,6 +80,10 @@ def hard_state_key(group: GroupId) -> bytes:
 
 def group_metadata_key(group: GroupId) -> bytes:
     return _U32.pack(GROUP_METADATA, group)
+
+
+def stop_summary_key(group: GroupId) -> bytes:
+    return STOP_SUMMARY + group.to_bytes(4, "big")
 
 
 def partition_key(group: GroupId, partition: GroupId) -> bytes:

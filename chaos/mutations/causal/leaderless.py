@@ -12,6 +12,7 @@ from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.causal import merkle_tree, reader_view
 from kvstore.node.causal.state import CausalState
+from kvstore.node.causal.stop_summary import StopSummary
 from kvstore.node.leaderless import quorums
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.leaderless.state import LeaderlessState
@@ -219,5 +220,10 @@ RULES = (
         "trees-differ",
         "Replicas with different data have different Merkle trees.",
         replace_with(merkle_tree, "record_digest", _constant_hash),
+    ),
+    Leaderless(
+        "summary-not-behind-rows",
+        "A saved Merkle tree is not used with rows that are newer.",
+        replace_with(StopSummary, "describes", return_true),
     ),
 )

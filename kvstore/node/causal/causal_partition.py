@@ -23,9 +23,11 @@ from kvstore.core.merge_functions.merger import MergeFunctionRegistry, Merger
 from kvstore.core.text_format import quoted
 from kvstore.node.causal.collected_writes import CollectedWrites
 from kvstore.node.causal.event_driven import EventDrivenReplica
+from kvstore.node.causal.merkle_tree import SavedTree
 from kvstore.node.causal.previous_actor import PreviousActor
 from kvstore.node.causal.reader_view import ReaderView
 from kvstore.node.causal.state import CausalState
+from kvstore.node.causal.stop_summary import StopSummary, load_summary, put_summary
 from kvstore.node.feeds.feed_history import FeedHistory
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.requests.messages import Answer, Failure
@@ -90,6 +92,7 @@ class CausalPartition(EventDrivenReplica):
         """Whether a split has copied all records, so that they must not change."""
         self._is_starting = True
         """Whether peers may still prove that the disk was restored from an older copy."""
+        self._is_stopping = False
         self._previous_actor = PreviousActor(self._me, self._stops)
         self._collected_writes = CollectedWrites[Any]()
 
@@ -102,7 +105,25 @@ class CausalPartition(EventDrivenReplica):
         self.replica_set: ReplicaSet = replica_set
         self.voters: tuple[NodeId, ...] = replica_set.nodes
 
-    def _on_opened(self, now: Millis) -> None:
+    def _load_summary(self) -> StopSummary | None:
+        """Return the summary that the previous process has left of `state`, if it is still valid."""
+        summary = load_summary(self._engine, self.group)
+        if summary is not None and self._stops.follows(self.group, summary.boot) and summary.describes(self.state):
+            return summary
+        return None
+
+    def _postpone_tombstone_scan(self, summary: StopSummary) -> None:
+        tombstones = self.replica.tombstone_collector.tombstones
+        if tombstones is None or summary.tombstones_from is None or self.state.applied.index < summary.log_end:
+            return
+        tombstones.postpone_scan(summary.tombstones_from)
+        if self.state.applied.index > summary.log_end:
+            for key, versions in self.state.dirty_versions():
+                tombstones.record(key, versions)
+
+    def _on_opened(self, now: Millis, summary: StopSummary | None) -> None:
+        if summary is not None:
+            self._postpone_tombstone_scan(summary)
         if self.state.applied != self.state.flushed:
             self.dirty_since = Millis(0)
         self._previous_actor.load(self.group, self.group_metadata.stop_mark, self.state.applied.index, now)
@@ -206,7 +227,22 @@ class CausalPartition(EventDrivenReplica):
 
     def on_stopping(self, out: StepOutput) -> None:
         """Handle that the node stops in an orderly way, and admits no more requests."""
-        raise NotImplementedError
+        self._is_stopping = True
+        self._store_summary(out)
+
+    def _store_summary(self, out: StepOutput) -> None:
+        """Spare the next start from reading all rows, unless some were damaged."""
+        log_end = self.state.applied.index
+        if log_end and len(self.voters) > 1 and not self.replica.row_repair.found:
+            none_before = self.replica.tombstone_collector.none_before
+            summary = StopSummary(
+                self._liveness.identity.boot, self.state.data, log_end, none_before, self._save_tree()
+            )
+            put_summary(out.batch, self._engine, self.group, summary)
+
+    def _save_tree(self) -> SavedTree | None:
+        """Return the Merkle tree, in a mode that always has one."""
+        return None
 
     def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
         """Handle that the metadata has other replicas for the group, or another step of their change."""
@@ -293,6 +329,8 @@ class CausalPartition(EventDrivenReplica):
         if not self.state.is_flushing:
             self.state.begin_flush()
             self.dirty_since = None
+            if self._is_stopping:
+                self._store_summary(out)
         if self.replica.persisted < self.state.flush_end.index:
             return 0
         return self.state.flush_slice(rows, rows_max)

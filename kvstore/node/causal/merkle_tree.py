@@ -3,16 +3,17 @@
 The hash of a key selects a leaf, and a leaf is the XOR of the digests of its records. A record is *counted* when its
 digest is in the tree. Leaderless anti-entropy and multileader state transfers compare such trees.
 
-The tree is in memory only. Its user calls `count` repeatedly, which reads the records page by page in key order while
+The tree is kept in memory. Its user calls `count` repeatedly, which reads the records page by page in key order while
 the replica works, until the tree `is_complete`. The state reports every change before it happens: one before the cursor
-is counted at once, the others when the cursor gets there. Storing the tree would not pay: its leaves would be written
-about as often as the rows, and each flush would have to read every row that it replaces.
+is counted at once, the others when the cursor gets there. The tree is stored only at an orderly stop
+(`stop_summary.py`), because flushes would write its leaves about as often as the rows.
 
 A damaged row cannot be counted. It counts as nothing until another record replaces it. If it was counted when it could
 still be read, everything is counted again.
 """
 
 from collections.abc import Collection, Sequence
+from typing import NamedTuple
 
 from kvstore.node.causal.state import CausalState
 from kvstore.placement.hashing import digest_change, key_hash, record_digest
@@ -22,6 +23,14 @@ from kvstore.replication.table_scans import readable_page
 
 PAGE_BYTES = 1 << 20
 """Size of the records that are read at once, which takes some milliseconds."""
+
+
+class SavedTree(NamedTuple):
+    """A tree that has counted the keys before `cursor`; None: all of them."""
+
+    bits: int
+    leaves: dict[int, int] | bytes
+    cursor: bytes | None
 
 
 class StateTree:
@@ -40,6 +49,16 @@ class StateTree:
     def is_complete(self) -> bool:
         """Whether everything is counted."""
         return self._cursor is None
+
+    def save(self) -> SavedTree | None:
+        """Return what is counted; None if damaged rows were left out."""
+        return None if self.damaged_keys else SavedTree(self.tree.bits, self.tree.export_leaves(), self._cursor)
+
+    def resume(self, saved: SavedTree) -> None:
+        """Continue with a tree that was saved when the state had its present records."""
+        if saved.bits == self.tree.bits:
+            self.tree = Tree.from_leaves(saved.bits, saved.leaves)
+            self._cursor = saved.cursor
 
     def on_change(self, key: bytes, before: bytes | None, after: bytes) -> None:
         """Handle that a record is replaced. b"" stands for no record; `before` is None if its row is damaged."""

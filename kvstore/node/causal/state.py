@@ -278,6 +278,15 @@ class CausalState:
         return self._meta.applied
 
     @property
+    def newest_in_rows(self) -> int:
+        """At a start: the last log entry of which the rows may have changes, also from an interrupted flush."""
+        return max(self._meta.applied.index, self._meta.redo_until)
+
+    def dirty_versions(self) -> Iterator[tuple[bytes, Versions]]:
+        """Yield the records that were put since the last flush began."""
+        return ((key, decode(record)) for key, record in self._dirty.items() if record)
+
+    @property
     def is_flushing(self) -> bool:
         return self._flush is not None
 

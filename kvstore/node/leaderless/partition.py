@@ -24,8 +24,9 @@ from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.vector_clocks import draw_node_actor
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.causal.causal_partition import CausalPartition, PartitionServices
-from kvstore.node.causal.merkle_tree import StateTree
+from kvstore.node.causal.merkle_tree import SavedTree, StateTree
 from kvstore.node.causal.reader_view import page_limits
+from kvstore.node.causal.stop_summary import StopSummary
 from kvstore.node.leader.serving.read_results import PlainRead
 from kvstore.node.leaderless import quorums
 from kvstore.node.leaderless.admin_answers import repair_answer, tombstone_answer
@@ -120,8 +121,11 @@ class LeaderlessPartition(CausalPartition):
         members = self._members_in(ring, is_current=not recovering)
         self.state: LeaderlessState = LeaderlessState(self._engine, group_metadata.data_id, lww=settings.lww)
         self.tree = StateTree(self.state, bits_for(len(self.keyspace.partitions)))
+        summary = self._load_summary()
+        self._resume_tree(summary)
         for entry in entry_log.load(self._engine, partition_id, self.state.applied.index):
             self.state.replay(entry)
+            self._resume_tree(summary)
         self._clock.observe(Stamp(self.state.stamp))
         self.replica: LeaderlessReplica = LeaderlessReplica(
             me=self._me,
@@ -150,7 +154,15 @@ class LeaderlessPartition(CausalPartition):
             bytes_max=log_bytes_max,
         )
         self.kept_tombstones = KeptTombstones()
-        self._on_opened(now)
+        self._on_opened(now, summary)
+
+    def _resume_tree(self, summary: StopSummary | None) -> None:
+        """Take the saved tree if the replay has just reached its log entry. Later entries then update it."""
+        if summary is not None and summary.tree is not None and summary.log_end == self.state.applied.index:
+            self.tree.resume(summary.tree)
+
+    def _save_tree(self) -> SavedTree | None:
+        return self.tree.save()
 
     @property
     def related_nodes(self) -> tuple[NodeId, ...]:
@@ -203,6 +215,7 @@ class LeaderlessPartition(CausalPartition):
         self.finish(out, may_propose=True)
         self._mark_stop(out)
         self.replica.write_as_another()
+        super().on_stopping(out)
 
     def _persist(self, out: StepOutput, effects: Effects) -> None:
         if effects.damaged:  # the rows may have had writes of the marked actor

@@ -154,7 +154,7 @@ class MultileaderPartition(CausalPartition):
         self._is_log_held = False
         self.announces_watch_at = Millis(0)
         """From when on the next request of a watch is reported to the other leaders."""
-        self._on_opened(now)
+        self._on_opened(now, self._load_summary())
         self._kept_log = KeptLogReader(self._engine, partition_id, self.replica)
         self.session_waits = SessionWaits()
         self._persisted_vector = self.replica.vector
@@ -284,6 +284,7 @@ class MultileaderPartition(CausalPartition):
         self.replica.deferred_commits.disable()
         self.step_replica(out, TimePassed())
         self._store_confirmed_writes(out)
+        super().on_stopping(out)
         if len(self.voters) <= 1:
             return
         may_lack_writes = self._is_starting and not self._have_all_peers_confirmed()

@@ -19,7 +19,7 @@ from kvstore.node.storage.state_store import StateStore
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import GroupMetadata, delete_metadata, load_partitions
-from kvstore.storage.keys import hard_state_key
+from kvstore.storage.keys import hard_state_key, stop_summary_key
 
 
 class _Dropped(NamedTuple):
@@ -66,6 +66,7 @@ class ClosedReplicas:
             self._states.delete_partition(batch, partition, row, self._factory.archive_of(group))
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
+        batch.delete(stop_summary_key(group))
         self._factory.archive_of(group).discard(batch, group)
         self._factory.on_group_removed(group)
         delete_metadata(batch, group)

@@ -55,6 +55,11 @@ class OrderlyStops:
 
     # ── start ──
 
+    def follows(self, group: GroupId, boot: int) -> bool:
+        """Return whether nothing has run on a replica since that start of the node. Call it before `take`."""
+        history = self._liveness.history
+        return history is not None and boot == history.previous_boot and group not in self._opened
+
     def take(self, group: GroupId, mark: StopMark | None, log_end: Index, now: Millis) -> StopMark | None:
         """Return the stored mark of a replica that is opened, if nothing has run on this folder since it was made."""
         history = self._liveness.history

@@ -130,6 +130,11 @@ class TombstoneCollector:
 
     # ── time ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    @property
+    def none_before(self) -> Millis | None:
+        """A wall-clock time before which no record can be collected; None if none is known."""
+        return None if self.tombstones is None or self._round is not None else self.tombstones.none_before
+
     def handles(self) -> list[int]:
         """Return the handles of the client requests that ask why a tombstone is kept."""
         requests = (

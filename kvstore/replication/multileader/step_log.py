@@ -108,7 +108,7 @@ class StepLog:
     def _put(self, replica: "MultileaderReplica", key: bytes, versions: Versions) -> None:
         replica.table.put(key, encode_record(versions))
         self._keys.append(key)
-        if versions.siblings and (versions.siblings[-1].value is None or versions.siblings[-1].expires):
+        if any(each.value is None or each.expires for each in versions.siblings):
             replica.tombstone_collector.record(key, versions)
 
     # ── records ───────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -56,6 +56,11 @@ class TombstoneCollector:
         """The smallest stamp for a retry. An older one could win here, and lose where a tombstone is still kept."""
         return max(self.collected_stamp, self._unreported_stamp) + 1
 
+    @property
+    def none_before(self) -> Millis | None:
+        """A wall-clock time before which no record can be collected; None if none is known."""
+        return None if self._waiting else self.tombstones.none_before
+
     def on_collected(self, stamp: int) -> None:
         """Record that the rows lack a tombstone or an expired value with this stamp."""
         self.collected_stamp = max(self.collected_stamp, stamp)

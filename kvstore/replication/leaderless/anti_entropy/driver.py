@@ -1,6 +1,6 @@
 """Connects the anti-entropy of a replica to its steps.
 
-The Merkle tree is rebuilt after each start. Until it covers all records, the replica begins no exchange, and responds
+The Merkle tree is rebuilt after a crash. Until it covers all records, the replica begins no exchange, and responds
 to other replicas that it is busy.
 """
 
