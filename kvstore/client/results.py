@@ -322,5 +322,8 @@ class Event(Generic[V]):
 
     @property
     def during_snapshot(self) -> bool:
-        """Whether keys of a snapshot may still follow. Changes come between them, so `kind` does not show it."""
+        """Whether keys of a snapshot may still follow. Changes come between them, so `kind` does not show it.
+
+        It is false from the last key on. If there is no such key, a PROGRESS event marks the end.
+        """
         return self.place is not None and self.place().scanned is not None

@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Iterator
-from itertools import islice
 from typing import Any
 
 from kvstore.cli.context import CommandRefused, Context
@@ -41,7 +40,7 @@ def watch(context: Context, parsed: Parsed) -> CliResult:
     )
     command = parsed.text("exec")
     with events:
-        printed = _until_interrupted(events, parsed.number("count"))
+        printed = _until_interrupted(iter(events), parsed.number("count"))
         if command is not None:
             printed = _run_for_each(command, printed, events.cursor)
         try:
@@ -66,22 +65,29 @@ def _show(context: Context, events: Iterator[Any]) -> None:
         context.renderer().show(TableResult(columns=COLUMNS, rows=rows))
 
 
-def _until_interrupted(events: Any, count: int | None) -> Iterator[Any]:
-    """Yield events until there are `count` of them or Ctrl-C is pressed, which is the regular end of a watch."""
+def _until_interrupted(events: Iterator[Any], count: int | None) -> Iterator[Any]:
+    """Yield events until `count` of them had a key, or Ctrl-C is pressed, which is the regular end of a watch."""
+    counted = 0
     try:
-        yield from islice(events, count)
+        while counted != count and (event := next(events, None)) is not None:
+            counted += bool(event.key)
+            if event.kind != "progress":
+                yield event
     except KeyboardInterrupt:
         return
 
 
 def _run_for_each(command: str, events: Iterator[Any], cursor: str) -> Iterator[Any]:
-    """Run the command for each event, with the value on its standard input and the rest in its environment.
+    """Run the command for each event of a key, with the value on its standard input and the rest in its environment.
 
     If the command fails the watch ends. A watch that resumes at the printed cursor receives the event again.
     """
     from kvstore.cli.programs import run_line
 
     for event in events:
+        if not event.key:
+            yield event
+            continue
         words = {"EVENT": event.kind.encode(), "KEY": event.key, "CURSOR": event.cursor.encode()}
         environment = os.environ | {f"KVSTORE_{name}": os.fsdecode(word) for name, word in words.items()}
         code, _ = run_line(command, event.value or b"", environment)
@@ -146,7 +152,7 @@ COMMANDS = (
             "Every change is printed, in order within each partition. Ctrl-C ends the watch.\n"
             "With --since, the changes after the cursor are printed first. If the logs no longer contain them, the\n"
             "command fails with exit code 3, or with --snapshot prints all current keys. If the command of --exec\n"
-            "fails, the watch ends.\n"
+            "fails, the watch ends. The notices lagging and compacted are printed, but --exec and --count skip them.\n"
             "With --group, each event is delivered to one of the group's watches. The cluster stores their\n"
             "positions in the keyspace watch-groups. Events that a watch has not processed when it ends go to\n"
             "another one. A watch is refused while others of its group watch different keys."

@@ -3,6 +3,7 @@
 With `snapshot=True` a scan returns the existing rows. It starts after the position of every partition was recorded, and
 only replicas that have reached these positions serve it. Changes are returned concurrently with the scan, so the log
 need not be kept until the scan ends. The scan skips keys that have already changed, because its rows may be older.
+It reads one chunk ahead, so that the cursor of its last row can mark the end of the snapshot.
 
 When the keyspace is split, the new partitions inherit the positions of the former ones (`core.change_feed`). The same
 happens to a stored cursor from before a split.
@@ -14,6 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 from types import TracebackType
 from typing import Final, Self, TypeVar, get_args
 
@@ -27,13 +29,13 @@ from kvstore.client.records import expiry_time
 from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc.connection_pool import fetch_ring
 from kvstore.client.rpc.long_polls import LongPolls
-from kvstore.client.rpc.read_requests import FeedPage, Row
+from kvstore.client.rpc.read_requests import FeedPage, PageRow, Row
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import Versions
 from kvstore.core.change_feed import Cursor, FeedChange, Positions, RecentWrites, Source, session_position
-from kvstore.core.errors import CodecError, FeedCompacted, InvalidRequest, KvError, WrongPartition
+from kvstore.core.errors import CodecError, DeadlineExceeded, FeedCompacted, InvalidRequest, KvError, WrongPartition
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import ClientId, GroupId, OperationId
 from kvstore.core.ranges import range_after
@@ -74,6 +76,7 @@ class AsyncWatch(KeyspaceView[V]):
         outage: float | str | None,
         expirations: bool = False,
         undecodable: Undecodable = "raise",
+        timeout: float | str | None = None,
     ) -> None:
         super().__init__(view._runtime, view._keyspace, view._prefix, view._codec, view._options)
         if key is not None and prefix:
@@ -89,8 +92,10 @@ class AsyncWatch(KeyspaceView[V]):
         """The error of the value before which the watch has stopped."""
         self._is_key, self._expirations = key is not None, expirations
         self._key_or_prefix = self._prefix + encode_key_part(prefix) if key is None else self._stored_key(key)
-        self._since, self._snapshot = Cursor.parse(since) if since else None, snapshot
-        self._progress_s = None if progress is None else seconds_of(progress)
+        self._since = _parse_since(since) if since else None
+        self._snapshot = snapshot
+        self._timeout_s = inf if timeout is None else seconds_of(timeout)
+        self._progress_s = inf if progress is None else seconds_of(progress)
         self._outage_s = OUTAGE_TIMEOUT_S if outage is None else seconds_of(outage)
         self._polls: LongPolls | None = None
         self._client = self._runtime.operation_ids.client
@@ -102,6 +107,9 @@ class AsyncWatch(KeyspaceView[V]):
         self._events: deque[Event[V]] = deque()
         self._last_event: Event[V] | None = None
         self._scan: ScanCursor | None = None
+        self._rows_ahead: list[PageRow] = []
+        self._is_end_unmarked = False
+        """Whether a snapshot has ended without an event that shows it."""
         self._is_scan_next, self._is_closed = True, False
         self._changed_keys: set[bytes] = set()
         """Keys that the snapshot skips, because they have changed."""
@@ -124,6 +132,10 @@ class AsyncWatch(KeyspaceView[V]):
         if self._events and self._last_event is not None:
             return self._last_event.cursor
         return "" if self._cursor is None else str(self._cursor)
+
+    def unavailable_s(self) -> float:
+        """Return the seconds for which a watched partition has not answered; 0 if all of them answer."""
+        return 0.0 if self._polls is None else self._polls.unavailable_s()
 
     # --- start --------------------------------------------------------------------------------------------------------
 
@@ -246,12 +258,23 @@ class AsyncWatch(KeyspaceView[V]):
             else:
                 await self._queue_changes(polls, self._cursor)
             self._is_scan_next = not self._is_scan_next
-            wait_s = None if self._progress_s is None else began + self._progress_s - self._runtime.clock()
-            if not self._events and not is_scanning and not await polls.wait(wait_s):
-                silent_s = polls.unavailable_s()
-                kind = EventKind.LAGGING if silent_s else EventKind.PROGRESS
-                self._events.append(Event(kind, behind=silent_s, place=partial(_return_cursor, self._cursor)))
+            if not self._events and not is_scanning:
+                await self._wait_for_response(polls, self._runtime.clock() - began)
+        self._is_end_unmarked = False
         return True
+
+    async def _wait_for_response(self, polls: LongPolls, waited_s: float) -> None:
+        """Wait for the polls. Queue a notice if one becomes due first. Raises DeadlineExceeded after the timeout."""
+        notice_s = 0.0 if self._is_end_unmarked else self._progress_s
+        limit_s = min(notice_s, self._timeout_s)
+        if await polls.wait(None if limit_s == inf else limit_s - waited_s):
+            return
+        if self._timeout_s < notice_s:
+            raise DeadlineExceeded(f"the watch had no event within {self._timeout_s:g} s: iterate again to wait longer")
+        assert self._cursor is not None, "it has begun"
+        silent_s = polls.unavailable_s()
+        kind = EventKind.LAGGING if silent_s else EventKind.PROGRESS
+        self._events.append(Event(kind, behind=silent_s, place=partial(_return_cursor, self._cursor)))
 
     def pop_event(self) -> Event[V] | None:
         """Return the next event; None if there is none yet."""
@@ -384,20 +407,35 @@ class AsyncWatch(KeyspaceView[V]):
     # --- snapshot -----------------------------------------------------------------------------------------------------
 
     async def _queue_rows(self, cursor: Cursor) -> None:
-        scan = self._scan or self._begin_scan(cursor)
+        scan = self._scan
         self._scan = None  # an interrupted scan is restarted from the last key
-        rows = await scan.chunk()
+        rows = self._rows_ahead
+        if scan is None:
+            scan = self._begin_scan(cursor)
+            rows = await scan.chunk()
+        self._rows_ahead = await scan.chunk() if rows else []
         self._scan = scan
         for row in rows:
-            if row[0] not in self._changed_keys:
-                place = partial(cursor._replace, scanned=row[0])
-                if event := self._event(*row, place):
-                    self._events.append(_in_snapshot(event))
-        if rows:
+            self._queue_row(row, partial(cursor._replace, scanned=row[0]))
+        if self._rows_ahead:
             self._cursor = cursor._replace(scanned=rows[-1][0])
         else:
-            self._stop_scan()
-            self._cursor = cursor._replace(scanned=None)
+            self._end_snapshot(cursor._replace(scanned=None))
+
+    def _queue_row(self, row: PageRow, place: Callable[[], Cursor]) -> None:
+        if row[0] in self._changed_keys:
+            self._changed_keys.remove(row[0])
+        elif event := self._event(*row, place):
+            self._events.append(_in_snapshot(event))
+
+    def _end_snapshot(self, cursor: Cursor) -> None:
+        """Mark the end in the last row, or else by the next event. The watch of a missing key only waits for it."""
+        self._stop_scan()
+        self._cursor = cursor
+        if self._events:
+            self._events[-1] = replace(self._events[-1], place=partial(_return_cursor, cursor))
+        else:
+            self._is_end_unmarked = not self._is_key
 
     def _begin_scan(self, cursor: Cursor) -> ScanCursor:
         """Scan the rest of the range, on replicas that have reached the watch's position."""
@@ -448,6 +486,15 @@ class AsyncWatch(KeyspaceView[V]):
         self._stop_scan()
         if self._polls is not None:
             self._polls.close()
+
+
+def _parse_since(since: object) -> Cursor:
+    if not isinstance(since, str):
+        raise InvalidRequest(
+            f"since must be the text of `event.cursor`, got {type(since).__name__}: a version is no position in the "
+            "log; to read keys and miss none of their later changes, watch with snapshot=True"
+        )
+    return Cursor.parse(since)
 
 
 def _in_snapshot(event: Event[V]) -> Event[V]:
