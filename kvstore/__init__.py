@@ -65,6 +65,8 @@ if TYPE_CHECKING:
     from kvstore.client.key_replicas import ReplicaCopy as ReplicaCopy
     from kvstore.client.options import Acks as Acks
     from kvstore.client.options import Consistency as Consistency
+    from kvstore.client.recipes.mirror import AsyncMirror as AsyncMirror
+    from kvstore.client.recipes.mirror_state import Change as Change
     from kvstore.client.records import KeyspaceInfo as KeyspaceInfo
     from kvstore.client.records import Outcome as Outcome
     from kvstore.client.records import Partition as Partition
@@ -78,6 +80,7 @@ if TYPE_CHECKING:
     from kvstore.client.sync.client import Client as Client
     from kvstore.client.sync.client import connect as connect
     from kvstore.client.sync.lock import Lock as Lock
+    from kvstore.client.sync.mirror import Mirror as Mirror
     from kvstore.client.sync.session import Session as Session
     from kvstore.client.sync.space import Space as Space
     from kvstore.client.sync.transaction import Transaction as Transaction
@@ -100,8 +103,10 @@ _DEFINED_IN = {
     "AsyncClient": "kvstore.client.aio.client",
     "AsyncSession": "kvstore.client.aio.session",
     "AsyncLock": "kvstore.client.aio.lock",
+    "AsyncMirror": "kvstore.client.recipes.mirror",
     "AsyncSpace": "kvstore.client.aio.space",
     "AsyncTransaction": "kvstore.client.aio.transaction",
+    "Change": "kvstore.client.recipes.mirror_state",
     "Client": "kvstore.client.sync.client",
     "Consistency": "kvstore.client.options",
     "Event": "kvstore.client.results",
@@ -110,6 +115,7 @@ _DEFINED_IN = {
     "KeyspaceInfo": "kvstore.client.records",
     "Lock": "kvstore.client.sync.lock",
     "LostValue": "kvstore.client.results",
+    "Mirror": "kvstore.client.sync.mirror",
     "OperationId": "kvstore.core.ids",
     "Outcome": "kvstore.client.records",
     "Partition": "kvstore.client.records",

@@ -1,4 +1,4 @@
-"""Writes the classes of kvstore/client/sync from those of kvstore/client/aio; `regenerate.py` runs it.
+"""Writes the classes of kvstore/client/sync from those of aio and recipes; `regenerate.py` runs it.
 
 `AsyncSpace` in aio/space.py becomes `Space` in sync/space.py, with the same methods, signatures and docstrings. An
 object of a synchronous class holds the asynchronous one (`_inner`) and the thread with its event loop (`_thread`).
@@ -21,14 +21,17 @@ from typing import Any
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = Path("kvstore", "client", "sync")
-MARK = '"""Generated from kvstore/client/aio/'
+MARK = '"""Generated from kvstore/client/'
 FIRST_LINE = MARK + '{}.py by tests/conventions/regenerate.py: do not edit."""\n'
 
-INTERNAL = {"begin", "begin_early", "begin_scan", "begin_transaction", "convert_row", "pop_event", "wait_for_event"}
+INTERNAL = {
+    "begin", "begin_early", "begin_scan", "begin_transaction", "convert_row", "pop_event", "unavailable_s",
+    "wait_for_event",
+}  # fmt: skip
 """Methods that only the client itself calls."""
-COPIED = {"watch", "renew"}
+COPIED = {"watch", "mirror", "renew"}
 """Methods whose body is copied because their class of result depends on the arguments, or they need their thread."""
-BEGUN_EARLY = {"AsyncWatch"}
+BEGUN_EARLY = {"AsyncWatch", "AsyncMirror"}
 """Classes whose objects begin when they are created, which only a blocking call can wait for."""
 BY_HAND = {"AsyncClient": {"close", "__aenter__", "__aexit__"}}
 """Methods of sync/client.py: closing ends the thread, too."""
@@ -53,10 +56,10 @@ if {}:
     except KvError:
         pass"""
 """What `Space.get` tries first if it has no options and the node runs in this process."""
-BASES = {"AsyncSpace": ["SpaceHandle[V]"]}
+BASES = {"AsyncSpace": ["SpaceHandle[V]"], "AsyncMirror": ["Handle", "Mapping[bytes, V]"]}
 """Base classes that are written by hand."""
 BLOCKS = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__", "__anext__": "__next__"}
-PROTOCOLS = BLOCKS | {"__getitem__": "__getitem__", "__len__": "__len__"}
+PROTOCOLS = BLOCKS | {"__getitem__": "__getitem__", "__len__": "__len__", "__iter__": "__iter__"}
 IMPORTS = """
 from collections.abc import Iterator
 from contextlib import suppress
@@ -85,7 +88,8 @@ def functions_of(node: ast.ClassDef) -> list[Function]:
     return [each for each in node.body if isinstance(each, Function)]
 
 
-SOURCES = {path.stem: ast.parse(path.read_text("utf-8")) for path in sorted(ROOT.glob("kvstore/client/aio/*.py"))}
+PATHS = {path.stem: path for each in ("aio", "recipes") for path in sorted(ROOT.glob(f"kvstore/client/{each}/*.py"))}
+SOURCES = {name: ast.parse(path.read_text("utf-8")) for name, path in PATHS.items()}
 NAMES = {node.name: node.name.removeprefix("Async") for module in SOURCES.values() for node in classes_of(module)}
 NAMES["AsyncClient"] = "BaseClient"  # `Client` is written by hand, on top of it
 
@@ -108,7 +112,7 @@ def sync_imports(node: ast.ImportFrom) -> Iterator[str]:
         if each.name not in NAMES.values():
             yield f"from {node.module} import {ast.unparse(each)}"
         if each.name in NAMES:
-            yield f"from {str(node.module).replace('.aio.', '.sync.')} import {NAMES[each.name]}"
+            yield f"from kvstore.client.sync.{str(node.module).rpartition('.')[2]} import {NAMES[each.name]}"
 
 
 def expression(code: str) -> Any:
@@ -224,7 +228,7 @@ class ClassTranslator:
 
     def source(self) -> str:
         name, bases = self._node.name, [ast.unparse(each) for each in self._node.bases]
-        parameter = "[V]" if any(each.endswith("[V]") for each in bases) else ""
+        parameter = "[V]" if any(each.endswith("V]") for each in bases) else ""
         bases = [ast.unparse(sync_type(expression(each))) for each in bases if each.partition("[")[0] in NAMES]
         bases = bases + BASES.get(name, []) or ["Handle", *(["Generic[V]"] if parameter else [])]
         docstring = sync_text(ast.get_docstring(self._node, clean=False) or "")
@@ -315,6 +319,7 @@ def properties(constructor: Function) -> Iterator[ast.stmt]:
 def module_source(name: str, module: ast.Module) -> str:
     """A module of the synchronous client, with more imports than it needs."""
     head, variables, lazy_imports = [IMPORTS], [], {}
+    source = f"kvstore.client.{PATHS[name].parent.name}.{name}"
     for node in module.body:
         if isinstance(node, ast.ImportFrom):
             head += sync_imports(node)
@@ -324,7 +329,7 @@ def module_source(name: str, module: ast.Module) -> str:
             variables.append(node)
         elif isinstance(node, ast.Assign | ast.AnnAssign | ast.ClassDef | Function):
             target = node.targets[0] if isinstance(node, ast.Assign) else getattr(node, "target", None)
-            head.append(f"from kvstore.client.aio.{name} import {ast.unparse(target) if target else node.name}")
+            head.append(f"from {source} import {ast.unparse(target) if target else node.name}")
     classes = "\n".join(ClassTranslator(node, lazy_imports, name).source() for node in classes_of(module))
     lazy_imports = {name: line for name, line in lazy_imports.items() if line in classes or f"-> '{name}" in classes}
     if lazy_imports:
@@ -345,7 +350,7 @@ def generate(target: Path) -> None:
     for name, module in SOURCES.items():
         if classes_of(module):
             path = PACKAGE / f"{'base_client' if name == 'client' else name}.py"
-            source = FIRST_LINE.format(name) + module_source(name, module)
+            source = FIRST_LINE.format(f"{PATHS[name].parent.name}/{name}") + module_source(name, module)
             source = ruff(path, source, "check", "--fix", "--select=F401,I")
             (target / path).write_text(ruff(path, source, "format"), encoding="utf-8")
 

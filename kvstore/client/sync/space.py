@@ -29,6 +29,7 @@ from kvstore.client.options import (
     Ttl,
     Undecodable,
 )
+from kvstore.client.recipes.mirror import AsyncMirror
 from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
 from kvstore.client.results import WhyNotGc
 from kvstore.client.rpc.read_requests import OperationReference, PageRow
@@ -39,6 +40,7 @@ from kvstore.client.sync.crdt_values import Counter, Flag, Map, Maximum, Minimum
 from kvstore.client.sync.edits import EditableSpace
 from kvstore.client.sync.exclusive_runner import exclusive
 from kvstore.client.sync.lock import Lock
+from kvstore.client.sync.mirror import Mirror
 from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.client.sync.transaction import Transaction
 from kvstore.client.sync.watch import Watch
@@ -907,6 +909,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         group: str | None = None,
         expirations: bool = False,
         undecodable: Undecodable = "raise",
+        timeout: float | str | None = None,
     ) -> Watch[V]:
         """Watch the changes to one key, to keys with a prefix, or to all keys, from now on or from a cursor.
 
@@ -917,14 +920,17 @@ class Space(EditableSpace[V], SpaceHandle[V]):
 
         `snapshot=True` first returns all existing keys and then all later changes, without a gap. It does so again if
         the cursor is too old. Without it, this raises FeedCompacted. A cursor is valid as long as the logs of the
-        partitions are kept (`raft.log_bytes_max`).
+        partitions are kept (`raft.log_bytes_max`). The snapshot is complete with the first event whose
+        `during_snapshot` is false. For a cache, use `mirror`, which also drops expired keys.
 
         `progress`: after this many seconds without a change there is a PROGRESS event with a current cursor. `outage`:
         a partition that is unreachable for this many seconds raises an error (default 60). After shorter outages the
-        watch continues without losing changes.
+        watch continues without losing changes. `timeout`: waiting this many seconds for an event raises
+        DeadlineExceeded, after which the watch can be used further.
 
         `group`: all watches with the same group share the partitions. Each event is handled by one of them, at least
-        once, and the cluster stores their positions, so no cursor is needed. A new group begins at the present.
+        once, and the cluster stores their positions, so no cursor is needed. A new group begins at the present, or
+        with `snapshot=True` at the existing keys.
 
         `expirations=True` adds an EXPIRE event for each value that expires. It needs a keyspace with a leader and with
         history, and a cursor is then too old once a value that expired after it has left the history.
@@ -945,6 +951,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                         outage=outage,
                         expirations=expirations,
                         undecodable=undecodable,
+                        timeout=timeout,
                     ).begin_early()
                 ),
                 self._thread,
@@ -963,10 +970,22 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                 outage=outage,
                 expirations=expirations,
                 undecodable=undecodable,
+                timeout=timeout,
                 group=group,
             ),
             self._thread,
         )
+
+    def mirror(self, prefix: str | bytes = "") -> Mirror[V]:
+        """Return a local, read-only mapping of the keys with a prefix, which a watch keeps current.
+
+            with db.mirror("config/") as config:
+                print(config.get("config/theme"))
+
+        It drops expired keys and recovers from lost events, in every mode. Of siblings it has the newest, unless the
+        space has a resolver. A value that the codec cannot read is left out, with a warning in the log.
+        """
+        return Mirror(self._thread.run(AsyncMirror(self._inner, prefix).begin_early()), self._thread)
 
     @overload
     def space(

@@ -6,6 +6,7 @@ from tests.support.grid.cell import bulk_rows, keys_of
 from tests.support.grid.features import NO_LEADER, Feature, Refusal
 
 WATCHES = Feature("Watches")
+MIRRORS = Feature("Mirrors")
 GROUPS = Feature("Consumer groups")
 EXPIRY_EVENTS = Feature("Events for expired keys", (Refusal(NO_LEADER, "watch without expirations", instead=WATCHES),))
 
@@ -41,6 +42,17 @@ def a_watch_outlasts_a_rolling_restart_and_a_crash(cell):
     cell.cluster.kill("n1")
     cell.add(cell.there, "crash", 1)
     cell.until(lambda: keys_of(changes) == {b"n1", b"n2", b"n3", b"crash"})
+
+
+@MIRRORS.scenario("mirror")
+def a_mirror_follows_writes_and_deletes_across_restarts(cell):
+    cell.add(cell.here, "old", 1)
+    with cell.here.mirror() as mirror:
+        assert mirror == {b"old": 1}
+        for node in cell.restart_each_node():
+            cell.add(cell.there, node, 2)
+        cell.here.delete("old")
+        cell.until(lambda: mirror == {b"n1": 2, b"n2": 2, b"n3": 2})
 
 
 @GROUPS.scenario()

@@ -1,0 +1,1 @@
+"""Recipes: building blocks for applications, written on the public calls of the client."""

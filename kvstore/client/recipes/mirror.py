@@ -1,0 +1,219 @@
+"""AsyncMirror: a local mapping of the keys with a prefix, which a watch keeps current.
+
+One task applies the events of a watch with a snapshot, and begins another watch if that one fails. A second task
+removes expired keys, because only some keyspaces have events for those. It first reads a key that is due: the watch may
+lag behind its renewal, or the local clock may be ahead.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, ItemsView, Iterator, Mapping, ValuesView
+from contextlib import suppress
+from types import TracebackType
+from typing import TYPE_CHECKING, Final, Self, TypeVar
+
+from kvstore.client import codecs
+from kvstore.client.aio.watch import AsyncWatch
+from kvstore.client.deadlines import clocks, seconds_of
+from kvstore.client.keys import Key, encode_key_part
+from kvstore.client.recipes.mirror_state import Change, MirrorState
+from kvstore.client.records import Record
+from kvstore.client.results import Event, EventKind
+from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError
+
+if TYPE_CHECKING:
+    from kvstore.client.aio.space import AsyncSpace
+
+V = TypeVar("V")
+CHECK_INTERVAL_S: Final = 0.25
+RETRY_S: Final = 1.0
+CUT_OFF_S: Final = 2.0
+"""Seconds without an answer after which the cluster counts as unreachable."""
+DUE_KEYS_MAX: Final = 10_000
+
+log = logging.getLogger("kvstore.client")
+
+
+class AsyncMirror(Mapping[bytes, V]):
+    """A read-only mapping of keys that stays current. Created by `mirror()` and used as a context manager.
+
+        async with db.mirror("service/") as services:
+            print(services.copy())
+            async for change in services.changes():
+                print(change.kind, change.key, change.value)
+
+    The block begins when all keys are loaded. Reads are local, and keys may be given as text. While the cluster is
+    unreachable, the mirror keeps the values that have not expired, and tries again without a limit.
+    """
+
+    def __init__(self, space: "AsyncSpace[V]", prefix: str | bytes) -> None:
+        self._runtime = space._runtime
+        self._client = self._runtime.operation_ids.client
+        self._space = space.space(codec=codecs.stored if isinstance(space._codec, codecs.AsStored) else codecs.raw)
+        self._prefix = prefix
+        self._state = MirrorState(space._codec, space._options.resolver)
+        self._watch = self._new_watch()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._changed = asyncio.Event()
+        self._has_begun = False
+        self.is_complete: bool = False
+        """Whether all keys are loaded. It is false while they are loaded again after lost events."""
+        self.is_cut_off: bool = False
+        """Whether changes may be missing, because a partition does not answer or the mirror is closed."""
+        self.error: KvError | None = None
+        """Why the watch has failed, until another one has loaded the keys."""
+
+    # --- reading ------------------------------------------------------------------------------------------------------
+
+    def _values(self) -> dict[bytes, V]:
+        self._runtime.check_not_forked(self._client, "mirror")
+        if not self._has_begun:
+            raise InvalidRequest("a mirror must be used as a context manager: `async with db.mirror(…) as mirror`")
+        return self._state.values
+
+    def __getitem__(self, key: Key) -> V:
+        return self._values()[encode_key_part(key)]
+
+    def __len__(self) -> int:
+        return len(self._values())
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.copy())
+
+    def copy(self) -> dict[bytes, V]:
+        """Return the present content. Unlike `dict(mirror)`, this cannot fail because a key vanishes meanwhile."""
+        return self._values().copy()
+
+    def items(self) -> ItemsView[bytes, V]:
+        """Return the present keys with their values."""
+        return self.copy().items()
+
+    def values(self) -> ValuesView[V]:
+        """Return the present values."""
+        return self.copy().values()
+
+    async def changes(self, *, timeout: float | str | None = None) -> AsyncIterator[Change[V]]:
+        """Return each change since the keys were first loaded, once, until the mirror is closed.
+
+        A write of the same value is no change. If hundreds of changes are unread, those of one key are combined. Raises
+        DeadlineExceeded after `timeout` seconds without a change.
+        """
+        while (change := await self._next_change(timeout)) is not None:
+            yield change
+
+    async def _next_change(self, timeout: float | str | None) -> Change[V] | None:
+        self._values()
+        timeout_s = None if timeout is None else seconds_of(timeout)
+        try:
+            async with asyncio.timeout(timeout_s):
+                while self._tasks and not self._state.unread:
+                    self._changed.clear()
+                    await self._changed.wait()
+        except TimeoutError:
+            raise DeadlineExceeded(f"the mirror had no change within {timeout_s:g} s") from None
+        return self._state.pop_change() if self._state.unread else None
+
+    # --- following ----------------------------------------------------------------------------------------------------
+
+    def _new_watch(self) -> AsyncWatch[bytes]:
+        return self._space.watch(prefix=self._prefix, snapshot=True)
+
+    async def _load(self) -> None:
+        """Begin another watch, and read it to the end of its snapshot."""
+        self._watch = self._new_watch()
+        self._begin_snapshot()
+        try:
+            while not self.is_complete:
+                self._on_event(await anext(self._watch))
+        except BaseException:
+            self._watch.close()
+            raise
+        self.error = None
+        self.is_cut_off = False
+
+    def _begin_snapshot(self) -> None:
+        self.is_complete = False
+        self._state.begin_snapshot()
+
+    def _on_event(self, event: Event[bytes]) -> None:
+        if event.kind == EventKind.COMPACTED:
+            self._begin_snapshot()
+        elif event.key:
+            exists = event.value is not None
+            self._state.apply(
+                Record(event.key, exists, event.value, event.version, concurrent=event.siblings, expires=event.expires)
+            )
+        if not self.is_complete and not event.during_snapshot:
+            self._state.end_snapshot()
+            self.is_complete = True
+        self._changed.set()
+
+    async def _follow(self) -> None:
+        while True:
+            try:
+                if self.error is not None:
+                    await self._load()
+                async for event in self._watch:
+                    self._on_event(event)
+            except KvError as error:
+                if type(error) is not type(self.error):
+                    log.warning("the mirror of %r is cut off, and tries again: %s", self._prefix, error)
+                self._watch.close()
+                self.error = error
+                self.is_cut_off = True
+            await asyncio.sleep(RETRY_S)
+
+    async def _check_regularly(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            self.is_cut_off = self.error is not None or self._watch.unavailable_s() >= CUT_OFF_S
+            await self._remove_expired(clocks.get().wall())
+
+    async def _remove_expired(self, wall: float) -> None:
+        due = self._state.pop_due(wall, DUE_KEYS_MAX)
+        if not due:
+            return
+        read = {}
+        with suppress(KvError):
+            read = await self._space.read_many([record.key for record in due], timeout=CUT_OFF_S)
+        for record in due:
+            self._state.expire(record, read.get(record.key), wall)
+        self._changed.set()
+
+    # --- start and end ------------------------------------------------------------------------------------------------
+
+    async def begin_early(self) -> Self:
+        """Load the keys and begin to follow them. The blocking client does this within `mirror()`."""
+        if not self._tasks:
+            await self._load()
+            self._state.unread.clear()
+            self._has_begun = True
+            self._tasks = [self._runtime.run_in_background(each) for each in (self._follow(), self._check_regularly())]
+            self._runtime.before_close[self.close] = None
+        return self
+
+    async def __aenter__(self) -> Self:
+        await self.begin_early()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Stop following the keys. The mirror keeps its last content."""
+        if self._client != self._runtime.operation_ids.client:
+            return  # the tasks belong to the parent of this process
+        self._runtime.before_close.pop(self.close, None)
+        while self._tasks:
+            task = self._tasks.pop()
+            task.cancel()
+            self._runtime.await_on_close(task)
+        self._watch.close()
+        self.is_cut_off = True
+        self._changed.set()
+
+    def __repr__(self) -> str:
+        state = ", cut off" if self.is_cut_off else "" if self.is_complete else ", loading"
+        return f"<AsyncMirror of {self._prefix!r}: {len(self._state.values)} keys{state}>"

@@ -1,0 +1,159 @@
+"""The keys of a mirror, their expiry times, and the changes that the application has not read. No I/O and no clock."""
+
+import logging
+from collections import deque
+from dataclasses import dataclass
+from heapq import heapify, heappop, heappush
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from kvstore.client.codecs import Codec
+from kvstore.client.options import LAST_WRITER_WINS
+from kvstore.client.records import Record
+from kvstore.client.results import EventKind
+from kvstore.client.siblings import Way
+from kvstore.core.versions import CausalVersion, Version
+
+V = TypeVar("V")
+UNREAD_CHANGES_MIN: Final = 256
+"""Number of unread changes above which those of the same key are combined."""
+
+log = logging.getLogger("kvstore.client")
+
+
+@dataclass(frozen=True, slots=True)
+class Change(Generic[V]):
+    """A change of a mirror."""
+
+    kind: EventKind
+    """PUT, DELETE or EXPIRE."""
+    key: bytes
+    value: V | None
+    """The new value; None if the key is gone."""
+    previous: V | None
+    """The value before; None if the key is new."""
+
+
+class _UnreadChange(NamedTuple):
+    """A change with encoded values, which can be compared whatever the codec returns."""
+
+    kind: EventKind
+    key: bytes
+    data: bytes | None
+    previous: bytes | None
+
+
+class MirrorState(Generic[V]):
+    """Takes records with encoded values, in any order, and keeps the decoded value of the latest ones."""
+
+    def __init__(self, codec: Codec[V], resolver: Way) -> None:
+        self._codec = codec
+        self._resolver = resolver
+        self.values: dict[bytes, V] = {}
+        self.records: dict[bytes, Record[bytes]] = {}
+        self._encoded: dict[bytes, bytes] = {}
+        self._unconfirmed: set[bytes] = set()
+        """The keys from before a gap that the new snapshot has not returned yet."""
+        self._expiries: list[tuple[float, bytes]] = []
+        """A heap of expiry times and keys. Entries of replaced records stay until it is rebuilt."""
+        self.unread: deque[_UnreadChange] = deque()
+        self._unread_max = UNREAD_CHANGES_MIN
+
+    def begin_snapshot(self) -> None:
+        self._unconfirmed = set(self.records)
+
+    def end_snapshot(self) -> None:
+        """Remove the keys that were deleted during the gap."""
+        for key in sorted(self._unconfirmed):
+            self.apply(Record(key, False, None, None))
+
+    def apply(self, record: Record[bytes]) -> None:
+        """Adopt a state from the watch, unless a later one is known. After a gap, versions may have begun again."""
+        held = self.records.get(record.key)
+        if held is None or record.key in self._unconfirmed or not _is_older(record.version, held.version):
+            self._unconfirmed.discard(record.key)
+            self._store(record, EventKind.DELETE)
+
+    def _store(self, record: Record[bytes], removal: EventKind) -> None:
+        key = record.key
+        if record.exists:
+            self.records[key] = record
+            self._schedule_expiry(record)
+        else:
+            self.records.pop(key, None)
+        previous = self._encoded.get(key)
+        try:
+            data = self._resolved(record)
+            if data is not None and data != previous:
+                self.values[key] = self._codec.decode(data)
+                self._encoded[key] = data
+        except Exception as error:  # of the application's codec or resolver
+            log.warning("a mirror leaves out the key %r, because its value cannot be read: %s", key, error)
+            data = None
+        if data is None:
+            self.values.pop(key, None)
+            self._encoded.pop(key, None)
+        if data != previous:
+            self._add_change(_UnreadChange(removal if data is None else EventKind.PUT, key, data, previous))
+
+    def _resolved(self, record: Record[bytes]) -> bytes | None:
+        siblings = record.concurrent
+        if callable(self._resolver) and len(siblings) > 1:
+            return self._codec.encode(self._resolver(record.key, [self._codec.decode(each.value) for each in siblings]))
+        is_delete_newest = siblings and record.version and record.version.stamp > siblings[-1].version.stamp
+        return None if is_delete_newest and self._resolver == LAST_WRITER_WINS else record.content
+
+    # --- expiry -------------------------------------------------------------------------------------------------------
+
+    def _schedule_expiry(self, record: Record[bytes]) -> None:
+        if expiry := _first_expiry(record):
+            heappush(self._expiries, (expiry, record.key))
+        if len(self._expiries) > 2 * len(self.records):
+            self._expiries = [(expiry, key) for key, each in self.records.items() if (expiry := _first_expiry(each))]
+            heapify(self._expiries)
+
+    def pop_due(self, wall: float, limit: int) -> list[Record[bytes]]:
+        """Return records with a value whose expiry time has come. Each must be passed to `expire`."""
+        due: dict[bytes, Record[bytes]] = {}
+        while self._expiries and self._expiries[0][0] <= wall and len(due) < limit:
+            expiry, key = heappop(self._expiries)
+            if key in self.records and _first_expiry(self.records[key]) == expiry:
+                due[key] = self.records[key]
+        return list(due.values())
+
+    def expire(self, due: Record[bytes], read: Record[bytes] | None, wall: float) -> None:
+        """Replace a due record by what the cluster has returned for it. Without such an answer, the clock decides."""
+        if self.records.get(due.key) is not due:
+            return
+        if read is None or _is_older(read.version, due.version):
+            left = tuple(each for each in due.concurrent if each.expires is None or each.expires.timestamp() > wall)
+            read = Record(due.key, bool(left), left[-1].value if left else None, due.version, concurrent=left)
+        self._store(read, EventKind.EXPIRE)
+
+    # --- changes ------------------------------------------------------------------------------------------------------
+
+    def _add_change(self, change: _UnreadChange) -> None:
+        if len(self.unread) >= self._unread_max:
+            combined: dict[bytes, _UnreadChange] = {}
+            for each in self.unread:
+                combined[each.key] = each._replace(previous=combined.pop(each.key, each).previous)
+            self.unread = deque(each for each in combined.values() if each.data != each.previous)
+            self._unread_max = UNREAD_CHANGES_MIN + 2 * len(self.unread)
+        self.unread.append(change)
+
+    def pop_change(self) -> Change[V]:
+        change = self.unread.popleft()
+        return Change(change.kind, change.key, self._decoded(change.data), self._decoded(change.previous))
+
+    def _decoded(self, data: bytes | None) -> V | None:
+        return None if data is None else self._codec.decode(data)
+
+
+def _first_expiry(record: Record[bytes]) -> float:
+    """Return when the first value of a key expires, in seconds since 1970; 0: never."""
+    return min((each.expires.timestamp() for each in record.siblings if each.expires), default=0.0)
+
+
+def _is_older(version: Version | None, other: Version | None) -> bool:
+    if version is None or other is None or version.stamp > other.stamp:
+        return False
+    return version < other if isinstance(version, CausalVersion) else version.stamp < other.stamp

@@ -1,0 +1,86 @@
+"""Generated from kvstore/client/recipes/mirror.py by tests/conventions/regenerate.py: do not edit."""
+
+from collections.abc import ItemsView, Iterator, Mapping, ValuesView
+from types import TracebackType
+from typing import Self, TypeVar
+
+from kvstore.client.keys import Key
+from kvstore.client.recipes.mirror import AsyncMirror
+from kvstore.client.recipes.mirror_state import Change
+from kvstore.client.sync.loop_thread import Handle
+from kvstore.core.errors import KvError
+
+V = TypeVar("V")
+
+
+class Mirror(Handle, Mapping[bytes, V]):
+    """A read-only mapping of keys that stays current. Created by `mirror()` and used as a context manager.
+
+        with db.mirror("service/") as services:
+            print(services.copy())
+            for change in services.changes():
+                print(change.kind, change.key, change.value)
+
+    The block begins when all keys are loaded. Reads are local, and keys may be given as text. While the cluster is
+    unreachable, the mirror keeps the values that have not expired, and tries again without a limit.
+    """
+
+    _inner: AsyncMirror[V]
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all keys are loaded. It is false while they are loaded again after lost events."""
+        return self._inner.is_complete
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether changes may be missing, because a partition does not answer or the mirror is closed."""
+        return self._inner.is_cut_off
+
+    @property
+    def error(self) -> KvError | None:
+        """Why the watch has failed, until another one has loaded the keys."""
+        return self._inner.error
+
+    def __getitem__(self, key: Key) -> V:
+        return self._inner.__getitem__(key)
+
+    def __len__(self) -> int:
+        return self._inner.__len__()
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self._inner.__iter__()
+
+    def copy(self) -> dict[bytes, V]:
+        """Return the present content. Unlike `dict(mirror)`, this cannot fail because a key vanishes meanwhile."""
+        return self._inner.copy()
+
+    def items(self) -> ItemsView[bytes, V]:
+        """Return the present keys with their values."""
+        return self._inner.items()
+
+    def values(self) -> ValuesView[V]:
+        """Return the present values."""
+        return self._inner.values()
+
+    def changes(self, *, timeout: float | str | None = None) -> Iterator[Change[V]]:
+        """Return each change since the keys were first loaded, once, until the mirror is closed.
+
+        A write of the same value is no change. If hundreds of changes are unread, those of one key are combined. Raises
+        DeadlineExceeded after `timeout` seconds without a change.
+        """
+        while (change := self._thread.run(self._inner._next_change(timeout))) is not None:
+            yield change
+
+    def __enter__(self) -> Self:
+        self._thread.run(self._inner.begin_early())
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Stop following the keys. The mirror keeps its last content."""
+        self._thread.post(self._inner.close)
