@@ -26,6 +26,7 @@ calls them in order. A component gets the others that it uses in its constructor
     feeds/        change feeds for watches
     snapshots/    copies of a state for other replicas
     storage/      flushes, disk space, scrubs, disks that were rolled back
+    cold_data/    requests and messages that wait for rows from the disk
     backup/       pages of backups and restores
     status/       the status report, health and readiness
 

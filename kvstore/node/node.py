@@ -21,6 +21,8 @@ from kvstore.node.backup.service import BackupService
 from kvstore.node.causal.clock_refusals import ClockRefusals
 from kvstore.node.causal.conflict_ledger import ConflictLedger
 from kvstore.node.causal.ledger_hand_over import LedgerHandOver
+from kvstore.node.cold_data.disk_waits import DiskWaits
+from kvstore.node.cold_data.needed_rows import NeededRows
 from kvstore.node.config import NodeConfig
 from kvstore.node.config.founders import check_founders
 from kvstore.node.disk_writes import DiskWrites
@@ -241,6 +243,9 @@ class Node:
             self.lifecycle.open_children(out)
         if replicas.split is not None or self.split_copies.by_parent:
             self._split_member.step(out, is_heartbeat=is_heartbeat)
+        if self.disk_waits.waiting:
+            self.peer_frames.deliver_loaded(out)
+            self._router.route_loaded(out)
         if self.peer_frames.commit_backlog.deferred:
             self.peer_frames.resume_commits(out)
         if self.reads.page_backlog.deferred:
@@ -379,6 +384,7 @@ class Node:
         )
         self.quota_meter = QuotaMeter(self.engine, self.replicas, self.liveness, self.forwards.notify)
         self.write_admission = WriteAdmission(self.me, self.disk_space, self.disk_health, self.quota_meter)
+        self.disk_waits = DiskWaits(self.engine.prefetcher, NeededRows(self.me, self.replicas), self.open_requests)
         self.scrubber = Scrubber(self.config.storage, self.engine, now.monotonic, self.identity.boot)
         self.ledger = ConflictLedger(self.config.conflicts, self.engine)
         self.clock_refusals = ClockRefusals()
@@ -553,6 +559,7 @@ class Node:
             reads=self.reads,
             admin=self._build_admin_router(redirects),
             answers=self._answers,
+            disk_waits=self.disk_waits,
         )
         self.peer_frames = PeerFrames(
             identity=self.identity,
@@ -564,6 +571,7 @@ class Node:
             member_tracker=self.member_tracker,
             history=self.history,
             disk_space=self.disk_space,
+            disk_waits=self.disk_waits,
             refused_peers=self.refused_peers,
         )
 

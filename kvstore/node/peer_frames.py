@@ -10,6 +10,8 @@ sends no heartbeats, so it has events of its own.
 """
 
 from kvstore.core.ids import NodeId
+from kvstore.node.cold_data.disk_waits import DiskWaits
+from kvstore.node.cold_data.needed_rows import READING_MESSAGES
 from kvstore.node.effects import (
     NODE_LEVEL,
     ConnectionEvent,
@@ -55,6 +57,7 @@ class PeerFrames:
         member_tracker: MemberTracker,
         history: DiskHistory,
         disk_space: DiskSpace,
+        disk_waits: DiskWaits,
         refused_peers: dict[NodeId, str],
     ) -> None:
         self._identity = identity
@@ -66,6 +69,7 @@ class PeerFrames:
         self._member_tracker = member_tracker
         self._history = history
         self._disk_space = disk_space
+        self._disk_waits = disk_waits
         self._refused_peers = refused_peers
         self.commit_backlog = CommitBacklog()
         """Writes of other multileader replicas that were too many for one step."""
@@ -80,15 +84,26 @@ class PeerFrames:
         if self._liveness.on_frame(sender, out.now) is PeerChange.UP:
             self._refused_peers.pop(sender, None)
             self._replicas.on_peer_up(out, sender)
-        space = self._disk_space
-        spares_reserve = space.spares_reserve
-        lacks_memory = space.exceeds_unflushed_limit
         if not self._liveness.accepts(sender, frame.boot):
             self._forwards.hold(out.now.monotonic, frame)
             return
         if self._forwards.held:
             for held in self._forwards.release(frame):
                 self._router.on_peer_message(out, sender, held)
+        self._deliver(out, frame, may_wait=True)
+
+    def deliver_loaded(self, out: StepOutput) -> None:
+        """Deliver the messages that have waited for the disk, unless their sender has restarted or left since."""
+        for frame in self._disk_waits.pop_frames(out.now.monotonic):
+            sender = frame.sender
+            if not self._liveness.is_stale(sender, frame.incarnation) and self._liveness.accepts(sender, frame.boot):
+                self._deliver(out, frame, may_wait=False)
+
+    def _deliver(self, out: StepOutput, frame: FrameArrived, *, may_wait: bool) -> None:
+        sender = frame.sender
+        space = self._disk_space
+        spares_reserve = space.spares_reserve
+        lacks_memory = space.exceeds_unflushed_limit
         for group, message in frame.messages:
             # In the pages of a B-tree, the rows of a snapshot take up to twice their size.
             if type(message) is SnapshotChunk and space.lacks_room(2 * len(message.data)):
@@ -97,6 +112,11 @@ class PeerFrames:
                 (spares_reserve and needs_disk_space(message))
                 or (lacks_memory and space.drops_for_flush(group, message))
                 or (type(message) is PageFetched and space.drops_page(group, message))
+                or (
+                    type(message) in READING_MESSAGES
+                    and may_wait
+                    and self._disk_waits.holds_message(out.now.monotonic, frame, group, message)
+                )
             ):
                 continue
             elif type(message) is Commits:

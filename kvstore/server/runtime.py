@@ -51,6 +51,7 @@ from kvstore.server.process.clock import Clock
 from kvstore.server.process.cpu_load import CpuMeter
 from kvstore.server.storage.address_file import AddressFile
 from kvstore.server.storage.data_directory import DataDirectory
+from kvstore.server.storage.disk_reads import DiskReads
 from kvstore.server.storage.disk_writer import DiskWriter
 from kvstore.server.storage.journal import Journal
 from kvstore.server.storage.lost_write_files import write_set_aside
@@ -144,6 +145,7 @@ class NodeRuntime:
         self.unread_bytes = 0
         """Bytes of responses that clients have not read yet, over all sessions."""
         self.metrics.unread_bytes.set_function(lambda: self.unread_bytes)
+        self.metrics.disk_waits.set_function(lambda: self.node.disk_waits.waiting)
         self.metrics.journal_bytes.set_function(lambda: engine.deferred_bytes)
         self.draining = False
         """Whether the process was asked to stop: running calls finish, and new ones are refused."""
@@ -152,6 +154,7 @@ class NodeRuntime:
         self._cpu_meter = CpuMeter()
         self.gate = Gate(self)
         self.exposure = Exposure(self)
+        self._disk_reads = DiskReads(engine.prefetcher, self.metrics, lambda: self.submit(TimePassed()))
         self.submit(TimePassed())
         self._run_periodic_work()
         self.tls.start(self._update_warnings)
@@ -443,6 +446,7 @@ class NodeRuntime:
         """Put the present warnings into the status, and log the new ones."""
         known, self.node.status.warnings = self.node.status.warnings, [*self.tls.warnings(), *self.exposure.warnings()]
         self.node.status.warnings += self.directory.warnings()
+        self.node.status.warnings += self._disk_reads.warnings
         latest = wall_of(self.node.clock.latest)
         if latest > self.clock.now().wall + STAMPS_AHEAD_MS_MAX:
             self.node.status.warnings.append(
@@ -468,6 +472,7 @@ class NodeRuntime:
         self.event_log.log_recovery(self.node)
         self.event_log.log_damage(self.node)
         self.event_log.log_metadata(self.node)
+        self._disk_reads.measure(PERIODIC_WORK_S)
         self._update_warnings()
         self.engine.close_old_snapshots()
         self.engine.update_readahead()

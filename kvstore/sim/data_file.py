@@ -49,6 +49,7 @@ class DataFile(_WithoutJournal[MemoryEngine]):
     def __init__(self, engine: MemoryEngine) -> None:
         super().__init__(engine, {})
         self.commit, self.close, self.allocate = engine.commit, engine.close, engine.allocate
+        self.prefetcher = engine.prefetcher
         self.size_bytes, self.free_bytes = engine.size_bytes, engine.free_bytes
         self.folder_bytes = engine.folder_bytes
         self.is_full, self.is_exhausted = engine.is_full, engine.is_exhausted

@@ -141,7 +141,7 @@ class KeyCounter:
             factor = len(keyspace.partitions) / measured if is_even else 1
             for more_rows, more_bytes in measure_rows(node.engine, VALUE, data):
                 rows, size = rows + more_rows, size + more_bytes
-                await asyncio.sleep(SLICE_PAUSE_S if more_rows else 0)
+                await asyncio.sleep(SLICE_PAUSE_S if more_rows or node.engine.prefetcher.is_cold else 0)
                 if rows >= SAMPLED_ROWS_MAX or size >= SAMPLED_BYTES_MAX:
                     return KeyCount(round(rows * factor), round(size * factor), "at least")
             covers_all = is_even or measured == len(keyspace.partitions)

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from kvstore.core.errors import KvError
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.request_failures import request_error
+from kvstore.node.cold_data.disk_waits import DiskWaits
 from kvstore.node.effects import ClientRequest, Forward, ForwardReply, PeerMessage
 from kvstore.node.requests.admin_router import AdminRouter
 from kvstore.node.requests.answers import Answers
@@ -46,6 +47,7 @@ class RequestRouter:
         reads: ReadRouter,
         admin: AdminRouter,
         answers: Answers,
+        disk_waits: DiskWaits,
     ) -> None:
         self._me = me
         self._open_requests = open_requests
@@ -54,6 +56,7 @@ class RequestRouter:
         self._reads = reads
         self._admin = admin
         self._answers = answers
+        self._disk_waits = disk_waits
 
     def on_request(self, out: StepOutput, event: ClientRequest, *, forwarded: bool = False) -> None:
         try:
@@ -63,7 +66,8 @@ class RequestRouter:
         except Exception as error:  # nothing has changed yet
             self._answers.refuse(out, event.handle, Failure.of(request_error(error)))
         else:
-            self._route(out, event.handle, event.request, forwarded)
+            if not self._disk_waits.holds_request(out.now.monotonic, event.handle, event.request, forwarded):
+                self._route(out, event.handle, event.request, forwarded)
 
     def on_peer_message(self, out: StepOutput, sender: NodeId, message: PeerMessage) -> None:
         """Handle a request that a peer has forwarded, or its answer to one that this node has forwarded."""
@@ -94,7 +98,8 @@ class RequestRouter:
         """Route a request of this node itself. Return the handle under which its answer will come."""
         handle = self._forwards.new_handle()
         self._open_requests.admit_internal(handle, deadline)
-        self._route(out, handle, request, forwarded=False)
+        if not self._disk_waits.holds_request(out.now.monotonic, handle, request, forwarded=False):
+            self._route(out, handle, request, forwarded=False)
         return handle
 
     def route_again(self, out: StepOutput, deferred: Iterable[tuple[int, Request]]) -> None:
@@ -102,6 +107,11 @@ class RequestRouter:
         for handle, request in deferred:
             if self._open_requests.is_open(handle):
                 self._route(out, handle, request, forwarded=not is_client_handle(handle))
+
+    def route_loaded(self, out: StepOutput) -> None:
+        """Route the requests that have waited for the disk."""
+        for held in self._disk_waits.pop_requests(out):
+            self._route(out, held.handle, held.request, held.forwarded)
 
     def _route(self, out: StepOutput, handle: int, request: Request, forwarded: bool) -> None:
         try:

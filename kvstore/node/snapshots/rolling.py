@@ -16,6 +16,7 @@ last one can be repeated. A part has *items*, each of which puts or deletes rows
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final
 
 from kvstore.core.errors import Unavailable
@@ -23,10 +24,11 @@ from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import LOG_START
 from kvstore.node.snapshots.parts import OWN_ROWS, Action, Item, Part, encode_items
 from kvstore.node.snapshots.throttle import PartSize
-from kvstore.node.storage.state_rows import DATA_ID_BYTES, check_row, checked_rows, load_applied, row_key
+from kvstore.node.storage.state_rows import DATA_ID_BYTES, check_row, checked_rows, load_applied, row_key, row_range
 from kvstore.storage.engine import Engine, Operation, Snapshot
 from kvstore.storage.group_metadata import NO_DATA, PartitionRow, encode_partition, load_partitions
 from kvstore.storage.keys import STATE_TABLES
+from kvstore.storage.prefetch import Span
 
 ROUND_MS: Final = 30_000
 ROUND_BYTES: Final = 16 << 20
@@ -38,6 +40,8 @@ CHANGES_SPEED: Final = 4
 ITEMS_PER_PART: Final = 16_000
 PARTITIONS_PER_PART: Final = 500
 """A node serves no client while it reads a part. Even an empty partition takes some 20 µs."""
+LOADED_PARTITIONS: Final = 4
+"""The same limit if their rows have to come from the disk."""
 PARTITION_BYTES: Final = 256
 ITEM_BYTES: Final = 5
 """Counted for the beginning of a partition, and for each item in addition to its content."""
@@ -150,6 +154,16 @@ class RollingSnapshot:
         self._last = Part(self.mark, cursor, encode_items(items), b"%b:%d" % (self._prefix, self._number), is_done)
         return self._last
 
+    def is_next_part_loaded(self) -> bool:
+        """Return whether the next rows to copy are in memory. Due rows are, because they were just written."""
+        spans = (
+            Span(*row_range(state.data_id, max(table, state.uncopied), b""), ITEMS_PER_PART, self._new_bytes_max)
+            for state in islice(self._incomplete, LOADED_PARTITIONS)
+            for table in _TABLES
+            if table >= state.uncopied[:1]
+        )
+        return self._engine.prefetcher.is_loaded(self, spans)
+
     def on_written(self, operations: list[Operation]) -> None:
         """Record writes that later snapshots of the engine may have."""
         for key, value, end in operations:
@@ -223,12 +237,13 @@ class RollingSnapshot:
                 return False
         enough = self.copied_bytes + min(self._new_bytes_max, self._size.bytes - self.changed_bytes)
         partitions = 0
+        partitions_max = LOADED_PARTITIONS if self._engine.prefetcher.is_cold else PARTITIONS_PER_PART
         for item in self._new_rows(self._snapshot):
             items.append(item)
             self.copied_bytes += _size_of(item)
             action, _, _, _ = item
             partitions += action is Action.BEGIN
-            if self.copied_bytes >= enough or len(items) >= ITEMS_PER_PART or partitions >= PARTITIONS_PER_PART:
+            if self.copied_bytes >= enough or len(items) >= ITEMS_PER_PART or partitions >= partitions_max:
                 return False
         return True
 

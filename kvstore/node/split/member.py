@@ -155,9 +155,13 @@ class SplitMember:
         if obstacle := self._lack_of_space(copies):
             self._failures = {split.number: obstacle}
             return
+        rows_max = SLICE_PIECES * self._flush_scheduler.piece_rows
+        if not unfinished[0].is_loaded(rows_max):
+            self.wake_at = Millis(now + 1)
+            return
         self._pacer.begin_slice(now)
         try:
-            unfinished[0].backfill(rows, SLICE_PIECES * self._flush_scheduler.piece_rows)
+            unfinished[0].backfill(rows, rows_max)
         except Corruption as error:
             self._failures = {split.number: f"{self._identity.me} cannot read its rows ({error}): replace the node"}
         self._disk_space.measure(rows.size_bytes)

@@ -16,11 +16,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from kvstore.node.leader.rows.meta_rows import PartitionMeta
-from kvstore.node.storage.row_sizes import SLICE_BYTES, continue_pass, measure_rows
+from kvstore.node.storage.row_sizes import SCAN_ROWS, SLICE_BYTES, continue_pass, measure_rows
 from kvstore.node.storage.state_rows import DATA_ID_BYTES
 from kvstore.placement.hashing import partition_of
 from kvstore.storage.engine import DiskBatch, Engine, Row
 from kvstore.storage.keys import OUTCOME, VALUE, table_range
+from kvstore.storage.prefetch import Span
 from kvstore.storage.split_records import CHILD_START, SplitPosition, SplitRecord, SplitSeal, put_split_record
 
 COPIED_TABLES: Final = (OUTCOME, VALUE)
@@ -70,10 +71,10 @@ class ParentCopy:
         for rows, size_bytes in measure_rows(self._engine, VALUE, self.record.data_id):
             self._rows_counted += rows
             self.counted_bytes[VALUE] += size_bytes
-            yield rows, size_bytes
+            yield SCAN_ROWS + rows, size_bytes
         for rows, size_bytes in measure_rows(self._engine, OUTCOME, self.record.data_id):
             self.counted_bytes[OUTCOME] += size_bytes * len(self.record.division.children)
-            yield rows, size_bytes
+            yield SCAN_ROWS + rows, size_bytes
 
     def copy_row(self, batch: DiskBatch, key: bytes, row: bytes | None) -> None:
         """Write a row of the parent to its children. None deletes it there."""
@@ -90,6 +91,12 @@ class ParentCopy:
                 batch.delete(child_key)
             else:
                 batch.put(child_key, row)
+
+    def is_loaded(self, rows_max: int) -> bool:
+        """Return whether the rows of the next `backfill` are in memory."""
+        ranges = (table_range(table, self.record.data_id) for table in COPIED_TABLES)
+        spans = (Span(max(start, self.record.cursor or b""), end, rows_max, SLICE_BYTES) for start, end in ranges)
+        return self._engine.prefetcher.is_loaded(self, spans)
 
     def backfill(self, batch: DiskBatch, rows_max: int) -> None:
         """Copy rows until the batch has `rows_max`. Raises Corruption if the engine cannot read them.

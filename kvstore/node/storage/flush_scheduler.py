@@ -253,7 +253,7 @@ class FlushScheduler:
                 continue
             rows = replica.flush_piece(out, self._slice, rows_left)
             if not rows:
-                continue  # its log is not on disk as far; when it is, another step follows
+                continue  # it waits for its log or for rows; another step follows when the disk is done
             self._slice_groups[group] = None
             rows_left -= rows
             self._rows_left -= rows

@@ -12,6 +12,7 @@ from typing import Final
 from kvstore.core.errors import Corruption
 from kvstore.storage.engine import Engine, Row
 from kvstore.storage.keys import table_range
+from kvstore.storage.prefetch import Span
 
 SLICE_ROWS: Final = 1_000
 SLICE_BYTES: Final = 1 << 20
@@ -24,6 +25,7 @@ class TableScan:
     """Yields the rows and the bytes of each slice of a state's table. Damage ends it: the scrubber handles that.
 
     The scan stops at the key that is last when it begins. It might never catch up with a writer of ascending keys.
+    Slices are empty while it waits for the disk.
     """
 
     def __init__(self, engine: Engine, table: bytes, data_id: int) -> None:
@@ -37,7 +39,8 @@ class TableScan:
         with suppress(Corruption):
             self._end = self._after_last_key()
         while self._start < self._end:
-            yield self._read_slice()
+            is_loaded = self._engine.prefetcher.is_loaded(self, [Span(self._start, self._end, SLICE_ROWS, SLICE_BYTES)])
+            yield self._read_slice() if is_loaded else ([], 0)
 
     def _after_last_key(self) -> bytes:
         return next((key + b"\0" for key, _ in self._engine.scan(self._start, self._end, reverse=True)), self._end)
@@ -67,7 +70,7 @@ def continue_pass(slices: Iterator[tuple[int, int]]) -> bool:
     rows = 0
     size = 0
     for more_rows, more_bytes in slices:
-        rows = rows + more_rows
+        rows = rows + max(1, more_rows)
         size = size + more_bytes
         if rows >= SLICE_ROWS or size >= SLICE_BYTES:
             return False

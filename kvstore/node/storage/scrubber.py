@@ -26,6 +26,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.state_rows import DATA_ID_BYTES, check_row
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import STATE_TABLES, table_range
+from kvstore.storage.prefetch import Span
 
 SLICE_ROWS: Final = 256
 SLICE_BYTES: Final = 256 << 10
@@ -134,8 +135,10 @@ class Scrubber:
         return scrub.bytes - bytes_before
 
     def _read(self, out: StepOutput, replicas: Replicas, scrub: _ScrubPass, position: _Position, rows_max: int) -> int:
-        """Read the next rows of a table. Return their number."""
+        """Read the next rows of a table. Return their number, or `rows_max` to end a slice that waits for them."""
         _, end = table_range(STATE_TABLES[position.table], position.data_id)
+        if not self._engine.prefetcher.is_loaded(self, [Span(position.start, end, SLICE_ROWS, SLICE_BYTES)]):
+            return rows_max
         rows = 0
         size = 0
         for key, row in self._engine.scan(position.start, end):

@@ -23,6 +23,7 @@ from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.feed_archive import FeedArchive
 from kvstore.storage.group_metadata import NO_DATA, PartitionRow, delete_partition, load_all_metadata
 from kvstore.storage.keys import DELETING, STATE_TABLES, deletion_key, table_range
+from kvstore.storage.prefetch import Span
 
 DELETED_ROWS_PER_BATCH = 1_000
 DELETED_STATES_PER_BATCH = 64
@@ -129,6 +130,9 @@ class StateStore:
         """Delete up to this many rows of each table of the next state. Return how many more the slice can take."""
         data_id = self._to_delete[0]
         rows_max = rows_left
+        spans = (Span(*table_range(table, data_id), rows_max, rows_max * DELETED_ROW_BYTES) for table in STATE_TABLES)
+        if not self._engine.prefetcher.is_loaded(self, spans):
+            return 0
         for table in STATE_TABLES:
             start, end = table_range(table, data_id)
             count = 0

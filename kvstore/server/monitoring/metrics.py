@@ -360,6 +360,14 @@ class Metrics:
         self.journal_bytes = Gauge(
             "kvstore_journal_bytes", "Rows in the journal that the data file does not have yet.", registry=self.registry
         )
+        self.disk_waits = Gauge(
+            "kvstore_disk_waits", "Requests and messages that wait for rows from the disk.", registry=self.registry
+        )
+        self.page_faults = self._counter(
+            "kvstore_page_faults",
+            "Reads that waited for the disk, on a `loader` thread or the event `loop`.",
+            ["thread"],
+        )
         self.unread_bytes = Gauge(
             "kvstore_reply_bytes_unread", "Replies that wait for their clients.", registry=self.registry
         )

@@ -8,6 +8,7 @@ Start reading at `disk_writer.py`, which decides the order of writes.
     write_jobs.py      groups batches into jobs, routes them to the journal or the data file; the thread that runs them
     journal.py         appends hard states and log entries
     lmdb_writer.py     writes the data file (LMDB) on a thread
+    disk_reads.py      wakes the node when rows are loaded, and reports waits for the disk
     lost_write_files.py  writes the keys that a replica sets aside
     compaction.py      shrinks the data file of a stopped node
     verify.py          checks a data directory that no node uses

@@ -17,7 +17,8 @@ a node process sets a short `sys.setswitchinterval` (see main.py), which bounds 
 even at 0.1 ms.
 
 The event loop does not wait for jobs that cannot be filled quickly, or at all: a large batch, a map that must grow, a
-full store, a range delete over thousands of rows. The thread then applies the batches one by one.
+full store, a range delete over thousands of rows. The thread then applies the batches one by one. It may also need
+pages from the disk, so the event loop's wait has a time limit.
 
 The journal's content was already accepted: it may use the reserve, and is never refused together with a batch.
 
@@ -30,7 +31,7 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from threading import Event, Semaphore
+from threading import Event
 from typing import TypeGuard
 
 from kvstore.core.errors import KvError, StorageFull, Unavailable
@@ -44,6 +45,8 @@ log = logging.getLogger("kvstore.server")
 ROWS_DELETED_ON_LOOP_MAX = 2_000  # by range deletes; about 2 ms
 OPERATIONS_ON_LOOP_MAX = 16_384  # a larger batch would block the event loop for 20 ms
 BYTES_ON_LOOP_MAX = 16 << 20  # the same
+FILL_S_MAX = 0.05
+COLD_FILL_S_MAX = 0.005
 DISK_FULL_RETRY_S_MIN, DISK_FULL_RETRY_S_MAX = 0.01, 0.25
 
 
@@ -73,8 +76,8 @@ class DataFile:
         self._transaction: WriteTransaction | None = None  # open and empty while idle; owned by the thread
         self._is_compacting = False
         """Whether the last job was a compaction, after which the event loop reopens the engine."""
-        self._filled = Semaphore(0)
-        """Released by the thread for a job whose filling the event loop waits for."""
+        self._filled = Event()
+        """Set by the thread for a job whose filling the event loop waits for."""
         self._closing = Event()
         self._worker: Worker[Job, list[Completion]] = Worker(
             "data-file", self._carry_out, self._on_job_done, self._open_transaction, self._end
@@ -90,9 +93,10 @@ class DataFile:
         waits = job.is_filled_on_loop = (
             len(job.rows.operations) <= OPERATIONS_ON_LOOP_MAX and job.rows.size_bytes <= BYTES_ON_LOOP_MAX
         )
+        self._filled.clear()
         self._worker.submit(job)
         if waits:
-            self._filled.acquire()
+            self._filled.wait(COLD_FILL_S_MAX if self._engine.prefetcher.is_cold else FILL_S_MAX)
 
     def start_compaction(self, job: CompactionJob) -> None:
         """Write the copy. Must only be called when idle. No transaction is open from its end until the next job."""
@@ -176,7 +180,7 @@ class DataFile:
         except Exception:
             return False  # applying the batches again reports the error
         finally:
-            self._filled.release()
+            self._filled.set()
 
     def _commit_with_retries(self, job: Job, rows: DiskBatch, is_filled: bool) -> list[Completion] | None:
         """Commit rows as `_commit_rows` does, but retry urgent ones until there is space or the node ends."""

@@ -86,6 +86,12 @@ class DictTable:
             tree.change(hashed, 0, record_digest(hashed, record))
         return tree
 
+    def is_page_loaded(self, reader, start, limit, bytes_max):
+        return True
+
+    def are_loaded(self, reader, keys):
+        return True
+
     def uncounted_keys(self) -> set[bytes]:
         return set()
 

@@ -6,6 +6,7 @@ group_state.py           what it needs of its state machine
 partition_queues.py      partitions with waiting requests
 proposals.py             log entries of writes, and their answers
 apply_budget.py          limits the work of entries
+apply_waits.py           a follower's entries that wait for rows from the disk
 read_confirmation.py     leases and ReadIndex
 closed_timestamps.py     which snapshot reads are final
 partition_changes.py     entries that alter and seal partitions

@@ -92,6 +92,9 @@ class SharedLogCompaction(LogCompaction):
         self.cut_wanted = Index(0)
         if state is None or cut <= start:
             return
+        if not (whole or self._group.are_entries_loaded(cut)):
+            self.cut_wanted = cut
+            return
         if state.logged:
             self._usage.add(state.applied.index, state.logged)
             state.logged.clear()

@@ -246,6 +246,9 @@ class PartitionGroup(RaftGroup):
     # ── effects of the Raft replica ──────────────────────────────────────────────────────────────────────────────
 
     def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
+        self._apply(out, entries)
+
+    def _apply(self, out: StepOutput, entries: list[Entry]) -> None:
         for entry in entries:
             state = self._state
             if state is None:
@@ -364,7 +367,7 @@ class PartitionGroup(RaftGroup):
         """
         end = self.raft.last
         if self._state is not None:
-            self._on_committed(out, self.raft.log.between(self._state.applied.index, end.index))
+            self._apply(out, self.raft.log.between(self._state.applied.index, end.index))
         states = {each: state for each in self._stored_partitions() if (state := self.state_of(each)) is not None}
         if self._state is None:
             branch = LostBranch(self.group, end, dict.fromkeys(self._stored_partitions(), ()), "none")

@@ -96,6 +96,9 @@ class RollingSender:
         part = self._history.read(wanted)
         if part is None:
             rolling, cursor = self._snapshot_for(wanted)
+            if cursor and not rolling.is_next_part_loaded():
+                self.delayed[peer] = wanted
+                return None
             rolling.on_reply(cursor, wanted.delay_ms, self._new_bytes_max(wanted))
             found = rolling.read(now, cursor, max(wanted.mark_min, self._oldest_mark))
             if found is None:

@@ -15,8 +15,9 @@ from collections.abc import Sequence
 
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, GroupEntry, PartitionChange, Seal, Share, encode_entry
+from kvstore.node.leader.group.apply_waits import ApplyWaits
 from kvstore.node.leader.group.log_retention import SharedLogCompaction
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
 from kvstore.node.leader.group.sealed_rows import SealedRows
@@ -30,13 +31,18 @@ from kvstore.node.snapshots.parts import Part
 from kvstore.node.snapshots.receiver import SharedSnapshotReceiver
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft.effects import Damaged, SnapshotChunkRequest
-from kvstore.replication.raft.messages import SnapshotChunk
+from kvstore.replication.raft.messages import AppendRequest, Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import GroupMetadata, PartitionRow, put_metadata, put_partition
+from kvstore.storage.keys import log_key
+from kvstore.storage.prefetch import Span
 
 CUT_INTERVAL_MS = 10
 """Pause between two steps that archive entries, while no other events arrive."""
+LOAD_POLL_MS = 2
+CUT_LOAD_BYTES = 4 << 20
+"""Deleting a large entry reads only its first page, so it would not pay to load more."""
 
 
 class SharedGroup(PartitionGroup):
@@ -64,6 +70,7 @@ class SharedGroup(PartitionGroup):
         self.size = 0
         """The number of partitions that the metadata assigns to the group."""
         self._engine = engine
+        self._apply_waits = ApplyWaits(engine.prefetcher, self.data_of)
         archive = context.archive_of(group)
         receiver = SharedSnapshotReceiver(group, context.snapshots, rows, archive)
         super().__init__(group, raft, group_metadata, context, archive, receiver)
@@ -86,6 +93,20 @@ class SharedGroup(PartitionGroup):
                 alone=self.raft.is_only_voter,
                 sealed_rows=self._sealed_rows.find,
             )
+
+    def _drop_state(self) -> None:
+        super()._drop_state()
+        self._apply_waits.pop_all()
+
+    def receive(self, out: StepOutput, sender: NodeId, message: Message) -> None:
+        waits = self._apply_waits
+        if not (waits.entries and type(message) is AppendRequest and waits.is_lagging(out.now.monotonic)):
+            super().receive(out, sender, message)
+
+    def are_entries_loaded(self, upto: Index) -> bool:
+        """Return whether the log can be cut up to an index without disk reads, for which commits would wait."""
+        entries = Span(log_key(self.group, Index(0)), log_key(self.group, upto), bytes_max=CUT_LOAD_BYTES)
+        return self._engine.prefetcher.is_loaded(self, [entries], is_background=False)
 
     # ── partitions ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -158,6 +179,8 @@ class SharedGroup(PartitionGroup):
         return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, shares, list(changes)))
 
     def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
+        if self._apply_waits.entries:
+            self._on_committed(out, [])
         state = self._state
         if state is not None and state.damage is not None:
             error = state.damage
@@ -172,6 +195,8 @@ class SharedGroup(PartitionGroup):
             compaction.cut(out, compaction.cut_wanted)
         proposes = super().finish(out, may_propose=may_propose)
         soon = Millis(out.now.monotonic + CUT_INTERVAL_MS) if compaction.cut_wanted else changes.adopt_at
+        if self._apply_waits.entries or (self.rolling.delayed and self._engine.prefetcher.is_cold):
+            soon = Millis(out.now.monotonic + LOAD_POLL_MS)
         if soon is not None and (self._alarm is None or soon < self._alarm):
             self._set_alarm(soon)
         return proposes
@@ -179,8 +204,15 @@ class SharedGroup(PartitionGroup):
     # ── rows of partitions ───────────────────────────────────────────────────────────────────────────────────────
 
     def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
+        if not (self.raft.is_leader or self.proposals.entries):
+            entries = self._apply_waits.pop_ready(out.now.monotonic, entries)
+        elif self._apply_waits.entries:
+            entries = self._apply_waits.pop_all() + entries
+        self._apply(out, entries)
+
+    def _apply(self, out: StepOutput, entries: list[Entry]) -> None:
         state = self._state  # damage in a later entry drops it, but the earlier ones count
-        super()._on_committed(out, entries)
+        super()._apply(out, entries)
         if state is None or not state.partitions.changed_rows:
             return
         for adoption, adopted in state.partitions.adoptions:

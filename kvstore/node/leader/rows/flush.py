@@ -37,6 +37,7 @@ the value, and that of the replaced value is deleted: `e` is exact after every s
 have this cost.
 """
 
+from collections.abc import Iterator
 from itertools import compress, count
 from operator import eq
 
@@ -58,6 +59,7 @@ from kvstore.node.leader.rows.row_format import (
 )
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import expiry_key, history_key, history_keys, value_prefix
+from kvstore.storage.prefetch import Keys
 
 SLACK = 4
 COUNTED_VERSIONS_MAX = BEHIND_MAX // SLACK
@@ -145,6 +147,13 @@ class Flush:
             past_from = max(self._before.past_from, self.after.past_from)
             self._before._replace(redo_until=self.after.applied.index, past_from=past_from).put(batch, self._data_id)
         return rows
+
+    def next_rows(self, count: int) -> Iterator[Keys]:
+        """Yield what the slices read or replace for their next `count` rows."""
+        superseding = self.table.keys[self._writes_done : min(self._superseding, self._writes_done + count)]
+        yield Keys.under(self._prefix, superseding)
+        if len(superseding) < len(self.table) and (self._may_be_new or len(superseding) < count):
+            yield Keys.under(self._prefix, self.keys[self._keys_done : self._keys_done + count])
 
     def _put_new_values(self, batch: DiskBatch, rows_max: int) -> int:
         """Put the next values if none of their keys is on disk. Otherwise return 0: the history has to come first."""

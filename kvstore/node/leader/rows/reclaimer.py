@@ -8,6 +8,7 @@ The row of an expired value stays as long as a deleted version would. Age is mea
 (`rows.meta`), not by that in memory: entries that a restart applies again must find the rows as they were.
 """
 
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
 
@@ -28,6 +29,7 @@ from kvstore.node.leader.rows.row_format import (
 )
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import HISTORY, expiry_key, history_key, removed_expiry_key, table_range, value_prefix
+from kvstore.storage.prefetch import Span
 from kvstore.txn.locks import PreparedLocks
 
 COLLECTED_ROWS_MIN = 256
@@ -56,6 +58,28 @@ class Reclaimer:
         """Size of the rows that were read to remove them. Only differences have a meaning."""
         self.expired_rows = 0
         """Rows of expired values that were removed since this was opened."""
+
+    def next_rows(self, rows_max: int, start: bytes = b"") -> Iterator[Span]:
+        """Yield what `collect` and `remove_expired` read next, unless they remove `everything`."""
+        first = max(start, history_key(self._data_id, 0))
+        horizon = history_key(self._data_id, self._rows.flushed_history.horizon(self._rows.meta.stamp))
+        yield Span(first, horizon, rows_max, self._collected_bytes_max, self._tombstone_of)
+        if self._rows.is_expiring:
+            end = self._expired_end(everything=False)
+            yield Span(self._expired_from, end, rows_max, refers_to=lambda row, _: self._prefix + key_of_row(row))
+
+    def is_loaded(self) -> bool:
+        """Return whether the rows of a periodic clean-up are in memory."""
+        return self._engine.prefetcher.is_loaded(self, self.next_rows(COLLECTED_ROWS_MIN))
+
+    def _tombstone_of(self, _row: bytes, record: bytes) -> bytes | None:
+        return None if record[:1] == BY_VALUE else self._prefix + unpack_superseded(record).key
+
+    def _expired_end(self, *, everything: bool) -> bytes:
+        """Return the end of the index rows whose values may be removed."""
+        history = self._rows.flushed_history
+        kept_ms = history.seconds * 1000 if history.is_kept and not everything else 0
+        return expiry_key(self._data_id, max(0, wall_of(Stamp(self._rows.meta.stamp)) - kept_ms) + 1)
 
     def collect(
         self, batch: DiskBatch, rows_max: int = COLLECTED_ROWS_MIN, *, everything: bool = False, start: bytes = b""
@@ -139,10 +163,7 @@ class Reclaimer:
         """
         if not self._rows.is_expiring:
             return
-        kept_ms = (
-            self._rows.flushed_history.seconds * 1000 if self._rows.flushed_history.is_kept and not everything else 0
-        )
-        late_enough = expiry_key(self._data_id, max(0, wall_of(Stamp(self._rows.meta.stamp)) - kept_ms) + 1)
+        late_enough = self._expired_end(everything=everything)
         if late_enough <= self._expired_from:
             return
         removed = 0

@@ -12,6 +12,7 @@ A partition begins its own flush at its turn, or before it is used next. So no s
 """
 
 from collections import deque
+from itertools import islice
 
 from kvstore.core.ids import GroupId
 from kvstore.node.leader.rows.meta_rows import GroupMeta
@@ -19,7 +20,10 @@ from kvstore.node.leader.state.fast_paths import apply_buffered
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.put_buffer import BufferedPuts
 from kvstore.storage.engine import DiskBatch
+from kvstore.storage.prefetch import Prefetcher
 
+LOADED_PARTITIONS = 8
+"""Partitions that wait for the disk together, so that small ones still share a slice."""
 UNDIVIDED_ROWS = 100
 """A slice may get this many rows too many, so that a partition with few writes is flushed in one call."""
 
@@ -60,14 +64,17 @@ class GroupFlush:
         state.advance_flushed(self._before)
         state.begin_flush(self._before.stamp)
 
-    def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int) -> int:
-        """Put the next rows into a batch. Return their number, at least 1."""
+    def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int, prefetcher: Prefetcher) -> int:
+        """Put the next rows into a batch. Return their number; 0 while they wait for the disk."""
         rows = 0
         while self._unfinished and rows < rows_max:
             partition, state = self._unfinished[0]
-            if partition in self.waiting:
-                self.begin_partition(partition)
-            rows += state.flusher.next_slice(batch, max(rows_max - rows, min(rows_max, UNDIVIDED_ROWS)), free_bytes)
+            count = max(rows_max - rows, min(rows_max, UNDIVIDED_ROWS))
+            if not self._is_loaded(partition, state, prefetcher, count):
+                for following in islice(self._unfinished, 1, LOADED_PARTITIONS):
+                    self._is_loaded(*following, prefetcher, count)
+                return rows
+            rows += state.flusher.next_slice(batch, count, free_bytes)
             if not self._in_slice or self._in_slice[-1] is not state:
                 self._in_slice.append(state)
             if not state.flusher.has_slices:
@@ -76,6 +83,11 @@ class GroupFlush:
             self.after.put(batch, self._data_id)
             self.is_done = True
         return max(1, rows)
+
+    def _is_loaded(self, partition: GroupId, state: PartitionState, prefetcher: Prefetcher, rows_max: int) -> bool:
+        if partition in self.waiting:
+            self.begin_partition(partition)
+        return state.flusher.is_loaded(prefetcher, rows_max)
 
     def end_slice(self) -> None:
         """Handle that everything put so far is on disk."""

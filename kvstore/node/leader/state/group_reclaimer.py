@@ -30,7 +30,7 @@ class GroupReclaimer:
         self._partitions = partitions
         self._to_reclaim: deque[GroupId] = deque()
         self._with_many_outdated: dict[GroupId, None] = {}
-        """Partitions whose last turn has ended at a limit."""
+        """Partitions whose last turn has ended at a limit, or had to wait for the disk."""
 
     def reclaim(
         self,
@@ -61,6 +61,9 @@ class GroupReclaimer:
             if state is None:
                 continue
             state.advance_flushed(self._partitions.flushed)
+            if not (everything or state.reclaimer.is_loaded()):
+                self._with_many_outdated[partition] = None
+                continue
             before = len(batch.operations)
             bytes_before = state.reclaimer.collected_bytes
             meta = meta_key(state.data_id)

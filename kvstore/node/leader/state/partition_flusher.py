@@ -9,6 +9,8 @@ transactions, and the *seal* that closes a partition for its move to another gro
 outdated rows, so that their removal keeps up with the writes.
 """
 
+from itertools import chain
+
 from kvstore.core.log_entries import LogPosition, Seal
 from kvstore.node.leader.rows.flush import Flush
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
@@ -19,6 +21,10 @@ from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree
 from kvstore.node.storage.client_table import PARTS_PER_ROW, ClientTable
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import put_retained_feed, put_seal
+from kvstore.storage.prefetch import Prefetcher
+
+LOADED_ROWS = 1_000
+"""Rows that are loaded beyond those of the next slice."""
 
 
 class PartitionFlusher:
@@ -51,6 +57,8 @@ class PartitionFlusher:
         """
         self._collect_from = b""
         """Up to where history was examined since a slice was last on disk."""
+        self._loaded_rows = 0
+        """How many of the next rows of the flush need no read from the disk."""
         self.deferred_free = deferred_free
         """Memory tables that are on disk, and can be freed."""
 
@@ -75,9 +83,21 @@ class PartitionFlusher:
         self._replay_stamp = min(self._rows.meta.stamp, group_stamp)
         self._flushing_seal = seal
         self._flush = self._rows.freeze()
+        self._loaded_rows = 0
         self._client_table.freeze()
         self._replies.freeze()
         self._transactions.freeze()
+
+    def is_loaded(self, prefetcher: Prefetcher, rows_max: int) -> bool:
+        """Return whether all that the next slice reads is in memory. Writers wait for flushes, which never yield."""
+        assert self._flush is not None, "no flush is in progress"
+        if self._loaded_rows < rows_max:
+            count = rows_max + LOADED_ROWS
+            outdated = self._reclaimer.next_rows(COLLECTED_ROWS_MIN + 4 * count, self._collect_from)
+            if not prefetcher.is_loaded(self, chain(self._flush.next_rows(count), outdated), is_background=False):
+                return False
+            self._loaded_rows = count
+        return True
 
     def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int) -> int:
         """Put the next rows of the flush into a batch. Return their number, at least 1.
@@ -85,6 +105,7 @@ class PartitionFlusher:
         Earlier rows must be on disk (`end_slice`), or in the same batch. `free_bytes`: of the engine.
         """
         assert self._flush is not None, "no flush is in progress"
+        self._loaded_rows -= rows_max
         self._collect_from = self._reclaimer.collect(batch, COLLECTED_ROWS_MIN + 2 * rows_max, start=self._collect_from)
         if self._reclaimer.may_remove_expired():
             self._reclaimer.remove_expired(batch, rows_max)

@@ -253,12 +253,12 @@ class SharedState:
         self.dirty_bytes = 0
 
     def flush_slice(self, batch: DiskBatch, rows_max: int) -> int:
-        """Put the next rows of the flush into a batch. Return their number, at least 1.
+        """Put the next rows of the flush into a batch. Return their number; 0 while they wait for the disk.
 
         Earlier rows must be on disk (`end_slice`), or in the same batch.
         """
         assert self._flush is not None, "no flush is in progress"
-        return self._flush.next_slice(batch, rows_max, self._engine.free_bytes())
+        return self._flush.next_slice(batch, rows_max, self._engine.free_bytes(), self._engine.prefetcher)
 
     def end_slice(self) -> bool:
         """Handle that a slice is on disk. Return whether it was the last one."""

@@ -1,0 +1,5 @@
+"""Lets work wait for rows that are not in memory, while the node serves other work (`storage/prefetch.py`).
+
+disk_waits.py    holds requests and messages of peers back until their rows are loaded
+needed_rows.py   names those rows
+"""

@@ -1,0 +1,161 @@
+"""Holds requests and messages of peers back until the rows that they read are in memory.
+
+They wait before any replica has seen them, so for the protocols the wait is a delay in the network. Others pass them,
+except within a *lane*: the writes of one client to one key, and the commits of one peer for one partition.
+
+The disk may be slower than the arrivals. A request that has waited for `WAIT_MS_MAX`, or finds too many waiting, is
+answered with Overloaded. Such a message is dropped, and its sender repeats it. The next attempt finds the pages that
+were loaded until then.
+"""
+
+from collections.abc import Collection, Hashable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, Generic, NamedTuple, TypeVar
+
+import msgspec
+
+from kvstore.core.errors import KvError, Overloaded
+from kvstore.core.ids import GroupId, Millis
+from kvstore.core.request_failures import before_any_change
+from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_any
+from kvstore.node.cold_data.needed_rows import NeededRows, message_size, request_size
+from kvstore.node.effects import FrameArrived, PeerMessage
+from kvstore.node.requests.cluster_requests import BackupPageRequest
+from kvstore.node.requests.messages import Failure, Request, WriteRequest
+from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.step_output import StepOutput
+from kvstore.replication.leaderless.messages import ListLeaves
+from kvstore.replication.multileader.messages import Commits
+from kvstore.storage.prefetch import Load, Prefetcher
+
+T = TypeVar("T")
+
+WAIT_MS_MAX: Final = 3_000
+WAITING_MAX: Final = 2_048
+"""The limit for requests, and that for messages."""
+_OVERLOADED: Final = Failure.of(
+    Overloaded("nothing was done: the node waits for its disk; send fewer keys at once", retry_after_ms=50)
+)
+
+
+class HeldRequest(NamedTuple):
+    handle: int
+    request: Request
+    forwarded: bool
+
+
+@dataclass(slots=True, eq=False)
+class _Waiter(Generic[T]):
+    work: T
+    since: Millis
+    load: Load | None
+    lanes: Collection[Hashable]
+    ahead: "set[_Waiter[T]]"
+    """The waiters before it in its lanes."""
+
+    @property
+    def is_loaded(self) -> bool:
+        return self.load is None or self.load.is_done
+
+
+class _WaitingLine(Generic[T]):
+    def __init__(self) -> None:
+        self.waiters: dict[_Waiter[T], None] = {}
+        self._last_in_lane: dict[Hashable, _Waiter[T]] = {}
+
+    def holds(self, now: Millis, work: T, load: Load | None, lanes: Collection[Hashable]) -> bool:
+        """Keep work if it has a load, or is not the first in its lanes. Return whether it was kept."""
+        ahead = {self._last_in_lane[lane] for lane in lanes if lane in self._last_in_lane}
+        if load is None and not ahead:
+            return False
+        waiter = _Waiter(work, now, load, lanes, ahead)
+        self.waiters[waiter] = None
+        self._last_in_lane.update(dict.fromkeys(lanes, waiter))
+        return True
+
+    def pop_ended(self, now: Millis) -> Iterator[tuple[_Waiter[T], bool]]:
+        """Yield the waiters that can run, with True, and those that are given up, with False."""
+        for place, waiter in enumerate(list(self.waiters)):
+            can_run = waiter.is_loaded and self.waiters.keys().isdisjoint(waiter.ahead)
+            if can_run or now - waiter.since >= WAIT_MS_MAX or place >= WAITING_MAX:
+                self._remove(waiter)
+                yield waiter, can_run
+
+    def _remove(self, waiter: _Waiter[T]) -> None:
+        del self.waiters[waiter]
+        waiter.ahead.clear()
+        if waiter.load is not None:
+            waiter.load.is_cancelled = True
+        for lane in waiter.lanes:
+            if self._last_in_lane.get(lane) is waiter:
+                del self._last_in_lane[lane]
+
+
+class DiskWaits:
+    """The router and `PeerFrames` ask it before they pass work on, and take the work back in later steps."""
+
+    def __init__(self, prefetcher: Prefetcher, needed: NeededRows, open_requests: OpenRequests) -> None:
+        self._prefetcher = prefetcher
+        self._needed = needed
+        self._open_requests = open_requests
+        self._requests = _WaitingLine[HeldRequest]()
+        self._frames = _WaitingLine[FrameArrived]()
+        self.waiting = 0
+        """The number of requests and messages."""
+
+    def holds_request(self, now: Millis, handle: int, request: Request, forwarded: bool) -> bool:
+        size = request_size(request)
+        if not (size and (self.waiting or self._prefetcher.is_worth_checking(size))):
+            return False
+        load = None
+        lanes: Collection[Hashable] = ()
+        with suppress(KvError), before_any_change:  # the router reports what is wrong with it
+            load = self._prefetcher.load(
+                self._needed.of_request(request), is_background=type(request) is BackupPageRequest
+            )
+            if type(request) is WriteRequest and (load is not None or self.waiting):
+                lanes = _lanes_of(request)
+        is_held = self._requests.holds(now, HeldRequest(handle, request, forwarded), load, lanes)
+        self.waiting += is_held
+        return is_held
+
+    def holds_message(self, now: Millis, frame: FrameArrived, partition: GroupId, message: PeerMessage) -> bool:
+        """The message is one of `READING_MESSAGES`."""
+        if not (self.waiting or self._prefetcher.is_worth_checking(message_size(message))):
+            return False
+        load = None
+        with suppress(KvError), before_any_change:
+            load = self._prefetcher.load(
+                self._needed.of_message(partition, message), is_background=type(message) is ListLeaves
+            )
+        lanes = [(partition, frame.sender)] if type(message) is Commits else []
+        is_held = self._frames.holds(now, msgspec.structs.replace(frame, messages=[(partition, message)]), load, lanes)
+        self.waiting += is_held
+        return is_held
+
+    def pop_requests(self, out: StepOutput) -> Iterator[HeldRequest]:
+        """Yield the requests that can be routed now, and refuse those that are given up."""
+        now = out.now.monotonic
+        for waiter, can_run in self._requests.pop_ended(now):
+            self.waiting -= 1
+            held = waiter.work
+            if not can_run or self._open_requests.remaining_ms(held.handle, now) <= 0:
+                out.reply(held.handle, _OVERLOADED)
+            elif type(held.request) is WriteRequest and held.request.age_ms:
+                age_ms = held.request.age_ms + now - waiter.since
+                yield held._replace(request=msgspec.structs.replace(held.request, age_ms=age_ms))
+            else:
+                yield held
+
+    def pop_frames(self, now: Millis) -> Iterator[FrameArrived]:
+        """Yield the messages that can be delivered now, each in a frame of its own."""
+        for waiter, can_run in self._frames.pop_ended(now):
+            self.waiting -= 1
+            if can_run:
+                yield waiter.work
+
+
+def _lanes_of(request: WriteRequest) -> Collection[Hashable]:
+    batch = decode_any(request.commands)
+    return [(batch.client, key) for key in batch.keys] if isinstance(batch, PLAIN_BATCHES) else ()

@@ -1,0 +1,182 @@
+"""Names the rows that this node will read for a request, or for a message of a peer.
+
+Nothing is checked yet at this point, so bad input raises KvError or names useless rows. The *sizes* say roughly how
+much may be read, without decoding anything; 0: nothing.
+"""
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+import msgspec
+
+from kvstore.core.commands import CommandBatch, PutBatch
+from kvstore.core.ids import GroupId
+from kvstore.core.limits import MERGED_PARTITIONS_MAX
+from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest, Publication, decode_any
+from kvstore.node.backup.sources import PAGE_BYTES as BACKUP_PAGE_BYTES
+from kvstore.node.causal.merkle_tree import PAGE_BYTES as TREE_PAGE_BYTES
+from kvstore.node.causal.state import PAGE_ROWS_MAX
+from kvstore.node.effects import PeerMessage
+from kvstore.node.leader.group.apply_waits import PUT_BATCH_TAG, rows_of_share
+from kvstore.node.leader.serving.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX
+from kvstore.node.leader.serving.spanning import partition_ids_of
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.cluster_requests import BackupPageRequest, CountRowsRequest
+from kvstore.node.requests.messages import HistoryRequest, PageRequest, ReadLevel, ReadRequest, Request, WriteRequest
+from kvstore.node.storage.row_sizes import SLICE_BYTES, SLICE_ROWS
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.replication.leaderless.messages import Collect, Fetch, FetchPage, ListLeaves, Propose, Pull, Repair, Store
+from kvstore.replication.multileader.messages import Commits, FetchState, StateFetched
+from kvstore.storage.keys import value_prefix, value_range
+from kvstore.storage.prefetch import KEY_BYTES, UNCHECKED_BYTES_MAX, UNLIMITED, Keys, Span
+
+READING_MESSAGES = frozenset(
+    (Fetch, Pull, Propose, Collect, Store, Repair, FetchPage, ListLeaves, Commits, FetchState, StateFetched)
+)
+
+
+class _ChangedKey(msgspec.Struct, array_like=True, gc=False):
+    key: bytes
+
+
+class _CommitKeys(msgspec.Struct, array_like=True, gc=False):
+    """A multileader `Commit`, of which only the keys are decoded."""
+
+    origin: int
+    first: int
+    last: int
+    needs: msgspec.Raw
+    changes: list[_ChangedKey]
+
+
+_COMMIT_KEYS = msgspec.msgpack.Decoder(_CommitKeys)
+
+
+def request_size(request: Request) -> int:
+    if type(request) is ReadRequest:
+        return KEY_BYTES * len(request.keys)
+    if type(request) is WriteRequest:
+        return len(request.commands)
+    if type(request) is PageRequest:
+        return KEY_BYTES * request.limit if request.limit > 0 else UNCHECKED_BYTES_MAX
+    return UNCHECKED_BYTES_MAX if isinstance(request, (HistoryRequest, BackupPageRequest, CountRowsRequest)) else 0
+
+
+def message_size(message: PeerMessage) -> int:
+    """The message is one of `READING_MESSAGES`."""
+    if type(message) is Store:
+        return KEY_BYTES * len(message.records)
+    if type(message) is Fetch:
+        return KEY_BYTES * len(message.keys)
+    if type(message) is Commits:
+        return sum(map(len, message.commits))
+    return UNCHECKED_BYTES_MAX
+
+
+class NeededRows:
+    """Yields no rows for what this node will forward."""
+
+    def __init__(self, me: str, replicas: Replicas) -> None:
+        self._me = me
+        self._replicas = replicas
+
+    def of_request(self, request: Request) -> Iterator[Keys | Span]:
+        match request:
+            case WriteRequest() if self._serves(request.group, ReadLevel.LEADER):
+                yield from self._of_write(request)
+            case ReadRequest() if self._serves(request.group, request.level):
+                yield from self._keys(request.group, request.keys, spans=request.spans)
+            case HistoryRequest() if self._serves(request.group, request.level):
+                yield from self._keys(request.group, [request.key])
+            case PageRequest() if self._serves(request.group, request.level):
+                yield from self._of_page(request)
+            case BackupPageRequest() if request.node in ("", self._me):
+                size = min(request.bytes_max or BACKUP_PAGE_BYTES, BACKUP_PAGE_BYTES)
+                yield from self._span(request.group, request.start, request.end, UNLIMITED, size)
+            case CountRowsRequest() if request.node in ("", self._me):
+                yield from self._span(request.partition, request.start, b"", SLICE_ROWS, SLICE_BYTES)
+
+    def of_message(self, partition: GroupId, message: PeerMessage) -> Iterator[Keys | Span]:
+        match message:
+            case Fetch() | Pull() | Propose() | Collect():
+                yield from self._keys(partition, message.keys)
+            case Store(owner="") | Repair():
+                yield from self._keys(partition, [key for key, _ in message.records])
+            case Commits():
+                commits = map(_COMMIT_KEYS.decode, message.commits)
+                yield from self._keys(partition, [change.key for commit in commits for change in commit.changes])
+            case FetchPage():
+                yield from self._span(
+                    partition, message.start, message.end, _rows_max(message.limit), message.bytes_max
+                )
+            case ListLeaves():
+                yield from self._span(partition, message.start, b"", _rows_max(message.limit), TREE_PAGE_BYTES)
+            case FetchState():
+                yield from self._span(partition, message.start, b"", _rows_max(message.limit), message.bytes_max)
+            case StateFetched():
+                leader = self._replicas.multileader_partition(partition)
+                if leader is not None and (transfer := leader.replica.state_transfer) is not None:
+                    yield from self._span(partition, transfer.next_key, message.upto, UNLIMITED, PAGE_BYTES_MAX)
+
+    def _serves(self, partition: GroupId, level: int) -> bool:
+        group = self._replicas.raft_group(partition)
+        return group is None or group.raft.is_leader or level == ReadLevel.FOLLOWER
+
+    def _of_write(self, request: WriteRequest) -> Iterator[Keys | Span]:
+        puts_read = self._replicas.causal_partition(request.group) is not None
+        if not puts_read and request.commands[1:2] == PUT_BATCH_TAG:
+            return
+        match batch := decode_any(request.commands):
+            case PutBatch() | CommandBatch() if puts_read or not batch.is_unconditional_write:
+                yield from self._keys(request.group, batch.keys, spans=request.spans)
+            case Publication():
+                yield from self._keys(request.group, [key for key, _ in batch.records])
+            case PrepareRequest():
+                yield from self._of_share(request.group, batch)
+            case CommitRequest():
+                for number, data in batch.shares:
+                    yield from self._of_share(GroupId(number), decode_any(data))
+            case CommitBatch():
+                for shares in batch.transactions:
+                    for partition, share in shares.items():
+                        yield from self._of_share(partition, share)
+
+    def _of_share(self, partition: GroupId, share: object) -> Iterator[Keys | Span]:
+        if isinstance(share, PrepareRequest) and (data_id := self._replicas.data_id_of(partition)) is not None:
+            yield from rows_of_share(data_id, share)
+
+    def _of_page(self, request: PageRequest) -> Iterator[Span]:
+        is_causal = self._replicas.causal_partition(request.group) is not None
+        rows_max = _rows_max(request.limit) if is_causal else request.limit or UNLIMITED
+        size = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX)
+        if not is_causal:  # such a page counts neither the headers of rows nor the values that it leaves out
+            size = PAGE_BYTES_MAX if request.keys_only else size + size // 8
+        partitions = self._replicas.place_of(request.group).keyspace.partitions
+        if not request.spans:
+            yield from self._span(request.group, request.start, request.end, rows_max, size)
+        elif len(partitions) <= MERGED_PARTITIONS_MAX:
+            parts = max(1, len(partitions) // 2)  # twice the mean share of a partition
+            for each in partitions:
+                yield from self._span(each.group, request.start, request.end, rows_max // parts + 1, size // parts)
+
+    def _span(self, partition: GroupId, start: bytes, end: bytes, rows_max: int, bytes_max: int) -> Iterator[Span]:
+        if (data_id := self._replicas.data_id_of(partition)) is not None:
+            yield Span(*value_range(data_id, start, end), rows_max, bytes_max)
+
+    def _keys(self, partition: GroupId, keys: list[bytes], *, spans: bool = False) -> Iterator[Keys]:
+        if (data_id := self._replicas.data_id_of(partition)) is None:
+            return
+        if spans:
+            yield Keys(keys, partial(self._row_keys, self._replicas.place_of(partition).keyspace))
+        else:
+            yield Keys.under(value_prefix(data_id), keys)
+
+    def _row_keys(self, keyspace: Keyspace, keys: Sequence[bytes]) -> list[bytes]:
+        partitions = partition_ids_of(keyspace, list(keys))
+        prefixes = {each: value_prefix(self._replicas.data_id_of(each) or 0) for each in set(partitions)}
+        return [prefixes[partition] + key for partition, key in zip(partitions, keys, strict=True)]
+
+
+def _rows_max(limit: int) -> int:
+    """Return the rows in a page of a leaderless or multileader replica."""
+    return min(limit or PAGE_ROWS_MAX, PAGE_ROWS_MAX)
