@@ -22,7 +22,7 @@ from kvstore.core.log_entries import Entry, batches_of
 from kvstore.core.transaction_messages import decode_logged
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.replicas.kinds import AnyReplica
+from kvstore.node.replicas.kinds import AnyReplica, DataReplica
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.storage.flush_scheduler import FlushScheduler
@@ -34,6 +34,10 @@ from kvstore.storage.engine import Engine
 UNLIMITED: Final = 1 << 60
 WRITES_PER_BYTE: Final = 2
 """Each byte is written twice: in its log entry and as a row."""
+LIGHT_SHARE: Final = 256
+"""A replica is *light* while it has less than one part in this many of the limit for unflushed writes."""
+HEADROOM_SHARE: Final = 4
+"""Light replicas together may exceed that limit by one part in this many, so that a bulk load delays only itself."""
 
 
 class DiskSpace:
@@ -50,6 +54,8 @@ class DiskSpace:
         self.unflushed_bytes_left = UNLIMITED
         """The size of the further writes that may wait in memory for a flush."""
         self.exceeds_unflushed_limit = False
+        self.light_bytes_left = 0
+        """The size of the further writes that light replicas may take."""
         self.dropped_for_flush = 0
         """Messages of peers that were dropped for that reason."""
         self._can_allocate = True
@@ -76,7 +82,9 @@ class DiskSpace:
         self._can_allocate = allocated_bytes >= wanted_bytes
         self.free_bytes = free_bytes if self._can_allocate else min(free_bytes, allocated_bytes)
         self.is_full = engine.is_full()
-        self.unflushed_bytes_left = min(may_wait_bytes, (allocated_bytes - accepted_bytes) // WRITES_PER_BYTE)
+        room_bytes = (allocated_bytes - accepted_bytes) // WRITES_PER_BYTE
+        self.unflushed_bytes_left = min(may_wait_bytes, room_bytes)
+        self.light_bytes_left = min(may_wait_bytes + self._flushes.unflushed_bytes_max // HEADROOM_SHARE, room_bytes)
         self.exceeds_unflushed_limit = may_wait_bytes < 0
         self.is_reserve_low = self.is_full and engine.is_exhausted(accepted_bytes, share_left=4)
         self._flushes.on_capacity(waiting_bytes, self.free_bytes)
@@ -86,6 +94,14 @@ class DiskSpace:
         if size_bytes > self.unflushed_bytes_left and self._can_allocate and not self.exceeds_unflushed_limit:
             self.measure(size_bytes)
 
+    def is_light(self, group: GroupId, size_bytes: int = 0) -> bool:
+        """Return whether a replica may take a write although those of others have to wait for the disk."""
+        replica = self._replicas.by_id(group)
+        if size_bytes >= self.light_bytes_left or not isinstance(replica, DataReplica) or replica.state is None:
+            return False
+        unflushed_bytes = replica.state.dirty_bytes + replica.state.flushing_bytes + size_bytes
+        return unflushed_bytes * LIGHT_SHARE < self._flushes.unflushed_bytes_max
+
     @property
     def spares_reserve(self) -> bool:
         """Whether the node drops the messages of peers that `needs_disk_space`."""
@@ -93,6 +109,8 @@ class DiskSpace:
 
     def drops_for_flush(self, group: GroupId, message: PeerMessage) -> bool:
         """Return whether a message is dropped while the node `exceeds_unflushed_limit`, and count it."""
+        if self.is_light(group):
+            return False
         return needs_disk_space(message) and self._waits_for_flush(self._replicas.by_id(group))
 
     def drops_page(self, group: GroupId, page: PageFetched) -> bool:

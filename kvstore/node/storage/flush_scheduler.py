@@ -89,6 +89,10 @@ class FlushScheduler:
         self._is_active = False
         """Whether a slice may be built, or rows have to be freed. If not, steps before `wake_at` do nothing."""
 
+    @property
+    def unflushed_bytes_max(self) -> int:
+        return self._config.unflushed_bytes_max
+
     def may_wait_bytes(self, waiting_bytes: int, flushing_bytes: int, write_bytes: int) -> int:
         """Return how much more may be applied before writes are refused; negative if the limit is exceeded.
 

@@ -54,9 +54,11 @@ class WriteAdmission:
                 f"nothing was written: on {self._me} the disk is full or the storage limit "
                 "(storage.map_bytes_max) is reached; delete something or free disk space"
             )
-        if space.exceeds_unflushed_limit or size_bytes > space.unflushed_bytes_left:
+        is_at_limit = space.exceeds_unflushed_limit or size_bytes > space.unflushed_bytes_left
+        if is_at_limit and not space.is_light(place.partition.carrier or place.partition.group, size_bytes):
             raise Overloaded("applied writes wait for the disk", retry_after_ms=50)
         space.unflushed_bytes_left -= size_bytes
+        space.light_bytes_left -= size_bytes
 
 
 def _check_quota(keyspace: Keyspace, used_bytes: int) -> None:

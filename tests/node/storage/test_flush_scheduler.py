@@ -234,6 +234,27 @@ def test_a_replica_with_a_slow_disk_takes_writes_only_as_fast_as_it_flushes_them
     assert sum(len(row) > 200_000 for _, row in slow.engine.scan(VALUE, bytes([VALUE[0] + 1]))) == 50
 
 
+@pytest.mark.parametrize("mode", ["multileader", "leaderless"])
+def test_a_bulk_load_that_waits_for_its_flush_does_not_stop_another_keyspace(mode: str) -> None:
+    nodes = SlowDisks(3, storage=StorageConfig(unflushed_bytes_max=2 << 20))
+    nodes.run(FOUNDED_MS)
+    nodes.answer(N1, CreateKeyspaceRequest(Settings("k", mode=mode, partitions=1)))
+    nodes.run(3_000)
+    group = nodes.group_of(b"key", "k")
+    nodes.slow.update(nodes.names)
+    for _ in range(30):
+        load = nodes.batch([Command(each.sequence, each.kind, b"%d" % each.sequence, b"") for each in many(nodes, 900)])
+        answer = nodes.answer(N1, replace(load, group=group))
+        for node in nodes.nodes.values():
+            node.disk_space.measure()
+    assert answer.code == "Overloaded"
+    leader = nodes.leader_of(b"quiet")
+    assert nodes.nodes[leader].disk_space.exceeds_unflushed_limit
+    for _ in range(5):
+        assert isinstance(nodes.answer(leader, nodes.put(b"quiet", b"v")), Written)
+    assert nodes.answer(leader, nodes.put(b"quiet", bytes(10_000))).code == "Overloaded"
+
+
 def test_a_leaderless_replica_that_lost_its_disk_copies_only_as_fast_as_it_flushes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
