@@ -29,6 +29,7 @@ class CausalFlush:
         self._before = before
         self.after = after
         self._keys_done = 0
+        self._keys_released = 0
         self.is_done = False
         """Whether the last slice was returned."""
 
@@ -48,6 +49,12 @@ class CausalFlush:
             interrupted = PartitionMeta(self._before.applied, self._before.stamp, redo_until=self.after.applied.index)
             interrupted.put(batch, self._data_id)
         return len(keys)
+
+    def release_written(self) -> None:
+        """Remove from `records` those that were put so far. They must be on disk."""
+        for key in self.keys[self._keys_released : self._keys_done]:
+            del self.records[key]
+        self._keys_released = self._keys_done
 
     def end(self, batch: DiskBatch) -> None:
         """Put the meta row. Everything else must be on disk, or in this batch."""

@@ -102,7 +102,7 @@ class CausalState:
         """
         self.dirty_bytes = 0
         self.flushing_bytes = 0
-        """Size of what the flush in progress writes. Part of it may already be on disk."""
+        """Approximate size of what the flush in progress has yet to write."""
         self._flush: CausalFlush | None = None
         self._flushing: dict[bytes, bytes] = {}
         self._read_cache: dict[bytes, bytes] = {}
@@ -345,14 +345,17 @@ class CausalState:
         """Handle that a slice is on disk. Return whether it was the last one."""
         assert self._flush is not None, "no flush is in progress"
         self._client_table.end_slice()
+        self._read_cache = {}
         if not self._flush.is_done:
+            if count_before := len(self._flushing):  # writers must not wait for the end of a long flush
+                self._flush.release_written()
+                self.flushing_bytes = self.flushing_bytes * len(self._flushing) // count_before
             return False
         flush = self._flush
         self._meta = flush.after
         self._flush = None
         self._flushing = {}
         self.flushing_bytes = 0
-        self._read_cache = {}
         self.deferred_free.add(flush.keys)
         self.deferred_free.add(flush.records)
         self._client_table.end_flush(self.deferred_free)

@@ -204,3 +204,19 @@ def test_a_damaged_row_counts_as_nothing_when_many_change_at_once(replica: Repli
     repaired = record_digest(hashed, b"mended")
     replica.tree.on_changes([key(3)], [hashed], [record_digest(hashed, sound)], [repaired])
     assert replica.tree.tree.root == root ^ repaired
+
+
+def test_a_flush_frees_the_records_of_each_slice_and_reads_find_their_rows(replica: Replica) -> None:
+    replica.count_all()
+    replica.put(key(0), b"memory 00")  # its old row is in the cache of reads
+    state = replica.state
+    state.begin_flush()
+    size_bytes = state.flushing_bytes
+    batch = DiskBatch()
+    state.flush_slice(batch, 6)
+    replica.engine.commit(batch)
+    assert not state.end_slice()
+    assert state.flushing_bytes == size_bytes * 5 // 11
+    assert dict(state.page(b"", b"", 0, 1 << 20)[0]) == replica.known
+    replica.put(key(0), b"again")
+    assert replica.is_right()
