@@ -253,7 +253,7 @@ class Sources:
         """Those of the lost sources whose replicas have moved to other nodes."""
         self._arriving: set[Source] = set()
         """Sources without a position, which may continue from those of the others."""
-        self._failing: dict[Source, float] = {}
+        self.failing: dict[Source, float] = {}
         """Since when a source has not responded."""
         self._complete_from: dict[Source, float] = {}
         """From when on a source is complete, so that it may replace others that have compacted the position;
@@ -273,7 +273,7 @@ class Sources:
         self.all.remove(source)
         for each in (self.lost, self.departed, self._arriving):
             each.discard(source)
-        self._failing.pop(source, None)
+        self.failing.pop(source, None)
         self.oldest.pop(source, None)
 
     def follow_replicas(self, present: Collection[Source], positioned: Collection[Source]) -> set[Source]:
@@ -335,11 +335,11 @@ class Sources:
         self._requested_at[source] = now
         if not position:
             self._complete_from[source] = now + PROPAGATION_S
-        return source not in self._failing and self._complete_from[source] != inf
+        return source not in self.failing and self._complete_from[source] != inf
 
     def on_response(self, source: Source, *, is_at_end: bool = False) -> None:
         """Record a response of a source. `is_at_end`: the source had no further changes."""
-        self._failing.pop(source, None)
+        self.failing.pop(source, None)
         self._arriving.discard(source)
         if self._complete_from[source] == inf:
             self._complete_from[source] = -inf
@@ -348,7 +348,7 @@ class Sources:
 
     def on_compacted(self, source: Source, error: FeedCompacted, now: float) -> Source | None:
         """Record that a source has compacted the position. Return a source that can begin anew, or raise the error."""
-        self._failing.pop(source, None)
+        self.failing.pop(source, None)
         self.oldest.pop(source, None)
         if oldest := error.facts.pop("oldest", None):
             self.oldest[source] = oldest
@@ -368,13 +368,13 @@ class Sources:
             others = [each for each in self.all if each[0] == source[0] and each not in self.lost]
             if not self._arriving.isdisjoint(others) and source in self.departed:
                 continue
-            if any(self._is_complete(each) and each not in self._failing for each in others):
+            if any(self._is_complete(each) and each not in self.failing for each in others):
                 self.lost.remove(source)
                 self._complete_from[source] = now + PROPAGATION_S
                 if source in self.departed:
                     self.remove(source)
                 return source
-            awaited = [each for each in others if now - self._failing.get(each, now) <= self._outage_s]
+            awaited = [each for each in others if now - self.failing.get(each, now) <= self._outage_s]
             if all(map(self._has_begun_anew, awaited)):
                 self.lost &= self.departed
                 error.facts["group"] = source[0]
@@ -385,19 +385,17 @@ class Sources:
         """Record a failure. Raises the error if it is permanent, or if the whole partition has failed for longer
         than `outage_s`.
         """
-        self._failing.setdefault(source, now)
-        since = [
-            self._failing.get(other, now) for other in self.all if other[0] == source[0] and other not in self.lost
-        ]
+        self.failing.setdefault(source, now)
+        since = [self.failing.get(other, now) for other in self.all if other[0] == source[0] and other not in self.lost]
         if not (error.retryable or isinstance(error, DeadlineExceeded)) or now - max(since) > self._outage_s:
             for other in self.all:
-                self._failing.pop(other, None)
+                self.failing.pop(other, None)
             raise error
 
     def unreachable_s(self, now: float) -> float:
         """Return for how long a partition has had no source that responds; 0: there is none."""
-        responding = {source[0] for source in self.all if source not in self._failing and source not in self.lost}
-        return max((now - since for source, since in self._failing.items() if source[0] not in responding), default=0.0)
+        responding = {source[0] for source in self.all if source not in self.failing and source not in self.lost}
+        return max((now - since for source, since in self.failing.items() if source[0] not in responding), default=0.0)
 
 
 def successful_responses(responses: Mapping[Source, _T | BaseException]) -> dict[Source, _T]:

@@ -25,7 +25,7 @@ MARK = '"""Generated from kvstore/client/'
 FIRST_LINE = MARK + '{}.py by tests/conventions/regenerate.py: do not edit."""\n'
 
 INTERNAL = {
-    "begin", "begin_early", "begin_scan", "begin_transaction", "convert_row", "pop_event", "unavailable_s",
+    "begin", "begin_early", "begin_scan", "begin_transaction", "convert_row", "pop_event", "is_cut_off",
     "wait_for_event",
 }  # fmt: skip
 """Methods that only the client itself calls."""

@@ -137,7 +137,7 @@ COMMANDS = (
         options=(
             Option("prefix", kind=ArgumentType.KEY, metavar="P", help="only keys with this prefix"),
             Option("since", metavar="CURSOR", help="resume after the event with this cursor"),
-            Option("snapshot", kind=ArgumentType.FLAG, help="first print all current keys; not with --group"),
+            Option("snapshot", kind=ArgumentType.FLAG, help="first print all current keys; a group does so once"),
             Option("expirations", kind=ArgumentType.FLAG, help="also print an event for each value that expires"),
             Option("group", metavar="NAME", help="share the events with all watches of this group"),
             Option("count", kind=ArgumentType.NUMBER, help="end after this number of events"),

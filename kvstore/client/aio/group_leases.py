@@ -18,7 +18,7 @@ in its place. So it is claimed when the parent's owner has released it or is dea
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -38,6 +38,9 @@ from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
 if TYPE_CHECKING:
     from kvstore.client.aio.space import AsyncSpace
 
+SCANNED: Final = "/scanned"
+"""In place of a node among the positions of a partition: the last handled key of its unfinished snapshot."""
+
 
 class PartitionLease(msgspec.Struct, array_like=True, frozen=True):
     """Owner and position of a partition. `owner` is empty if the partition is free. `beat` changes with every
@@ -48,6 +51,7 @@ class PartitionLease(msgspec.Struct, array_like=True, frozen=True):
     positions: list[tuple[str, bytes]]
     beat: int = 0
     timeline: int = 0
+    scanned: bytes | None = None
 
 
 _LEASE_DECODER = msgspec.msgpack.Decoder(PartitionLease)
@@ -261,14 +265,14 @@ class PartitionAssignment:
             if record is not None and record.value is not None
             else PartitionLease("", [])
         )
-        return {(group, node): position for node, position in claim.positions}
+        scanned = [] if claim.scanned is None else [(SCANNED, claim.scanned)]
+        return {(group, node): position for node, position in claim.positions + scanned}
 
     async def _write(self, group: GroupId, owner: str, positions: Positions, before: Version | None) -> Renewal | None:
         """Write a partition's row. Returns None if another consumer has changed it."""
         began, timeline = self._clock(), self.unreported.get(group, self._timeline)
-        claim = PartitionLease(
-            owner, [(node, position) for (_, node), position in positions.items()], int(began * 1_000), timeline
-        )
+        in_logs = [(node, position) for (_, node), position in positions.items() if node != SCANNED]
+        claim = PartitionLease(owner, in_logs, int(began * 1_000), timeline, positions.get((group, SCANNED)))
         data = msgspec.msgpack.encode(claim)
         try:
             version = await self._rows.put(f"partition/{group}", data, if_version=before, if_absent=before is None)

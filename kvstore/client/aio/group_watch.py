@@ -2,6 +2,9 @@
 
 `group_leases.py` assigns the partitions to the consumers, and stores their positions. `group_subscription.py` keeps
 them to the same keys.
+
+With `snapshot=True`, each partition has a snapshot of its own. Its last handled key is stored with the position, so the
+next owner continues it. A consumer scans one partition at a time.
 """
 
 import asyncio
@@ -12,7 +15,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from kvstore.client import codecs
-from kvstore.client.aio.group_leases import PartitionAssignment
+from kvstore.client.aio.group_leases import SCANNED, PartitionAssignment
 from kvstore.client.aio.group_subscription import Subscription, SubscriptionGuard, bind_to_tag
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.options import Options
@@ -20,6 +23,7 @@ from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.scan import ScanCursor
 from kvstore.core.change_feed import ByPartition, Cursor, Positions, by_partition
 from kvstore.core.errors import ClientClosed, FeedCompacted, InvalidRequest, KvError, WrongPartition
 from kvstore.core.ids import GroupId
@@ -61,14 +65,14 @@ class AsyncGroupWatch(AsyncWatch[V]):
         super().__init__(*args, **options)
         if not group or "/" in group:
             raise InvalidRequest(f"a group name must be non-empty and without slashes, got {group!r}")
-        if self._snapshot:
-            raise InvalidRequest("snapshot and group cannot be combined: watch without a group, or scan first")
         self._group_name = group
         self._last_handled: Event[V] | None = None
         """The last handled event; None: none since `_base_positions`."""
         self._recovery: tuple[Event[V], list[GroupId]] | None = None
         """The last event about a recovery, and its partitions."""
         self._base_positions: Positions = {}
+        self._scanned: dict[GroupId, bytes] = {}
+        """The last handled key of each owned partition whose snapshot is unfinished; empty before the first."""
         self._since_positions: ByPartition = {}
         self._consumer = f"{self._client ^ self._runtime.rng.getrandbits(64):016x}"
         self._assignment: PartitionAssignment | None = None
@@ -117,6 +121,8 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._route_found = route
         self._polls = polls
         self._cursor = Cursor(route.timeline, route.info.id, {})
+        self._scanned.clear()
+        self._stop_scan()
         return PartitionAssignment(
             self._group_state,
             route,
@@ -124,9 +130,9 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._watched_groups(route),
             self._consumer,
             self.lease_s,
-            handled=self._handled_positions,
+            handled=self._positions_to_store,
             here=partial(self._start_position, polls),
-            present=polls.current_positions,
+            present=partial(self._present_position, polls),
         )
 
     async def _join(self, claims: PartitionAssignment) -> bool:
@@ -205,7 +211,10 @@ class AsyncGroupWatch(AsyncWatch[V]):
         """Return the start position of a partition that the group has never consumed."""
         if self._since is not None:
             return self._since_positions.get(group, {})
-        return await polls.current_positions(group)
+        return await self._present_position(polls, group)
+
+    async def _present_position(self, polls: LongPolls, group: GroupId) -> Positions:
+        return await polls.current_positions(group) | ({(group, SCANNED): b""} if self._snapshot else {})
 
     async def _keep_renewing(self, claims: PartitionAssignment, after: asyncio.Task[None] | None = None) -> None:
         """Renew at intervals. With `after`, the first renewal follows that task at once."""
@@ -244,11 +253,13 @@ class AsyncGroupWatch(AsyncWatch[V]):
     def _add_partitions(self, taken: ByPartition) -> None:
         assert self._polls is not None and self._cursor is not None, "it has begun"
         owned, positions = {source[0] for source in self._polls.sources}, _merged(taken.values())
+        self._scanned |= {group: positions.pop((group, SCANNED)) for group in taken if (group, SCANNED) in positions}
         handled = (each for group, each in self._handled_positions().items() if group in owned)
         self._base_positions, self._last_handled = _merged(handled) | positions, None
         self._cursor = self._cursor._replace(positions=self._cursor.positions | positions)
         for group in taken:
             self._polls.add_partition(group)
+        self._update_snapshot()
 
     def _remove_partitions(self, groups: set[GroupId]) -> None:
         assert self._polls is not None and self._cursor is not None, "it has begun"
@@ -262,6 +273,8 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._events.clear()
         self._events.extend(kept)
         self._recent_writes.forget(lambda key: group_of(key) in groups)
+        self._scanned = {group: key for group, key in self._scanned.items() if group not in groups}
+        self._update_snapshot()
 
     async def _queue_changes(self, polls: LongPolls, cursor: Cursor) -> None:
         if self._last_event is None:  # all events are handled, and the cursor may be far ahead of the last one
@@ -280,7 +293,10 @@ class AsyncGroupWatch(AsyncWatch[V]):
         return by_partition(handled)
 
     async def _restart(self, polls: LongPolls, error: FeedCompacted) -> None:
-        """Report the lost changes of a partition with a COMPACTED event, and continue at its oldest kept change."""
+        """Report the lost changes of a partition with a COMPACTED event, and continue at its oldest kept change.
+
+        With `snapshot=True`, its keys follow again.
+        """
         assert self._cursor is not None, "it has begun"
         group = GroupId(error.facts["group"])
         oldest = await polls.positions_after_gap(group)
@@ -290,8 +306,44 @@ class AsyncGroupWatch(AsyncWatch[V]):
         polls.add_partition(group)
         others = {source: at for source, at in self._cursor.positions.items() if source[0] != group}
         self._cursor = self._cursor._replace(positions=others | oldest)
+        if self._snapshot:
+            self._stop_scan()
+            self._scanned[group] = b""
+            self._update_snapshot()
         cursor = self._cursor
         self._events.append(Event(EventKind.COMPACTED, place=lambda: cursor))
+
+    # --- snapshot -----------------------------------------------------------------------------------------------------
+
+    def _update_snapshot(self) -> None:
+        """End the running scan after a change of the unfinished snapshots, and show in the cursor if any is left."""
+        assert self._cursor is not None, "it has begun"
+        self._cursor = self._cursor._replace(scanned=b"" if self._scanned else None)
+        self._scan = None
+        if not self._scanned:
+            self._changed_keys.clear()
+
+    async def _queue_rows(self, cursor: Cursor) -> None:
+        """Queue the next keys of one partition. All earlier events are handled."""
+        group, scanned = next(iter(self._scanned.items()))
+        scan = self._scan or self._begin_scan(cursor._replace(scanned=scanned), partial(_PartitionScan, group))
+        self._scan = None  # an interrupted scan is restarted from the last key
+        rows = await scan.chunk()
+        if self._cursor is not cursor:  # a renewal has changed the partitions
+            scan.close()
+        elif rows:
+            self._scan = scan
+            for row in rows:
+                self._queue_row(row, lambda: cursor)
+        else:
+            del self._scanned[group]
+            self._update_snapshot()
+
+    def _positions_to_store(self) -> ByPartition:
+        handled = self._handled_positions()
+        for group, key in self._scanned.items():
+            handled.setdefault(group, {})[group, SCANNED] = key
+        return handled
 
     # --- iteration ----------------------------------------------------------------------------------------------------
 
@@ -302,6 +354,10 @@ class AsyncGroupWatch(AsyncWatch[V]):
 
     def _mark_handled(self) -> None:
         self._last_handled = self._last_event or self._last_handled
+        if (event := self._last_event) is not None and (event.raw or event).kind == EventKind.SNAPSHOT:
+            key = self._prefix + event.key
+            if (group := self._route_found.group_of(key)) in self._scanned:
+                self._scanned[group] = key
         if self._recovery is not None and self._last_event is self._recovery[0] and self._assignment is not None:
             for group in self._recovery[1]:
                 self._assignment.unreported.pop(group, None)
@@ -343,6 +399,19 @@ class AsyncGroupWatch(AsyncWatch[V]):
                 await self._guard().release()
         except KvError as failed:
             log.debug("the group %s could not be left: %s", self._group_name, failed)
+
+
+class _PartitionScan(ScanCursor):
+    """A scan of one partition, or of those that have its keys after a split."""
+
+    may_begin_merged = False
+
+    def __init__(self, group: GroupId, *args: Any) -> None:
+        super().__init__(*args)
+        self._group = group
+
+    def _groups(self) -> list[GroupId]:
+        return [each for each in self._groups_in_range if self._group in (each, *self.route.former_groups(each))]
 
 
 def _merged(positions: Iterable[Positions]) -> Positions:

@@ -133,9 +133,9 @@ class AsyncWatch(KeyspaceView[V]):
             return self._last_event.cursor
         return "" if self._cursor is None else str(self._cursor)
 
-    def unavailable_s(self) -> float:
-        """Return the seconds for which a watched partition has not answered; 0 if all of them answer."""
-        return 0.0 if self._polls is None else self._polls.unavailable_s()
+    def is_cut_off(self) -> bool:
+        """Return whether a partition does not answer, or only by nodes that lag or have lost their majority."""
+        return self._polls is not None and self._polls.is_cut_off(LAGGING_S)
 
     # --- start --------------------------------------------------------------------------------------------------------
 
@@ -437,7 +437,7 @@ class AsyncWatch(KeyspaceView[V]):
         else:
             self._is_end_unmarked = not self._is_key
 
-    def _begin_scan(self, cursor: Cursor) -> ScanCursor:
+    def _begin_scan(self, cursor: Cursor, scan_type: Callable[..., ScanCursor] = ScanCursor) -> ScanCursor:
         """Scan the rest of the range, on replicas that have reached the watch's position."""
         start, end = (
             self._key_or_prefix,
@@ -449,12 +449,13 @@ class AsyncWatch(KeyspaceView[V]):
         for (group, _), position in cursor.positions.items():
             session.state.record_position(group, session_position(position, self._route_found.info.mode))
         options = replace(self._options, session=session)
-        return ScanCursor(self._runtime, self._route, Range(start, end), options, lambda: self._deadline(None))
+        return scan_type(self._runtime, self._route, Range(start, end), options, lambda: self._deadline(None))
 
     def _stop_scan(self) -> None:
         if self._scan is not None:
             self._scan.close()
         self._scan = None
+        self._rows_ahead = []
         self._changed_keys.clear()
 
     # --- iteration ----------------------------------------------------------------------------------------------------

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 CHECK_INTERVAL_S: Final = 0.25
 RETRY_S: Final = 1.0
-CUT_OFF_S: Final = 2.0
-"""Seconds without an answer after which the cluster counts as unreachable."""
+EXPIRY_READ_S: Final = 2.0
+"""Seconds without an answer after which the local clock decides that a key has expired."""
 DUE_KEYS_MAX: Final = 10_000
 
 log = logging.getLogger("kvstore.client")
@@ -59,7 +59,7 @@ class AsyncMirror(Mapping[bytes, V]):
         self.is_complete: bool = False
         """Whether all keys are loaded. It is false while they are loaded again after lost events."""
         self.is_cut_off: bool = False
-        """Whether changes may be missing, because a partition does not answer or the mirror is closed."""
+        """Whether changes may be missing, because a partition is unreachable or lags, or the mirror is closed."""
         self.error: KvError | None = None
         """Why the watch has failed, until another one has loaded the keys."""
 
@@ -120,6 +120,7 @@ class AsyncMirror(Mapping[bytes, V]):
 
     async def _load(self) -> None:
         """Begin another watch, and read it to the end of its snapshot."""
+        self._state.has_ordered_versions = (await self._space.info()).mode != "multileader"
         self._watch = self._new_watch()
         self._begin_snapshot()
         try:
@@ -166,7 +167,7 @@ class AsyncMirror(Mapping[bytes, V]):
     async def _check_regularly(self) -> None:
         while True:
             await asyncio.sleep(CHECK_INTERVAL_S)
-            self.is_cut_off = self.error is not None or self._watch.unavailable_s() >= CUT_OFF_S
+            self.is_cut_off = self.error is not None or self._watch.is_cut_off()
             await self._remove_expired(clocks.get().wall())
 
     async def _remove_expired(self, wall: float) -> None:
@@ -175,7 +176,7 @@ class AsyncMirror(Mapping[bytes, V]):
             return
         read = {}
         with suppress(KvError):
-            read = await self._space.read_many([record.key for record in due], timeout=CUT_OFF_S)
+            read = await self._space.read_many([record.key for record in due], timeout=EXPIRY_READ_S)
         for record in due:
             self._state.expire(record, read.get(record.key), wall)
         self._changed.set()

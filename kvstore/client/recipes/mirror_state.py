@@ -43,11 +43,13 @@ class _UnreadChange(NamedTuple):
 
 
 class MirrorState(Generic[V]):
-    """Takes records with encoded values, in any order, and keeps the decoded value of the latest ones."""
+    """Takes records with encoded values, and keeps the decoded value of the latest ones."""
 
     def __init__(self, codec: Codec[V], resolver: Way) -> None:
         self._codec = codec
         self._resolver = resolver
+        self.has_ordered_versions = True
+        """False with several leaders, where the version of an event need not cover the values that it has replaced."""
         self.values: dict[bytes, V] = {}
         self.records: dict[bytes, Record[bytes]] = {}
         self._encoded: dict[bytes, bytes] = {}
@@ -68,7 +70,7 @@ class MirrorState(Generic[V]):
 
     def apply(self, record: Record[bytes]) -> None:
         """Adopt a state from the watch, unless a later one is known. After a gap, versions may have begun again."""
-        held = self.records.get(record.key)
+        held = self.records.get(record.key) if self.has_ordered_versions else None
         if held is None or record.key in self._unconfirmed or not _is_older(record.version, held.version):
             self._unconfirmed.discard(record.key)
             self._store(record, EventKind.DELETE)

@@ -16,6 +16,7 @@ from typing import Final
 
 from kvstore.client.rpc.bulk import cancel_all
 from kvstore.client.rpc.read_requests import FeedCall, FeedPage
+from kvstore.client.rpc.request_batch import SENT
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.change_feed import Cursor, Source, Sources, successful_responses
@@ -34,6 +35,8 @@ RING_CHECK_S: Final = 1.0
 """Seconds after which a waiting watch checks the ring, if no failing request would show it a move or a split."""
 FAILURE_CHECK_S: Final = 0.2
 """Seconds after which a new watch checks whether it only waits for replicas that fail."""
+REPORTED_LAG_S: Final = 12.0
+"""Seconds for which the lag in a response counts. A node without a majority reports it every ten seconds."""
 UNREAD_BYTES_MAX: Final = 16 << 20
 
 
@@ -64,6 +67,8 @@ class LongPolls:
         self._pending: dict[Source, asyncio.Future[FeedPage]] = {}
         self._last_requests: dict[Source, tuple[float, FeedCall]] = {}
         """The last request to each source, and when it was sent."""
+        self._reported_lags: dict[Source, tuple[float, float]] = {}
+        """When the last response of each source was read, and its lag."""
         self._ready: deque[Source] = deque()
         self._last_read: Source | None = None
         """The source of the last response that was read, unless it was removed since."""
@@ -100,14 +105,27 @@ class LongPolls:
         available.
         """
         now = self._runtime.clock()
-        requested = {
-            source: now - sent_at
-            for source, (sent_at, batch) in self._last_requests.items()
-            if source in self._pending and batch.last_error is not None and now - batch.last_sent < RETRY_WINDOW_S
-        }
+        requested = self._failing_requests(now)
         answering = {source[0] for source in self._pending if source not in requested}
         silent = (since for source, since in requested.items() if source[0] not in answering)
         return max(self._sources.unreachable_s(now), *silent, 0.0)
+
+    def _failing_requests(self, now: float) -> dict[Source, float]:
+        """Return the age of each request that has failed and has not found another node."""
+        return {
+            source: now - sent_at
+            for source, (sent_at, batch) in self._last_requests.items()
+            if source in self._pending and not self._pending[source].done() and batch.last_error is not None
+            if batch.state is not SENT or now - batch.last_sent < RETRY_WINDOW_S
+        }
+
+    def is_cut_off(self, lag_s: float) -> bool:
+        """Return whether all sources of a partition fail, or have recently reported at least this lag."""
+        now = self._runtime.clock()
+        late = {each for each, (at, lag) in self._reported_lags.items() if lag >= lag_s and now - at < REPORTED_LAG_S}
+        late.update(self._failing_requests(now), self._sources.lost, self._sources.failing)
+        current = {each[0] for each in self.sources if each not in late}
+        return any(group not in current for group, _ in self.sources)
 
     def add_partition(self, group: GroupId) -> None:
         """Add a partition."""
@@ -245,6 +263,7 @@ class LongPolls:
             else:
                 self._unread -= response.size
                 self._sources.on_response(source, is_at_end=not response.behind_s)
+                self._reported_lags[source] = self._runtime.clock(), response.behind_s
                 self._last_read = source
                 return source, response
         lost = self._sources.pop_restartable(FeedCompacted(), self._runtime.clock())

@@ -86,6 +86,10 @@ class _MeasuredWatch(AsyncWatch[bytes]):
         """The watched partitions. A split replaces them."""
         return self._watched_groups(self._route_found)
 
+    def unavailable_s(self) -> float:
+        assert self._polls is not None, "it has begun"
+        return self._polls.unavailable_s()
+
 
 class _Contact:
     """Whether this node can know all changes of the watched partitions."""

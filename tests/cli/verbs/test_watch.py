@@ -97,3 +97,11 @@ def test_a_command_gets_each_event(kvstore: CommandLine, tmp_path: Any) -> None:
 
 def test_a_key_or_a_prefix(kvstore: CommandLine) -> None:
     assert kvstore("watch", "a", "--prefix", "b").code == 2
+
+
+def test_notices_are_printed_but_neither_run_the_command_nor_count(kvstore: CommandLine, monkeypatch: Any) -> None:
+    notices = [event(0, kind) for kind in (EventKind.LAGGING, EventKind.COMPACTED, EventKind.PROGRESS)]
+    monkeypatch.setitem(globals(), "EVENTS", notices + EVENTS)
+    run = kvstore("watch", "--count", "1", "--exec", 'test "$KVSTORE_EVENT" = put', "-o", "jsonl")
+    assert run.code == 0
+    assert [json.loads(line)["event"] for line in run.text.splitlines()] == ["lagging", "compacted", "put"]

@@ -308,9 +308,9 @@ def test_a_compacted_log_is_reported_as_an_event() -> None:
     play(scenario)
 
 
-def test_a_group_needs_a_name_and_takes_no_snapshot() -> None:
+def test_a_group_needs_a_name() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
-        for wrong in ({"group": ""}, {"group": "a/b"}, {"group": "a", "snapshot": True}):
+        for wrong in ({"group": ""}, {"group": "a/b"}):
             with pytest.raises(InvalidRequest):
                 db.watch(**wrong)  # type: ignore[arg-type]
         with pytest.raises(InvalidRequest, match="with"):

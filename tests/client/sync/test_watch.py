@@ -12,7 +12,7 @@ from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc import long_polls
 from kvstore.core.causality import Sibling, Versions
-from kvstore.core.errors import FeedCompacted, InvalidRequest, NotConnected, UnknownKeyspace
+from kvstore.core.errors import DeadlineExceeded, FeedCompacted, InvalidRequest, NotConnected, UnknownKeyspace
 from tests.support.client import virtual_client
 from tests.support.client.fake_feeds import FeedCluster, ReplicaCluster
 from tests.support.client.virtual_time import now, turns
@@ -162,7 +162,32 @@ def test_events_show_whether_the_snapshot_is_complete() -> None:
         cluster.write((b"a", b"old"), (b"b", b"old"))
         async with db.watch(snapshot=True, progress=1) as events:
             found = [(event.kind, event.during_snapshot) for event in await take(events, 3)]
-        assert found == [("snapshot", True), ("snapshot", True), ("progress", False)]
+        assert found == [("snapshot", True), ("snapshot", False), ("progress", False)]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("what", "kinds"), [({"prefix": "a"}, ["snapshot"]), ({"prefix": "none"}, ["progress"]), ({"key": "none"}, [])]
+)
+def test_only_an_empty_prefix_has_a_notice_at_the_end_of_its_snapshot(what, kinds) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        cluster.write((b"a", b"old"))
+        async with db.watch(**what, snapshot=True, timeout=5) as events:
+            found = await take(events, len(kinds))
+            assert [event.kind for event in found if not event.during_snapshot] == kinds
+            with pytest.raises(DeadlineExceeded, match="no event within 5 s"):
+                await anext(events)
+            cluster.write((b"a", b"new"), (b"none", b"new"))
+            assert (await anext(events)).value == b"new"
+
+    play(scenario)
+
+
+def test_a_version_is_refused_as_a_cursor() -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        with pytest.raises(InvalidRequest, match="snapshot=True"):
+            db.watch(since=await db.put("a", b"1"))
 
     play(scenario)
 

@@ -76,6 +76,18 @@ def slow_consumers_that_join_and_leave_skip_no_job(cell):
 
 
 @GROUPS.scenario()
+def the_next_consumer_continues_the_snapshot_of_a_new_group(cell):
+    jobs = {b"job:%d" % number: number for number in range(20)}
+    cell.add_bulk(jobs)
+    cell.settle()
+    with cell.here.watch(prefix="job:", group="workers", snapshot=True) as events:
+        first = [next(events) for _ in range(5)]
+    rest = cell.follow(cell.home, prefix="job:", group="workers", snapshot=True)
+    cell.until(lambda: len(rest) >= 15)
+    assert sorted(event.key for event in first + rest) == sorted(jobs)
+
+
+@GROUPS.scenario()
 def a_stopped_group_gets_20_mb_after_a_rolling_restart(cell):
     rows = bulk_rows()
     with cell.here.watch(group="workers"):
