@@ -46,7 +46,7 @@ FINGERPRINT_MAX: Final = (1 << 32) - 1
 Fingerprint = Annotated[int, msgspec.Meta(ge=0, le=FINGERPRINT_MAX)]
 """A hash of the content of an operation whose id a caller of gRPC has chosen; 0: none."""
 EDITS_LEVEL: Final = 2
-"""The format level of the kinds from `Kind.EDIT` on. They exist only in leader mode."""
+"""The format level of the kinds from `Kind.EDIT` on. Edits exist only in leader mode."""
 EDIT_OVERHEAD_BYTES: Final = 64
 """An encoded edit may exceed the size limit of values by this much."""
 

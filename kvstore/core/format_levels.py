@@ -40,6 +40,7 @@ class Feature(Enum):
     FINGERPRINTS = (4, f"fingerprints of operations need format level 4: {_HOW_TO_RISE}")
     HASH_TAGS = (3, f"hash tags need format level 3: {_HOW_TO_RISE}")
     JOINING = (2, "a node can join from format level 2 on: `kvstore cluster level` shows what the cluster waits for")
+    KEPT_EXPIRY = (4, f"an update that keeps the expiry needs format level 4: {_HOW_TO_RISE}")
     KEYSPACE_LIMITS = (2, "a ttl or a quota needs format level 2: `kvstore cluster level` shows what it waits for")
     LEADERLESS_TRANSACTIONS = (4, f"transactions in a leaderless keyspace need format level 4: {_HOW_TO_RISE}")
     MEMBER_CHANGES = (2, "changes of members need format level 2: `kvstore cluster level` shows what it waits for")

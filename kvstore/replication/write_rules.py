@@ -146,11 +146,6 @@ def is_backdated(settings: Settings, request: Request) -> bool:
     return request.attempt.is_retry and settings.lww
 
 
-def expiry_of(command: Command, wall: Millis) -> int:
-    """Return when the value of a put at this time expires; 0: never."""
-    return wall + command.ttl_ms if command.ttl_ms else 0
-
-
 def decide_batch(
     writer: Writer, now: Instant, request: Request, proposals: Sequence[Proposal], resolve: Resolver, stamp_min: int = 0
 ) -> list[Decision]:
@@ -184,7 +179,7 @@ def decide_batch(
             if not command.context:  # it deletes what is there, which at a retry may be newer than the first attempt
                 context = context or known.context
         else:
-            expires = expiry_of(command, min(wall, wall_of(Stamp(stamp))))  # the stamp of a retry may be earlier
+            expires = command.expiry(min(wall, wall_of(Stamp(stamp))))  # the stamp of a retry may be earlier
             sibling = Sibling(
                 writer.actor,
                 counter + 1,

@@ -40,8 +40,8 @@ class Rows(Protocol):
         """Return `core.transaction_messages.digest_of` the rows of a range."""
         ...
 
-    def value_after(self, key: bytes, update: bytes, stamp: int) -> bytes | Refusal | None:
-        """Return the value that a CRDT update would produce."""
+    def write_for_update(self, key: bytes, update: bytes, stamp: int) -> Command | Refusal:
+        """Return the put or delete that a CRDT update would result in."""
         ...
 
 
@@ -93,18 +93,17 @@ def writes_of(
     size = 0
     for place in places:
         command = share.commands[place]
-        kind, value = command.kind, command.value
-        if kind == _UPDATE:
-            updated = rows.value_after(command.key, value, stamp + place)
+        if command.kind == _UPDATE:
+            updated = rows.write_for_update(command.key, command.value, stamp + place)
             if isinstance(updated, Refusal):
                 if updated.status == Status.NOT_FOUND:
                     continue
                 return ValidationFailure(updated.status, len(share.checks) + len(share.ranges) + place)
-            kind, value = (Kind.DELETE.value, b"") if updated is None else (Kind.PUT.value, updated)
-        elif kind == _DELETE and not rows.stamp_of(command.key):
+            command = updated
+        elif command.kind == _DELETE and not rows.stamp_of(command.key):
             continue
-        size += len(value)
+        size += len(command.value)
         if share.anchor and size > SHARE_BYTES_MAX:
             return ValidationFailure(Status.TOO_LARGE.value, len(share.checks) + len(share.ranges) + place)
-        writes.append(Command(place, kind, command.key, value, 0, 0, b"", command.ttl_ms))
+        writes.append(Command(place, command.kind, command.key, command.value, 0, 0, b"", command.ttl_ms))
     return writes

@@ -256,7 +256,7 @@ class Scalar(_message.Message):
     def __init__(self, whole: _Optional[int] = ..., text: _Optional[str] = ..., data: _Optional[bytes] = ..., number: _Optional[float] = ..., truth: _Optional[bool] = ...) -> None: ...
 
 class UpdateRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "type", "verb", "arguments", "path", "acks", "operation", "context", "write_quorum", "sloppy")
+    __slots__ = ("keyspace", "key", "type", "verb", "arguments", "path", "acks", "operation", "context", "write_quorum", "sloppy", "keep_ttl")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
@@ -268,6 +268,7 @@ class UpdateRequest(_message.Message):
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     type: ValueType
@@ -279,7 +280,8 @@ class UpdateRequest(_message.Message):
     context: str
     write_quorum: int
     sloppy: Sloppy
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., type: _Optional[_Union[ValueType, str]] = ..., verb: _Optional[_Union[Verb, str]] = ..., arguments: _Optional[_Iterable[_Union[Scalar, _Mapping]]] = ..., path: _Optional[_Iterable[str]] = ..., acks: _Optional[_Union[Acks, str]] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ..., context: _Optional[str] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ...) -> None: ...
+    keep_ttl: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., type: _Optional[_Union[ValueType, str]] = ..., verb: _Optional[_Union[Verb, str]] = ..., arguments: _Optional[_Iterable[_Union[Scalar, _Mapping]]] = ..., path: _Optional[_Iterable[str]] = ..., acks: _Optional[_Union[Acks, str]] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ..., context: _Optional[str] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., keep_ttl: _Optional[bool] = ...) -> None: ...
 
 class WriteReply(_message.Message):
     __slots__ = ("version", "found", "receipt")
@@ -458,7 +460,7 @@ class Otherwise(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., record: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ("keyspace", "start", "end", "limit", "keys_only", "level", "read_quorum", "as_of_version", "as_of_ms")
+    __slots__ = ("keyspace", "start", "end", "limit", "keys_only", "level", "read_quorum", "as_of_version", "as_of_ms", "prefix")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
@@ -468,6 +470,7 @@ class ScanRequest(_message.Message):
     READ_QUORUM_FIELD_NUMBER: _ClassVar[int]
     AS_OF_VERSION_FIELD_NUMBER: _ClassVar[int]
     AS_OF_MS_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     start: bytes
     end: bytes
@@ -477,7 +480,8 @@ class ScanRequest(_message.Message):
     read_quorum: int
     as_of_version: str
     as_of_ms: int
-    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., keys_only: _Optional[bool] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., read_quorum: _Optional[int] = ..., as_of_version: _Optional[str] = ..., as_of_ms: _Optional[int] = ...) -> None: ...
+    prefix: bytes
+    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., keys_only: _Optional[bool] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., read_quorum: _Optional[int] = ..., as_of_version: _Optional[str] = ..., as_of_ms: _Optional[int] = ..., prefix: _Optional[bytes] = ...) -> None: ...
 
 class ScanReply(_message.Message):
     __slots__ = ("records",)

@@ -6,9 +6,11 @@ from typing import Any
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.core import edits, typed_values
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
+from kvstore.node.leader.rows import mvcc_store
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.state import edit_commands, write_batches
 from kvstore.node.leader.state.edit_replies import EditReplies
+from kvstore.node.requests import validation
 
 
 def _without_expiry(apply_edit: Callable[..., edits.Edited]) -> Callable[..., edits.Edited]:
@@ -56,6 +58,16 @@ RULES = (
         "redone-deletions-are-unconditional",
         "After an interrupted flush, an edit that has deleted its key deletes it again, whatever the key holds.",
         replace_with(write_batches, "redo_edit", edit_commands._execute),
+    ),
+    Rule(
+        "crdt-update-keeps-expiry",
+        "The update of a CRDT keeps the expiry of its key.",
+        replace_with(mvcc_store, "keeps_expiry", lambda update: False),
+    ),
+    Rule(
+        "kept-expiry-needs-level",
+        "An update that keeps the expiry enters a log only when all replicas apply it in that way.",
+        replace_with(validation, "_has_keeping_update", lambda batch: False),
     ),
     Rule(
         "marked-strings-are-escaped",

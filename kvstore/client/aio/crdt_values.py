@@ -27,7 +27,18 @@ from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Condition, Kind
 from kvstore.core.crdt.maps import TypeDiffers, value_at
 from kvstore.core.crdt.state import State, decode, would_change
-from kvstore.core.crdt.updates import INTEGER_MAX, Element, Scalar, Type, Update, Verb, check, check_name, encode
+from kvstore.core.crdt.updates import (
+    INTEGER_MAX,
+    Element,
+    Scalar,
+    Type,
+    Update,
+    Verb,
+    check,
+    check_name,
+    encode,
+    encode_keeping_expiry,
+)
 from kvstore.core.errors import InvalidRequest, PreconditionFailed, WrongMode
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.limits import TTL_MS_MAX
@@ -92,8 +103,9 @@ class CrdtLocation(NamedTuple):
             route, view._options.write_mode(route.info), full=full, batch_type=request_type
         )
         batch_max = UPDATES_PER_BATCH if not route.is_causal and update.rewrites_collection else CALL_OPERATIONS_MAX
+        data = encode(update) if route.is_causal else encode_keeping_expiry(update, view._runtime.cluster_map.level)
         try:
-            return await batcher.submit(_UPDATE, stored, encode(update), 0, 0, deadline, seen, 0, batch_max)
+            return await batcher.submit(_UPDATE, stored, data, 0, 0, deadline, seen, 0, batch_max)
         except PreconditionFailed as error:
             raise PreconditionFailed(describe_bounds(stored, update), **error.facts) from None
 
@@ -103,8 +115,8 @@ class CrdtLocation(NamedTuple):
         """Apply an update here, write the result if the key has not changed meanwhile, and otherwise repeat.
         Return the version and the new value.
 
-        An update that the leader applies does not return the new state, and removes the expiry of the key. This keeps
-        it, or begins it with `ttl_ms` if the key has none.
+        An update that the leader applies does not return the new state, and cannot begin an expiry. This begins one
+        with `ttl_ms` if the key has none.
         """
         view, update = self.view, self._create_update(kind, verb, arguments)
         stored, deadline = view._stored_key(self.key), view._deadline(timeout)
@@ -128,8 +140,10 @@ class CrdtLocation(NamedTuple):
             check_size(route, stored, data)
             terms = (Condition.ABSENT, 0) if row is None else (Condition.STAMP, row.stamp)
             left_ms = min(max(0, expires - now_ms), TTL_MS_MAX)
+            avoids_default_ttl = row is not None and not expires and route.info.ttl_ms
+            put = Kind.PUT_UNTIL.value if avoids_default_ttl else _PUT
             try:
-                version = await writes.submit(_PUT, stored, data, *terms, deadline, b"", left_ms)
+                version = await writes.submit(put, stored, data, *terms, deadline, b"", left_ms)
             except PreconditionFailed as error:
                 await view._runtime.direct_calls.move_to_loop()
                 await sleep(delay_s(error, tries, "", view._runtime.rng))

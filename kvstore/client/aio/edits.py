@@ -228,7 +228,7 @@ class AsyncHash(AsyncContainer):
 
 
 class AsyncMembers(AsyncContainer):
-    """A set of members. Unlike the CRDT of `set`, it needs a leader, can expire, and counts what each call changes."""
+    """A set of members. Unlike the CRDT of `set`, it needs a leader, and counts what each call changes."""
 
     async def value(self, *, timeout: Timeout = None) -> set[bytes]:
         """Return all members; none if the key does not exist."""

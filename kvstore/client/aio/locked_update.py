@@ -8,6 +8,7 @@ from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.keys import Key
 from kvstore.client.options import Acks, Ttl
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Attempt
+from kvstore.core.commands import command_for
 from kvstore.core.errors import TransactionConflict, TransactionExpired
 
 V = TypeVar("V")
@@ -18,6 +19,13 @@ class _BriefAttempt(Attempt):
     """A client that is slow or was killed delays others only briefly. Without the lock, the commit still validates."""
 
     lease_s = 1.0
+
+
+async def _put_until(tx: AsyncTransaction[V], key: Key, value: V, expires: int) -> None:
+    stored = tx._stored_key(key)
+    deadline = tx._deadline(None)
+    route = await tx._route(deadline)
+    await tx._write(route, command_for(stored, tx._encode_checked(value, stored, route), expires), deadline)
 
 
 class LockedUpdate(Generic[V]):
@@ -41,7 +49,7 @@ class LockedUpdate(Generic[V]):
             except (TransactionConflict, TransactionExpired):
                 await self._pause()
 
-    async def write(self, value: V, ttl: Ttl | None) -> bool:
+    async def write(self, value: V, ttl: Ttl | None, keep_ttl: bool) -> bool:
         """End the attempt. Return whether the value was written; if not, the key has to be read again."""
         assert self._tx is not None, "the key was read"
         if not self._tx._attempt.is_open:  # computing the value took longer than a transaction may last
@@ -51,7 +59,11 @@ class LockedUpdate(Generic[V]):
                 self.close()
                 return False
         try:
-            await self._tx.put(self._key, value, ttl=ttl)
+            row = await self._tx.read_stored(self._key, for_update=True) if keep_ttl else None
+            if row is None:
+                await self._tx.put(self._key, value, ttl=ttl)
+            else:
+                await _put_until(self._tx, self._key, value, row.expires)
             await self._tx.commit()
         except (TransactionConflict, TransactionExpired):
             await self._pause()

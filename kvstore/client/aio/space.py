@@ -34,7 +34,7 @@ from kvstore.client.aio.lock import AsyncLock
 from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS, LockedUpdate
 from kvstore.client.aio.range_delete import delete_atomically, delete_in_steps
 from kvstore.client.aio.transaction import RETRIES, AsyncTransaction, begin_attempt, retry_delay_s, strategy_after
-from kvstore.client.aio.view import check_size, combined_error, current_record_of, time_limit_of
+from kvstore.client.aio.view import check_codec, check_size, combined_error, current_record_of, time_limit_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.codecs import Codec
 from kvstore.client.key_replicas import CopyComparison, KeyReplicas
@@ -62,6 +62,7 @@ from kvstore.client.options import (
     Ttl,
     Undecodable,
     check_limit,
+    expires_ms_of,
     ttl_ms_of,
 )
 from kvstore.client.recipes.mirror import AsyncMirror
@@ -86,6 +87,7 @@ from kvstore.core.errors import (
     TransactionConflict,
     ValueTooLarge,
 )
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import OperationId
 from kvstore.core.versions import CausalVersion, Version
 from kvstore.placement.ring import KeyLocation
@@ -339,6 +341,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         change: Callable[[V | None], V],
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         acks: AcksLevel | None = None,
         read: ReplicaCount | None = None,
         write: ReplicaCount | None = None,
@@ -351,7 +354,10 @@ class AsyncSpace(AsyncEditableSpace[V]):
             count = await db.space(codec=codecs.json).update("visits", lambda n: (n or 0) + 1)
 
         `change` gets None if the key does not exist. It may be called several times, so it should have no side effects;
-        its exceptions are passed on. As with `put`, the former expiry is not kept. Raises the errors of `put`.
+        its exceptions are passed on. Raises the errors of `put`.
+
+        As with `put`, the former expiry is replaced. With `keep_ttl=True` a key that exists keeps its expiry, or stays
+        without one, and `ttl` applies only to a new key. Of several siblings, the last to expire counts.
 
         With a leader no update is lost: the call begins again if the key has changed. After four conflicts the key is
         locked while `change` runs, for about a second at most. In a session it is not, so DeadlineExceeded is raised
@@ -364,16 +370,13 @@ class AsyncSpace(AsyncEditableSpace[V]):
             record, value = await self._read_for_update(key, read=read, resolver=resolver)
             if isinstance(record.version, CausalVersion):
                 value = change(value)
-                await self.put(key, value, context=record, ttl=ttl, acks=acks, write=write, sloppy=sloppy)
+                await self._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
                 return value
             conflicts = 0
             while True:
                 value = change(record.value)
                 try:
-                    await self.put(
-                        key, value, if_absent=not record.exists, if_version=record.version, ttl=ttl, acks=acks,
-                        write=write, sloppy=sloppy,
-                    )  # fmt: skip
+                    await self._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
                     return value
                 except PreconditionFailed as error:
                     current: Record[V] | None = None if conflicts else current_record_of(error)
@@ -386,10 +389,31 @@ class AsyncSpace(AsyncEditableSpace[V]):
             try:
                 while True:
                     value = change(await locked.read())
-                    if await locked.write(value, ttl):
+                    if await locked.write(value, ttl, keep_ttl):
                         return value
             finally:
                 locked.close()
+
+    async def _write_update(self, record: Record[V], value: V, ttl: Ttl | None, keep_ttl: bool, **options: Any) -> None:
+        """Replace the value that was read: the second half of `update`."""
+        is_causal = isinstance(record.version, CausalVersion)
+        context = record if is_causal else None
+        version = None if is_causal else record.version
+        if not (keep_ttl and record.exists):
+            if_absent = not (is_causal or record.exists)
+            await self.put(
+                record.key, value, if_absent=if_absent, if_version=version, context=context, ttl=ttl, **options
+            )
+            return
+        if is_causal:
+            require_level(Feature.KEPT_EXPIRY, self._runtime.cluster_map.level)
+        stored = self._stored_key(record.key)
+        deadline = self._deadline(None)
+        route = await self._route(deadline)
+        data = self._encode_checked(value, stored, route)
+        terms = write_condition_of(route, stored, False, version, context, expires_ms_of(record.expires))
+        kind = _PUT if route.info.conflicts.startswith("crdt") else Kind.PUT_UNTIL.value  # CRDTs do not expire there
+        await self._write_with_receipt(kind, record.key, data, terms, deadline, self._options.changed(**options))
 
     def _locked_update(self, key: Key, acks: AcksLevel | None) -> LockedUpdate[V]:
         return LockedUpdate(self.with_options(acks=acks), key)
@@ -967,8 +991,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         """Return a handle of a counter: `await db.counter("visits").add(3)`.
 
         With a `ttl` (see `put`) the counter expires that long after the first addition, rounded up to a second, and
-        begins again at 0. Later additions do not change the time, unless they come from a handle without `ttl`: its
-        `add` removes the expiry. This needs a keyspace with a leader.
+        begins again at 0. Later additions do not change the time. This needs a keyspace with a leader.
         """
         return AsyncCounter(CrdtLocation(self, key), ttl)
 
@@ -1147,8 +1170,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         below, options = self._prefix + encode_key_part(prefix), self._options.changed(resolver=resolver)
         if codec is None:
             return AsyncSpace(self._runtime, self._keyspace, below, self._codec, options)
-        if not hasattr(codec, "decode"):
-            raise InvalidRequest(f"codec must be one of kvstore.codecs, such as codecs.json, got {codec!r}")
+        check_codec(codec)
         return AsyncSpace(self._runtime, self._keyspace, below, codec, options)
 
     def with_options(

@@ -279,6 +279,12 @@ def current_record_of(error: PreconditionFailed) -> Record[V] | None:
     return current if current is not None and current.exists == (current.value is not None) else None
 
 
+def check_codec(codec: object) -> None:
+    """Raise InvalidRequest unless this is a codec."""
+    if not hasattr(codec, "decode"):
+        raise InvalidRequest(f"codec must be one of kvstore.codecs, such as codecs.json, got {codec!r}")
+
+
 def check_size(route: Route, key: bytes, data: bytes) -> None:
     """Raise ValueTooLarge if the value exceeds the limit of the keyspace."""
     if len(data) > route.info.value_bytes_max:

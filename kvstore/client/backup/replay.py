@@ -26,6 +26,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, Context, Dot, Sibling, Versio
 from kvstore.core.commands import Kind
 from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import Refusal
+from kvstore.core.crdt.updates import keeps_expiry
 from kvstore.core.errors import BackupError
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import RECORD_BYTES_MAX
@@ -82,7 +83,8 @@ class LeaderReplay(Replay):
         value = value_after(row[2] if row and exists else None, write.value, write.stamp, RECORD_BYTES_MAX)
         if isinstance(value, Refusal):  # a transaction removed an element that did not exist
             return row
-        return None if value is None else (write.key, write.stamp, value)
+        expires = expiry_of(row) if row and exists and keeps_expiry(write.value) else 0
+        return None if value is None else (write.key, write.stamp, value, expires)
 
 
 def _edited_row(row: Row | None, write: LoggedWrite) -> Row | None:

@@ -159,7 +159,7 @@ class Hash(Container):
 
 
 class Members(Container):
-    """A set of members. Unlike the CRDT of `set`, it needs a leader, can expire, and counts what each call changes."""
+    """A set of members. Unlike the CRDT of `set`, it needs a leader, and counts what each call changes."""
 
     _inner: AsyncMembers
 

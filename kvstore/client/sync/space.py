@@ -258,6 +258,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         change: Callable[[V | None], V],
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = False,
         acks: AcksLevel | None = None,
         read: ReplicaCount | None = None,
         write: ReplicaCount | None = None,
@@ -270,7 +271,10 @@ class Space(EditableSpace[V], SpaceHandle[V]):
             count = db.space(codec=codecs.json).update("visits", lambda n: (n or 0) + 1)
 
         `change` gets None if the key does not exist. It may be called several times, so it should have no side effects;
-        its exceptions are passed on. As with `put`, the former expiry is not kept. Raises the errors of `put`.
+        its exceptions are passed on. Raises the errors of `put`.
+
+        As with `put`, the former expiry is replaced. With `keep_ttl=True` a key that exists keeps its expiry, or stays
+        without one, and `ttl` applies only to a new key. Of several siblings, the last to expire counts.
 
         With a leader no update is lost: the call begins again if the key has changed. After four conflicts the key is
         locked while `change` runs, for about a second at most. In a session it is not, so DeadlineExceeded is raised
@@ -283,21 +287,16 @@ class Space(EditableSpace[V], SpaceHandle[V]):
             record, value = self._thread.run_direct(self._inner._read_for_update(key, read=read, resolver=resolver))
             if isinstance(record.version, CausalVersion):
                 value = change(value)
-                self.put(key, value, context=record, ttl=ttl, acks=acks, write=write, sloppy=sloppy)
+                self._thread.run(
+                    self._inner._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
+                )
                 return value
             conflicts = 0
             while True:
                 value = change(record.value)
                 try:
-                    self.put(
-                        key,
-                        value,
-                        if_absent=not record.exists,
-                        if_version=record.version,
-                        ttl=ttl,
-                        acks=acks,
-                        write=write,
-                        sloppy=sloppy,
+                    self._thread.run(
+                        self._inner._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
                     )
                     return value
                 except PreconditionFailed as error:
@@ -311,7 +310,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
             try:
                 while True:
                     value = change(self._thread.run(locked.read()))
-                    if self._thread.run(locked.write(value, ttl)):
+                    if self._thread.run(locked.write(value, ttl, keep_ttl)):
                         return value
             finally:
                 self._thread.post(locked.close)
@@ -821,8 +820,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """Return a handle of a counter: `db.counter("visits").add(3)`.
 
         With a `ttl` (see `put`) the counter expires that long after the first addition, rounded up to a second, and
-        begins again at 0. Later additions do not change the time, unless they come from a handle without `ttl`: its
-        `add` removes the expiry. This needs a keyspace with a leader.
+        begins again at 0. Later additions do not change the time. This needs a keyspace with a leader.
         """
         return Counter(self._inner.counter(key, ttl=ttl), self._thread)
 

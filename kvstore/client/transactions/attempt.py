@@ -431,7 +431,7 @@ class Attempt:
         self.check(route)
         if self.strategy is _PESSIMISTIC:
             await self._lock_for_write(route, key, deadline)
-        self.read_write_set.add(route, key, amount)
+        self.read_write_set.add(route, key, amount, self.runtime.cluster_map.level)
 
     async def _lock_for_write(self, route: Route, key: bytes, deadline: float) -> None:
         if (route, key) not in self._exclusive and not (self._locked_ranges and self._is_in_own_range(route, key)):

@@ -89,19 +89,20 @@ class ReadWriteSet:
             self._grow(0, len(command.value) - len(before.value))
         self.writes[key] = command
 
-    def add(self, route: Route, key: bytes, amount: int) -> None:
+    def add(self, route: Route, key: bytes, amount: int, format_level: int) -> None:
         """Add to a counter. Raises InvalidRequest, or WrongType if the transaction has put another kind of value
         there.
         """
-        data = _encode_addition(amount)
+        data = _encode_addition(amount, format_level)
         before = self.writes.get((route, key))
         if before is not None and before.kind == Kind.UPDATE:
-            data = _encode_addition(amount + updates.decode(before.value).arguments[0])
+            data = _encode_addition(amount + updates.decode(before.value).arguments[0], format_level)
         if before is None or before.kind == Kind.UPDATE:
             self.write(route, Command(0, Kind.UPDATE, key, data))
         else:
             current = StoredValue(0, before.value) if before.is_put else None
-            self.write(route, Command(0, Kind.PUT, key, updated_value(key, current, data)))
+            kind = before.kind if before.is_put else Kind.PUT
+            self.write(route, Command(0, kind, key, updated_value(key, current, data), ttl_ms=before.ttl_ms))
 
     def writes_in(self, route: Route, what: Range) -> list[Command]:
         """Return the commands that can affect the result of a scan, in the order of their keys."""
@@ -179,11 +180,11 @@ class ReadWriteSet:
         return shares
 
 
-def _encode_addition(amount: int) -> bytes:
+def _encode_addition(amount: int, format_level: int) -> bytes:
     """Encode an addition. Raises InvalidRequest unless the amount is a 64-bit integer."""
     update = Update(Type.COUNTER, Verb.ADD, (amount,))
     updates.check(update)
-    return updates.encode(update)
+    return updates.encode_keeping_expiry(update, format_level)
 
 
 def conflict_error(key: bytes) -> TransactionConflict:
@@ -199,7 +200,8 @@ def apply_own_write(key: bytes, row: StoredValue | None, own: Command | None) ->
     if own is None:
         return row
     if own.kind == Kind.UPDATE:
-        return StoredValue(0, updated_value(key, row, own.value))
+        expires = row.expires if row is not None and updates.keeps_expiry(own.value) else 0
+        return StoredValue(0, updated_value(key, row, own.value), expires)
     return StoredValue(0, own.value) if own.is_put else None
 
 

@@ -2,7 +2,7 @@
 
 MessagePack [type, verb, [argument …], [field name …]]. The path leads from the key through maps to the value that is
 updated: `("address", "city")` is the field `city` of the map `address` of the map at the key; the type is that of the
-value at the end of the path.
+value at the end of the path. In leader mode a fifth element, true, lets the key keep its expiry.
 """
 
 from enum import IntEnum
@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from kvstore.core.errors import InvalidRequest, ValueTooLarge
+from kvstore.core.format_levels import Feature
 from kvstore.core.limits import ELEMENT_BYTES_MAX, KEY_BYTES_MAX
 from kvstore.core.nesting import decode_at_any_depth
 
@@ -104,11 +105,30 @@ class _ClientUpdate(Update, frozen=True, forbid_unknown_fields=True):
     """Its bytes enter a log as they are, so they may have nothing that was not checked."""
 
 
+class _KeepingUpdate(_ClientUpdate, frozen=True):
+    keeps_expiry: bool = True
+
+
+_ARRAY_OF_FIVE: Final = b"\x95"
+_TRUE: Final = b"\xc3"
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(Update)
 _CLIENT_DECODER = msgspec.msgpack.Decoder(_ClientUpdate)
+_KEEPING_DECODER = msgspec.msgpack.Decoder(_KeepingUpdate)
 
 encode: Final = _ENCODER.encode
+
+
+def encode_keeping_expiry(update: Update, level: int) -> bytes:
+    """Encode an update for leader mode that keeps the expiry of its key, if a cluster at this format level can."""
+    if level < Feature.KEPT_EXPIRY.level:
+        return encode(update)
+    return encode(_KeepingUpdate(update.type, update.verb, update.arguments, update.path))
+
+
+def keeps_expiry(data: bytes) -> bool:
+    """Return whether an encoded update keeps the expiry of its key. Other updates remove it."""
+    return data.startswith(_ARRAY_OF_FIVE) and data.endswith(_TRUE)
 
 
 def decode(data: bytes) -> Update:
@@ -123,8 +143,9 @@ def decode(data: bytes) -> Update:
 
 def check_encoded(data: bytes) -> None:
     """Check an update that a client has sent. Raises InvalidRequest or ValueTooLarge."""
+    decoder = _KEEPING_DECODER if keeps_expiry(data) else _CLIENT_DECODER
     try:
-        check(_CLIENT_DECODER.decode(data))
+        check(decoder.decode(data))
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise InvalidRequest(f"not a CRDT update: {error}") from error
 

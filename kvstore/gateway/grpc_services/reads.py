@@ -9,6 +9,7 @@ from kvstore.client.records import Record, Verdict
 from kvstore.client.rpc.scan import Range
 from kvstore.core.errors import InvalidRequest, RequestTooLarge
 from kvstore.core.ids import ClientId, OperationId
+from kvstore.core.ranges import range_after
 from kvstore.core.rights import Right
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.direct_get import get_directly
@@ -86,11 +87,14 @@ def _check_reply_size(request: pb.GetManyRequest, size: int) -> None:
 
 async def scan(call: Call, request: pb.ScanRequest) -> AsyncGenerator[pb.ScanReply]:
     keyspace = call.versions_of(request.keyspace).keyspace.name
-    keys = Range(request.start, request.end, request.limit, request.keys_only)
+    if request.prefix and (request.start or request.end):
+        raise InvalidRequest("a scan takes either a prefix, or start and end")
+    end = range_after(request.prefix) if request.prefix else request.end
+    keys = Range(request.prefix or request.start, end, request.limit, request.keys_only)
     async with aclosing(_space_of(call, request).scan_pages(keys)) as pages:
         while records := await _gather(pages, request.keys_only):
             for part in split_messages(records):
-                call.caller.require_range(Right.READ, keyspace, request.start, request.end)  # it may have been revoked
+                call.caller.require_range(Right.READ, keyspace, keys.start, keys.end)  # it may have been revoked
                 yield pb.ScanReply(records=part)
 
 

@@ -7,6 +7,7 @@ from kvstore.core.commands import Command, FingerprintedBatch, Kind, batch_of, e
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.updates import Scalar, Update, Verb
 from kvstore.core.errors import InvalidRequest, KvError, OperationReused, RequestTooLarge
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import ClientId, OperationId
 from kvstore.core.typed_values import escape_marked
 from kvstore.gateway.grpc_services import causal
@@ -66,7 +67,12 @@ class SingleWrites:
                 return current
             terms = WriteCondition(context=current)
         once = versions.is_causal and not update.is_repeatable
-        return await self._write(call, request, Kind.UPDATE, updates.encode(update), terms, once=once)
+        data = updates.encode(update)
+        if request.keep_ttl and not versions.is_causal:
+            level = call.runtime.node.replicas.metadata.level
+            require_level(Feature.KEPT_EXPIRY, level)
+            data = updates.encode_keeping_expiry(update, level)
+        return await self._write(call, request, Kind.UPDATE, data, terms, once=once)
 
     async def _write(
         self, call: Call, request: _Write, kind: Kind, value: bytes, terms: WriteCondition, *, once: bool = False

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 from kvstore.core.causality import Sibling
-from kvstore.core.commands import Kind, WriteBatch
+from kvstore.core.commands import WriteBatch
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import stamp_at
@@ -58,14 +58,14 @@ class ClockRefusals:
 
     def add(self, now: Instant, partition: GroupId, batch: WriteBatch) -> None:
         """Record the puts of a checked batch that was refused."""
-        puts = [command for command in batch.commands if command.kind == Kind.PUT]
+        puts = [command for command in batch.commands if command.is_put]
         size = sum(len(put.key) + len(put.value) + _VALUE_OVERHEAD_BYTES for put in puts)
         if self._size_bytes + size > WAITING_BYTES_MAX:
             self.unrecorded += len(puts)
             return
         values = []
         for put in puts:
-            expires = now.wall + put.ttl_ms if put.ttl_ms else 0
+            expires = put.expiry(now.wall)
             sibling = Sibling(0, 0, stamp_at(now.wall), put.value, batch.client, put.sequence, expires)
             values.append(DroppedValue(put.key, Reason.CLOCK_AHEAD, sibling))
         self._waiting.append(_Refused(Millis(now.monotonic + RETRY_WINDOW_MS), partition, values, size))

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from kvstore.core.causal_commits import CausalCommits, check_causal_keyspace
 from kvstore.core.commands import (
     Command,
+    CommandBatch,
     Condition,
     FingerprintedBatch,
     Kind,
@@ -125,10 +126,19 @@ def _check_stamps(share: PrepareRequest, place: Place) -> None:
             raise InvalidRequest(f"{check.stamp} is not the stamp of a version", key=check.key)
 
 
-def check_fingerprint_level(batch: AnyBatch, level: int) -> None:
-    """Keep fingerprints from replicas that cannot read them. Raises NotReady: the sender may have a later ring."""
+def check_format_level(batch: AnyBatch, level: int) -> None:
+    """Keep a batch from replicas that would misread it. Raises NotReady: the sender may have a later ring."""
     if isinstance(batch, (FingerprintedBatch, FingerprintedShare)) and level < Feature.FINGERPRINTS.level:
         raise NotReady(Feature.FINGERPRINTS.refusal)
+    if level < Feature.KEPT_EXPIRY.level and _has_keeping_update(batch):
+        raise NotReady(Feature.KEPT_EXPIRY.refusal)
+
+
+def _has_keeping_update(batch: AnyBatch) -> bool:
+    if isinstance(batch, CommitBatch):
+        return any(_has_keeping_update(share) for shares in batch.transactions for share in shares.values())
+    commands = batch.commands if isinstance(batch, CommandBatch | PrepareRequest) else []
+    return any(command.kind == Kind.UPDATE and updates.keeps_expiry(command.value) for command in commands)
 
 
 def check_read(request: ReadRequest | PageRequest | HistoryRequest | OutcomeRequest, place: Place) -> None:
@@ -224,7 +234,7 @@ def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
         return  # the usual case
     types = settings.types
     for command in batch.commands:
-        if command.kind >= Kind.EDIT:
+        if command.kind == Kind.EDIT or (command.kind == Kind.PUT_UNTIL and types):
             raise edits_unavailable(settings.mode)
         if command.condition != Condition.NONE:
             raise WrongMode(

@@ -36,7 +36,7 @@ from kvstore.node.requests.intent_checks import check_intents
 from kvstore.node.requests.messages import Acks, WriteRequest, Written
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.redirects import Redirects
-from kvstore.node.requests.validation import check_fingerprint_level, check_transaction, check_write
+from kvstore.node.requests.validation import check_format_level, check_transaction, check_write
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.placement.keyspace_table import Place
@@ -93,7 +93,7 @@ class WriteRouter:
             batch = check_write(request, place, self._write_admission.check_write)
             if type(batch) is not PutBatch:
                 check_edits(batch, self._replicas.metadata.level)
-                check_fingerprint_level(batch, self._replicas.metadata.level)
+                check_format_level(batch, self._replicas.metadata.level)
             if is_intents(place.keyspace.settings.name):
                 self._check_intents(batch, place, is_own=not (forwarded or is_client_handle(handle)))
         if isinstance(batch, Publication):
@@ -181,7 +181,7 @@ class WriteRouter:
             for number, share in shares.items():
                 place = self._replicas.place_of(number)
                 check_transaction(share, place, len(encode(share)), self._write_admission.check_write)
-                check_fingerprint_level(share, self._replicas.metadata.level)
+                check_format_level(share, self._replicas.metadata.level)
                 if is_intents(place.keyspace.name):
                     self._check_intents(share, place, is_own=False)
                 shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)

@@ -72,8 +72,7 @@ def test_a_counter_expires_after_its_first_addition() -> None:
 def test_a_counter_without_an_expiry_gets_one() -> None:
     with SimCluster(seed=1) as cluster:
         db = cluster.client()
-        db.counter("hits", ttl=10).add()
-        db.counter("hits").add()
+        db.counter("hits").add(2)
         assert db.read("hits").expires is None
         assert db.counter("hits", ttl=10).increment() == 3 and db.read("hits").expires is not None
         with pytest.raises(InvalidRequest, match="expires only as a whole"):

@@ -276,6 +276,9 @@ async def test_a_scan_merges_all_partitions_in_key_order(cluster: InProcessClust
     assert [record.key for record in await scanned(cluster, start=b"s", end=b"t")] == keys
     assert [record.key for record in await scanned(cluster)] == [*keys, b"t"]
     assert [record.key for record in await scanned(cluster, start=b"s0100", limit=7)] == keys[100:107]
+    assert [record.key for record in await scanned(cluster, prefix=b"s01")] == keys[100:200]
+    with pytest.raises(grpc.RpcError, match="either a prefix, or start and end"):
+        await scanned(cluster, prefix=b"s", end=b"t")
     only_keys = await scanned(cluster, start=b"s", limit=3, keys_only=True)
     assert [(record.key, record.value) for record in only_keys] == [(key, b"") for key in keys[:3]]
     assert all(record.version for record in only_keys)

@@ -22,7 +22,6 @@ from kvstore.core.crdt.state import Refusal
 from kvstore.core.errors import WrongPartition
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.replication.leaderless.crdt_updates import replacement_for
-from kvstore.replication.write_rules import expiry_of
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 from tests.support.client.fake_cluster import Answer, FakeCluster, FakeGroup, FakeNode
@@ -64,7 +63,7 @@ class LeaderlessGroup(FakeGroup):
         self.stamp += 1
         value, expires = (
             None if command.kind == Kind.DELETE else command.value,
-            expiry_of(command, wall_of(Stamp(self.stamp))),
+            command.expiry(wall_of(Stamp(self.stamp))),
         )
         if conflicts.startswith("crdt"):
             made = replacement_for(known, command, context, (actor, counter), self.stamp, 1 << 20)

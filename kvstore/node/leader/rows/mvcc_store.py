@@ -17,9 +17,10 @@ from itertools import chain, groupby, islice, takewhile
 from typing import Final
 
 from kvstore.core.checksummed import verified_body
-from kvstore.core.commands import Command, Kind, PutBatch, Status
+from kvstore.core.commands import Command, Kind, PutBatch, Status, command_for
 from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import Refusal
+from kvstore.core.crdt.updates import keeps_expiry
 from kvstore.core.errors import Corruption, RequestTooLarge
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX, Stamp, last_stamp_at, wall_of
 from kvstore.core.ids import Index, Millis
@@ -34,6 +35,7 @@ from kvstore.node.leader.rows.memtable import NO_WRITES, MemoryTable
 from kvstore.node.leader.rows.meta_rows import AlteredSettings, PartitionMeta, load_meta
 from kvstore.node.leader.rows.row_format import (
     DROPPED,
+    EXPIRES,
     STAMP,
     VALUE,
     Version,
@@ -223,8 +225,11 @@ class PartitionRows:
             return 0
         return row[STAMP] if len(row) == 2 else None
 
-    def value_after(self, key: bytes, update: bytes, stamp: int) -> bytes | Refusal | None:
-        """Return a CRDT after an update. If no other replica can repair it, a damaged value counts as a plain one."""
+    def write_for_update(self, key: bytes, update: bytes, stamp: int) -> Command | Refusal:
+        """Return the put or delete that a CRDT update results in.
+
+        If no other replica can repair it, a damaged value counts as a plain one.
+        """
         try:
             current = self.read(key)
         except Corruption:
@@ -232,9 +237,13 @@ class PartitionRows:
                 raise
             return Refusal(Status.WRONG_TYPE, 0)
         value = value_after(current[VALUE] if current is not None else None, update, stamp, self.value_bytes_max)
-        if isinstance(value, Refusal) and value.status == Status.FAILED_CONDITION and current is not None:
-            return Refusal(value.status, current[STAMP])
-        return value
+        if isinstance(value, Refusal):
+            if value.status == Status.FAILED_CONDITION and current is not None:
+                return Refusal(value.status, current[STAMP])
+            return value
+        if current is not None and len(current) > 2 and keeps_expiry(update):
+            return command_for(key, value, current[EXPIRES])
+        return Command(0, _DELETE, key) if value is None else Command(0, Kind.PUT.value, key, value)
 
     def row_stamp(self, key: bytes) -> int:
         """Return the stamp of the key's row, also of a tombstone; 0 if there is none."""

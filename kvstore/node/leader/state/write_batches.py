@@ -17,7 +17,6 @@ from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import STAMP, STATUS, Answer, Answers, Window
 
 # members of an enum are slow to look up
-_PUT = int(Kind.PUT)
 _DELETE = int(Kind.DELETE)
 _UPDATE = int(Kind.UPDATE)
 _EDIT = int(Kind.EDIT)
@@ -129,12 +128,10 @@ def _write(state: PartitionState, command: Command, stamp: int, committed: int =
 
 
 def _update(state: PartitionState, command: Command, stamp: int) -> Answer:
-    value = state.rows.value_after(command.key, command.value, stamp)
-    if isinstance(value, Refusal):
-        return (value.status, value.detail, stamp)
-    state.rows.put(
-        Command(0, _DELETE, command.key) if value is None else Command(0, _PUT, command.key, value), stamp, 0
-    )
+    write = state.rows.write_for_update(command.key, command.value, stamp)
+    if isinstance(write, Refusal):
+        return (write.status, write.detail, stamp)
+    state.rows.put(write, stamp, 0)
     return (0, stamp)
 
 
