@@ -65,8 +65,11 @@ if TYPE_CHECKING:
     from kvstore.client.key_replicas import ReplicaCopy as ReplicaCopy
     from kvstore.client.options import Acks as Acks
     from kvstore.client.options import Consistency as Consistency
+    from kvstore.client.recipes.job import AsyncJob as AsyncJob
     from kvstore.client.recipes.mirror import AsyncMirror as AsyncMirror
     from kvstore.client.recipes.mirror_state import Change as Change
+    from kvstore.client.recipes.queue import AsyncQueue as AsyncQueue
+    from kvstore.client.recipes.queue import JobCounts as JobCounts
     from kvstore.client.records import KeyspaceInfo as KeyspaceInfo
     from kvstore.client.records import Outcome as Outcome
     from kvstore.client.records import Partition as Partition
@@ -79,8 +82,10 @@ if TYPE_CHECKING:
     from kvstore.client.results import LostValue as LostValue
     from kvstore.client.sync.client import Client as Client
     from kvstore.client.sync.client import connect as connect
+    from kvstore.client.sync.job import Job as Job
     from kvstore.client.sync.lock import Lock as Lock
     from kvstore.client.sync.mirror import Mirror as Mirror
+    from kvstore.client.sync.queue import Queue as Queue
     from kvstore.client.sync.session import Session as Session
     from kvstore.client.sync.space import Space as Space
     from kvstore.client.sync.transaction import Transaction as Transaction
@@ -102,8 +107,10 @@ _DEFINED_IN = {
     "Acks": "kvstore.client.options",
     "AsyncClient": "kvstore.client.aio.client",
     "AsyncSession": "kvstore.client.aio.session",
+    "AsyncJob": "kvstore.client.recipes.job",
     "AsyncLock": "kvstore.client.aio.lock",
     "AsyncMirror": "kvstore.client.recipes.mirror",
+    "AsyncQueue": "kvstore.client.recipes.queue",
     "AsyncSpace": "kvstore.client.aio.space",
     "AsyncTransaction": "kvstore.client.aio.transaction",
     "Change": "kvstore.client.recipes.mirror_state",
@@ -112,6 +119,8 @@ _DEFINED_IN = {
     "Event": "kvstore.client.results",
     "EventKind": "kvstore.client.results",
     "KeyReplicas": "kvstore.client.key_replicas",
+    "Job": "kvstore.client.sync.job",
+    "JobCounts": "kvstore.client.recipes.queue",
     "KeyspaceInfo": "kvstore.client.records",
     "Lock": "kvstore.client.sync.lock",
     "LostValue": "kvstore.client.results",
@@ -119,6 +128,7 @@ _DEFINED_IN = {
     "OperationId": "kvstore.core.ids",
     "Outcome": "kvstore.client.records",
     "Partition": "kvstore.client.records",
+    "Queue": "kvstore.client.sync.queue",
     "Receipt": "kvstore.client.records",
     "Record": "kvstore.client.records",
     "ReplicaCopy": "kvstore.client.key_replicas",

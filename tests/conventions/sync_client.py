@@ -65,7 +65,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Generic
 from kvstore.client.sync.loop_thread import Handle, acquire_lock
-from kvstore.client.sync.exclusive_runner import exclusive
+from kvstore.client.sync.exclusive_runner import exclusive, inner_of, runner_of
 from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.core.errors import ClientClosed, KvError
 """
@@ -217,13 +217,17 @@ class ClassTranslator:
     def call(self, method: Function, arguments: str) -> str:
         """An expression that calls the method of the inner object."""
         call = f"self._inner.{method.name}" + ("" if "property" in decorators(method) else f"({arguments})")
-        if isinstance(method, ast.AsyncFunctionDef):
+        if "tx=inner_of(tx)" in arguments:
+            call = f"runner_of(tx, self._thread).run({call})"
+        elif isinstance(method, ast.AsyncFunctionDef):
             call = self.run(method.name, call)
         elif method.name == "close":
             call = "self._thread.post(self._inner.close)"
         wrapper = NAMES.get(re.split(r"\W", return_type(method))[0])
         if wrapper in EXCLUSIVE:
             return f"exclusive({wrapper}, {call}, self._thread)"
+        if wrapper and return_type(method).endswith("| None"):
+            return f"None if (inner := {call}) is None else {wrapper}(inner, self._thread)"
         return f"{wrapper}({call}, self._thread)" if wrapper else call
 
     def source(self) -> str:
@@ -294,7 +298,8 @@ def forwarded(arguments: ast.arguments) -> Iterator[str]:
         yield f"{'list' if kind[0] == 'Iterable' else 'dict'}({each.arg})" if kind else each.arg
     if arguments.vararg:
         yield f"*{arguments.vararg.arg}"
-    yield from (f"{each.arg}={each.arg}" for each in arguments.kwonlyargs)
+    for each in arguments.kwonlyargs:
+        yield "tx=inner_of(tx)" if each.arg == "tx" else f"{each.arg}={each.arg}"
     if arguments.kwarg:
         yield f"**{arguments.kwarg.arg}"
 

@@ -44,6 +44,7 @@ from kvstore.client.keys import (
     WriteCondition,
     context_of,
     delete_condition_of,
+    encode_key,
     encode_key_part,
     is_newer_than,
     version_of,
@@ -66,6 +67,7 @@ from kvstore.client.options import (
     ttl_ms_of,
 )
 from kvstore.client.recipes.mirror import AsyncMirror
+from kvstore.client.recipes.queue import AsyncQueue
 from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
 from kvstore.client.results import WhyNotGc
 from kvstore.client.rpc.bulk import Bulk, WriteColumns, in_slices
@@ -1043,6 +1045,16 @@ class AsyncSpace(AsyncEditableSpace[V]):
         use of `fence`.
         """
         return AsyncLock(self, name, ttl, timeout)
+
+    def queue(self, name: Key, *, visibility: Ttl = 30, attempts: int = 5, backoff: Ttl = 1) -> AsyncQueue[V]:
+        """Return a job queue that is stored below `name/`. It needs a keyspace with a leader.
+
+            await db.queue("mails").put(b"ada@example.org", delay="5m")
+
+        A job that its worker has not finished within `visibility` is delivered again. After an exception it waits for
+        `backoff`, which doubles each time. When it has used up its `attempts`, it becomes a dead letter.
+        """
+        return AsyncQueue(self.space(encode_key(name) + b"/"), visibility, attempts, backoff)
 
     async def parameters(
         self,

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 from kvstore.client.aio.session import AsyncSession
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.green_threads import green_library
-from kvstore.client.sync.loop_thread import LoopThread, Runner
+from kvstore.client.sync.loop_thread import Handle, LoopThread, Runner
 from kvstore.client.transactions.attempt import Attempt
 from kvstore.core.errors import KvError
 
@@ -25,6 +25,16 @@ def exclusive(kind: Callable[[Any, Runner], T], inner: AsyncSession[Any] | Async
     if isinstance(runner, LoopThread) and green_library() is None:
         runner = ExclusiveRunner(runner, inner._attempt if isinstance(inner, AsyncTransaction) else None)
     return kind(inner, runner)
+
+
+def inner_of(tx: Handle | None) -> Any:
+    """Unwrap a transaction that is an argument. Other values are passed on, for the method to check."""
+    return tx._inner if isinstance(tx, Handle) else tx
+
+
+def runner_of(tx: Handle | None, default: Runner) -> Runner:
+    """Return the runner for a call that changes the transaction, if it is given one."""
+    return tx._thread if isinstance(tx, Handle) else default
 
 
 class ExclusiveRunner:

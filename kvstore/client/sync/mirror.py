@@ -34,7 +34,7 @@ class Mirror(Handle, Mapping[bytes, V]):
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether changes may be missing, because a partition does not answer or the mirror is closed."""
+        """Whether changes may be missing, because a partition is unreachable or lags, or the mirror is closed."""
         return self._inner.is_cut_off
 
     @property

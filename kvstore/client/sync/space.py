@@ -41,6 +41,7 @@ from kvstore.client.sync.edits import EditableSpace
 from kvstore.client.sync.exclusive_runner import exclusive
 from kvstore.client.sync.lock import Lock
 from kvstore.client.sync.mirror import Mirror
+from kvstore.client.sync.queue import Queue
 from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.client.sync.transaction import Transaction
 from kvstore.client.sync.watch import Watch
@@ -870,6 +871,16 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         use of `fence`.
         """
         return Lock(self._inner.lock(name, ttl, timeout=timeout), self._thread)
+
+    def queue(self, name: Key, *, visibility: Ttl = 30, attempts: int = 5, backoff: Ttl = 1) -> Queue[V]:
+        """Return a job queue that is stored below `name/`. It needs a keyspace with a leader.
+
+            db.queue("mails").put(b"ada@example.org", delay="5m")
+
+        A job that its worker has not finished within `visibility` is delivered again. After an exception it waits for
+        `backoff`, which doubles each time. When it has used up its `attempts`, it becomes a dead letter.
+        """
+        return Queue(self._inner.queue(name, visibility=visibility, attempts=attempts, backoff=backoff), self._thread)
 
     def parameters(
         self,

@@ -3,11 +3,12 @@
 import asyncio
 
 from tests.support.grid.cell import bulk_rows, keys_of
-from tests.support.grid.features import NO_LEADER, Feature, Refusal
+from tests.support.grid.features import NEEDS_LEADER, NO_LEADER, Feature, Refusal
 
 WATCHES = Feature("Watches")
 MIRRORS = Feature("Mirrors")
 GROUPS = Feature("Consumer groups")
+QUEUES = Feature("Job queues", (NEEDS_LEADER,))
 EXPIRY_EVENTS = Feature("Events for expired keys", (Refusal(NO_LEADER, "watch without expirations", instead=WATCHES),))
 
 
@@ -103,3 +104,19 @@ def an_expiry_is_reported(cell):
     changes = cell.follow(cell.home, expirations=True)
     cell.here.put("a", 1, ttl=1)
     cell.until(lambda: [event.kind for event in changes] == ["put", "expire"])
+
+
+@QUEUES.scenario("queue")
+def jobs_outlast_restarts_and_each_goes_to_one_worker(cell):
+    cell.here.queue("jobs").put_many(range(7))
+    for number, _ in enumerate(cell.restart_each_node(), 7):
+        cell.there.queue("jobs").put(number)
+    done = []
+
+    async def work(space, number):
+        while job := await space.queue("jobs").take(timeout=1):
+            async with job:
+                done.append(job.value)
+
+    cell.race(work)
+    assert sorted(done) == list(range(10))

@@ -1,0 +1,133 @@
+"""The keys of a queue. Each job is one key, whose value is that of the job:
+
+    NAME/due/TIME/ID/ATTEMPTS/STATE    a job that a worker may take from TIME on
+    NAME/dead/ID                       a job that has used up its attempts
+
+A worker takes a job by renaming its key, in a transaction, to the time at which its visibility timeout ends. So the job
+of a dead worker becomes due again without further writes, and a worker has a job for as long as that key exists.
+
+Times are stamps of the cluster's hybrid clock. The clocks of the clients measure only how long they wait.
+"""
+
+import logging
+import re
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
+from kvstore.client.deadlines import seconds_of
+from kvstore.client.options import Ttl
+from kvstore.core.errors import InvalidRequest, WrongMode, WrongType
+from kvstore.core.hybrid_clock import COUNTER_BITS
+from kvstore.core.limits import TTL_MS_MAX
+
+if TYPE_CHECKING:
+    from kvstore.client.aio.space import AsyncSpace
+
+DUE: Final = "due/"
+DEAD: Final = "dead/"
+ATTEMPTS_MAX: Final = 999_999
+STAMPS_PER_S: Final = 1000 << COUNTER_BITS
+_KEY: Final = re.compile(rb"due/([0-9a-f]{16})/([0-9a-f]+)/(\d{6})/(waiting|running)")
+
+log = logging.getLogger("kvstore.client")
+
+
+class Entry(NamedTuple):
+    """What the key of a job says. All keys have the same length, and sort by `due`."""
+
+    due: int
+    id: str
+    attempts: int = 0
+    is_running: bool = False
+
+    @property
+    def key(self) -> str:
+        return f"{DUE}{self.due:016x}/{self.id}/{self.attempts:06}/{'running' if self.is_running else 'waiting'}"
+
+    @classmethod
+    def parse(cls, key: bytes) -> "Entry":
+        """Raises WrongType."""
+        parts = _KEY.fullmatch(key)
+        if parts is None:
+            raise WrongType(f"the key {key!r} below the queue's name is not a job: delete it, or use another name")
+        return cls(int(parts[1], 16), parts[2].decode(), int(parts[3]), parts[4] == b"running")
+
+
+def stamps_of(duration: Ttl, what: str) -> int:
+    """Convert a positive duration to a difference of stamps. Raises InvalidRequest."""
+    seconds = seconds_of(duration.total_seconds() if isinstance(duration, timedelta) else duration, what)
+    return round(seconds * STAMPS_PER_S)
+
+
+def delay_of(duration: Ttl, what: str = "delay") -> int:
+    """Convert a duration that may be zero."""
+    return stamps_of(duration, what) if duration else 0
+
+
+class JobStore:
+    """The keys below the name of a queue, and the settings that the queue shares with its jobs."""
+
+    def __init__(self, space: "AsyncSpace[Any]", visibility: Ttl, attempts: int, backoff: Ttl) -> None:
+        if not isinstance(attempts, int) or not 1 <= attempts <= ATTEMPTS_MAX:
+            raise InvalidRequest(f"attempts must be a whole number from 1 to {ATTEMPTS_MAX}, got {attempts!r}")
+        self.keys = space._raw_space(space._options.durable("queues"))
+        self.name = space._prefix[:-1].decode(errors="replace")
+        self.visibility = stamps_of(visibility, "visibility")
+        self.attempts = attempts
+        self.backoff = delay_of(backoff, "backoff")
+
+    async def now(self) -> int:
+        """Return the time of the cluster, which is that of a new snapshot. Raises WrongMode."""
+        info = await self.keys.info()
+        if info.mode != "leader":
+            raise WrongMode(
+                f"keyspace {info.name!r} is {info.mode}: replicas accept writes independently, so two workers could "
+                "take the same job; use a keyspace with a leader"
+            )
+        async with self.transaction() as tx:
+            await tx.get(DUE)
+            return tx.started
+
+    def new_id(self) -> str:
+        """Return a unique id. Those of one client increase, which orders the jobs that it adds at the same time."""
+        ids = self.keys._runtime.operation_ids
+        return f"{ids.client:016x}{ids.allocate(1):012x}"
+
+    async def ttl(self) -> float | None:
+        """Return the ttl with which a job outlasts the default of its keyspace."""
+        return TTL_MS_MAX / 1000 if (await self.keys.info()).ttl_ms else None
+
+    def transaction(self) -> AsyncTransaction[bytes]:
+        """Begin a transaction without locks, which a worker could leave behind when it dies."""
+        return self.keys.transaction(strategy="optimistic", level="snapshot")
+
+    def keys_in(self, tx: AsyncTransactionSpace[Any]) -> AsyncTransactionSpace[bytes]:
+        """Return the same keys in the application's transaction, which may have begun in any space."""
+        if not isinstance(tx, AsyncTransactionSpace):
+            raise InvalidRequest(f"tx must be a transaction, got {tx!r}")
+        return tx.keyspace(self.keys._keyspace).space(self.keys._prefix)
+
+    async def first_entries(self, limit: int) -> list[Entry]:
+        return [Entry.parse(key) async for key in self.keys.scan(DUE, limit=limit, keys_only=True)]
+
+    async def claim(self, entry: Entry) -> tuple[Entry, bytes] | None:
+        """Take a due job, and return its new entry and its value; None if it is gone or had no attempt left.
+
+        Raises TransactionConflict if another worker takes it at the same time.
+        """
+        async with self.transaction() as tx:
+            data = await tx.get(entry.key)
+            if data is None:
+                return None
+            await tx.delete(entry.key)
+            if entry.attempts < self.attempts:
+                taken = Entry(tx.started + self.visibility, entry.id, entry.attempts + 1, is_running=True)
+                await tx.put(taken.key, data, ttl=await self.ttl())
+                return taken, data
+            await tx.put(DEAD + entry.id, data, ttl=await self.ttl())
+        self.log_dead_letter(entry)
+        return None
+
+    def log_dead_letter(self, entry: Entry) -> None:
+        log.warning("job %s of queue %r is a dead letter after attempt %d", entry.id, self.name, entry.attempts)

@@ -1,0 +1,223 @@
+"""A queue delivers each job until it is finished or dead, by the time of the cluster."""
+
+import asyncio
+from datetime import timedelta
+
+import pytest
+
+import kvstore
+from kvstore import JobCounts, codecs
+from kvstore.client.aio.transaction import AsyncTransaction
+from kvstore.client.deadlines import clocks
+from kvstore.client.recipes.job_store import JobStore
+from kvstore.core import errors
+from kvstore.testing import SimCluster
+
+
+@pytest.fixture
+def cluster():
+    with SimCluster(partitions=2) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def db(cluster):
+    return cluster.client().space("app/", codec=codecs.json)
+
+
+def drain(queue, timeout=0):
+    values = []
+    while job := queue.take(timeout=timeout):
+        with job:
+            values.append(job.value)
+    return values
+
+
+def count_calls(monkeypatch, name):
+    calls = []
+    original = getattr(JobStore, name)
+    monkeypatch.setattr(JobStore, name, lambda *arguments: calls.append(name) or original(*arguments))
+    return calls
+
+
+def test_one_worker_gets_the_waiting_jobs_in_order_and_leaves_no_key(db):
+    queue = db.queue("q")
+    queue.put("last", delay=timedelta(seconds=5))
+    first = queue.put(None)
+    queue.put_many(range(20))
+    job = next(queue)
+    assert (job.id, job.value, job.attempt) == (first, None, 1)
+    assert queue.counts() == JobCounts(ready=20, delayed=1, running=1)
+    job.finish()
+    assert drain(queue) == list(range(20))
+    assert drain(queue, timeout="5s") == ["last"]
+    assert list(db.scan()) == []
+
+
+def test_a_job_whose_workers_die_is_delivered_again_and_then_set_aside(cluster, db):
+    queue = db.queue("q", visibility=2, attempts=2)
+    queue.put("fatal")
+    first = queue.take()
+    began = cluster.now
+    assert queue.take(timeout=3).attempt == 2
+    assert 1.9 < cluster.now - began < 2.2
+    for late in (first.finish, first.extend, first.retry, first.reject):
+        with pytest.raises(errors.LockLost, match="another worker"):
+            late()
+    assert queue.take(timeout=3) is None
+    assert dict(queue.dead_letters.scan()) == {first.id.encode(): "fatal"}
+
+
+def test_an_unreadable_job_backs_off_and_blocks_no_other(cluster, db):
+    db.space(codec=codecs.raw).queue("q").put(b"\xc1{")
+    queue = db.queue("q", attempts=3)
+    began = cluster.now
+    for due in (0, 1, 3):
+        with pytest.raises(errors.CodecError):
+            drain(queue, timeout=5)
+        assert due < cluster.now - began < due + 0.5
+        queue.put("good")
+        assert drain(queue) == ["good"]
+    assert queue.counts() == JobCounts(dead=1)
+
+
+def test_a_job_is_added_and_finished_only_if_the_transaction_commits(cluster):
+    client = cluster.client()
+    client.create_keyspace("other", partitions=1)
+    other = client.keyspace("other").space("elsewhere/")
+    queue = client.queue("q", backoff=0)
+    with other.transaction() as tx:
+        queue.put(b"first", tx=tx)
+        assert queue.take(timeout=0) is None
+    with pytest.raises(KeyError), queue.take() as job, other.transaction() as tx:
+        job.finish(tx=tx)
+        queue.put(b"never", tx=tx)
+        raise KeyError
+    with queue.take(timeout=0) as job, other.transaction(strategy="pessimistic") as tx:
+        job.finish(tx=tx)
+        queue.put(b"second", tx=tx)
+    assert drain(queue) == [b"second"]
+    assert queue.counts() == JobCounts()
+
+
+@pytest.mark.parametrize("level", ["serializable", "snapshot"])
+def test_the_transaction_of_a_late_worker_fails(db, level):
+    queue = db.queue("q", visibility=1)
+    queue.put(1)
+    late = queue.take()
+    with pytest.raises(errors.TransactionConflict), db.transaction(level=level) as tx:
+        late.finish(tx=tx)
+        queue.take(timeout=2)
+    with pytest.raises(errors.LockLost), db.transaction(level=level) as tx:
+        late.finish(tx=tx)
+
+
+def test_a_worker_keeps_its_job_after_an_extension_without_a_response(db, monkeypatch):
+    queue = db.queue("q", visibility=1)
+    queue.put(1)
+    job = queue.take()
+    commit = AsyncTransaction.commit
+
+    async def lose_response(tx):
+        has_writes = tx.writes > 0
+        await commit(tx)
+        if has_writes:
+            raise errors.OutcomeUnknown()
+
+    job.extend()
+    with monkeypatch.context() as patch, pytest.raises(errors.OutcomeUnknown):
+        patch.setattr(AsyncTransaction, "commit", lose_response)
+        job.extend(5)
+    assert queue.take(timeout=3) is None
+    job.finish()
+    assert queue.counts() == JobCounts()
+
+
+def test_an_idle_worker_does_not_poll_and_ignores_its_wall_clock(cluster, monkeypatch):
+    scans = count_calls(monkeypatch, "first_entries")
+
+    async def work():
+        true = clocks.get()
+        clocks.set(true._replace(wall=lambda: true.wall() + 3600))
+        return await cluster.async_client().queue("q").take()
+
+    async def scenario():
+        queue = cluster.async_client().queue("q")
+        worker = asyncio.create_task(work())
+        await asyncio.sleep(1)
+        await queue.put(b"later", delay=60)
+        await asyncio.sleep(5)
+        await queue.put(b"")
+        assert (await asyncio.wait_for(worker, 0.1)).value == b""
+
+    cluster.run(scenario())
+    assert len(scans) <= 4
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_eight_workers_seldom_compete_for_a_job(cluster, monkeypatch, is_shared):
+    claims = count_calls(monkeypatch, "claim")
+    taken = []
+
+    async def work(queue):
+        while job := await queue.take(timeout=0):
+            async with job:
+                taken.append(job.id)
+
+    async def scenario():
+        queue = cluster.async_client().queue("q")
+        ids = await queue.put_many([b""] * 200)
+        await asyncio.gather(*(work(queue if is_shared else cluster.async_client().queue("q")) for _ in range(8)))
+        assert sorted(taken) == ids
+
+    cluster.run(scenario())
+    assert len(claims) < 350
+
+
+def test_a_worker_outlasts_an_outage_unless_its_time_is_limited(cluster, db):
+    db.queue("q").put(1)
+    cluster.kill(1, 2, 3)
+    queue = db.with_options(timeout=0.2).queue("q")
+    with pytest.raises((errors.Unavailable, errors.DeadlineExceeded)):
+        queue.take(timeout=1)
+    for node in cluster.nodes:
+        cluster.start(node, wait=False)
+    queue.take().finish()
+    with pytest.raises(errors.DeadlineExceeded), kvstore.timeout(1):
+        queue.take()
+
+
+def test_closing_the_client_ends_a_waiting_worker(cluster):
+    async def scenario():
+        client = cluster.async_client()
+        worker = asyncio.create_task(client.queue("q").take())
+        await asyncio.sleep(1)
+        await client.close()
+        with pytest.raises(errors.ClientClosed):
+            await asyncio.wait_for(worker, 1)
+
+    cluster.run(scenario())
+
+
+def test_jobs_outlast_the_ttl_of_their_keyspace(cluster):
+    client = cluster.client()
+    client.create_keyspace("cache", ttl=1, partitions=1)
+    queue = client.keyspace("cache").queue("q")
+    queue.put_many([b"1", b"2", b"3"])
+    queue.put(b"4")
+    queue.take().reject()
+    queue.take()
+    cluster.sleep(2)
+    assert queue.counts() == JobCounts(ready=2, running=1, dead=1)
+
+
+def test_mistakes_are_named(db):
+    for name, value in (("attempts", 0), ("visibility", 0), ("backoff", "soon")):
+        with pytest.raises(errors.InvalidRequest, match=name):
+            db.queue("q", **{name: value})
+    for name, value in (("delay", -1), ("tx", db), ("tx", True)):
+        with pytest.raises(errors.InvalidRequest, match=name):
+            db.queue("q").put(1, **{name: value})
+    db.put("q/due/tomorrow", 1)
+    with pytest.raises(errors.WrongType, match="not a job"):
+        db.queue("q").take()
