@@ -29,8 +29,9 @@ from bench.harness.report import (
     row_of,
 )
 from bench.harness.store import BenchError, MeasuredStore
-from bench.harness.workers import run_workers
+from bench.harness.workers import WORKER_OPS, connect_workers, measure_workers
 from bench.harness.workload import KEY_COUNT_DEFAULT, OPS, LoadFailed, LoadPlan, LoadResult
+from kvstore.benchmark.pool import WorkerFailed, WorkerPool
 from kvstore.core.errors import KvError
 from kvstore.placement.keyspaces import CONFLICTS
 
@@ -119,8 +120,9 @@ def load_keys(store: MeasuredStore, measurement: Measurement) -> None:
 def measure_running(store: MeasuredStore, measurement: Measurement, *, preload: bool) -> Row:
     """Measure a store that is running. With `preload` the generator first writes every key. Raises BenchError."""
     plan = replace(measurement.plan_for(store), preload=preload)
-    generate: Callable[[str, LoadPlan], LoadResult | None] = run_workers if measurement.has_workers else run_generator
-    load = partial(generate, store.generator, plan)
+    load: Callable[[], LoadResult | None] = partial(run_generator, store.generator, plan)
+    if measurement.has_workers:
+        load = partial(_run_workers, store, plan)
     samples = store.lags()
     result, lags = (
         (load(), None) if samples is None else asyncio.run(run_with_lag_samples(load, samples, _begins_after(plan)))
@@ -128,6 +130,14 @@ def measure_running(store: MeasuredStore, measurement: Measurement, *, preload: 
     if result is None:
         raise BenchError(f"the load generator of {store.name} reported nothing")
     return row_of(store.name, measurement.op, measurement.outstanding, result, lags)
+
+
+def _run_workers(store: MeasuredStore, plan: LoadPlan) -> LoadResult:
+    with WorkerPool(plan.outstanding) as pool:
+        connect_workers(pool, store)
+        return measure_workers(
+            pool, store, WORKER_OPS[plan.op], records=plan.key_count, warmup_s=plan.warmup_s, seconds=plan.seconds
+        )
 
 
 def _begins_after(plan: LoadPlan) -> float:
@@ -180,7 +190,7 @@ def exit_on_failure(command_name: str) -> Iterator[None]:
     """End the process with the message and the exit status of a BenchError, or with status 1 if a load fails."""
     try:
         yield
-    except (BenchError, KvError, LoadFailed, ProcessGone) as error:
+    except (BenchError, KvError, LoadFailed, ProcessGone, WorkerFailed) as error:
         click.echo(f"bench {command_name}: {error}", err=True)
         raise SystemExit(error.exit_code if isinstance(error, BenchError) else 1) from error
 

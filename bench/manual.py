@@ -2,17 +2,22 @@
 
 import json
 import re
+import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import click
 
 from bench.compare import OURS, print_progress
-from bench.harness.report import ROOT, Row, facts_line, machine_facts, median_round, remarks
+from bench.harness.processes import machine_cpu
+from bench.harness.report import ROOT, Row, facts_line, machine_facts, median_round, remarks, row_of
 from bench.harness.store import MeasuredStore
+from bench.harness.workers import WORKER_OPS, connect_workers, measure_workers
 from bench.harness.workload import KEY_COUNT_DEFAULT
 from bench.load import (
     NODES_DEFAULT,
@@ -27,11 +32,20 @@ from bench.load import (
 from bench.stores.etcd_peer import EtcdCluster
 from bench.stores.kvstore_cluster import KvstoreCluster, steady_settings
 from bench.stores.valkey_peer import ValkeyServers
+from kvstore.benchmark.pool import WorkerPool
+from kvstore.benchmark.workloads import CORE_WORKLOADS
 
 PAGE: Final = ROOT / "docs" / "reference" / "benchmarks.md"
 PEERS: Final = ("etcd", "valkey")
 OTHER_MODES: Final = ("leaderless", "multileader")
-WARMUP_S: Final = 3.0
+WORKERS: Final = 16
+WARMUP_SHARE: Final = 0.2
+KEYS_PER_RECORD: Final = 5
+"""The records of YCSB are ten times as large as the other values, so fewer are loaded."""
+ORDER: Final = ("get", "C", "B", "D", "E", "A", "F", "put", "rmw")
+"""Reads come first in a store's turn, since etcd reads slowly after many writes."""
+IDLE_CORES: Final = 0.3
+IDLE_SAMPLE_S: Final = 0.3
 
 
 class Table(NamedTuple):
@@ -45,18 +59,79 @@ class Table(NamedTuple):
 
 
 TABLES: Final = (
-    Table("workers", ("put", "get"), 16, has_workers=True, stores=(OURS, *OTHER_MODES, *PEERS)),
+    Table("ycsb", tuple(CORE_WORKLOADS), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, "etcd")),
+    Table("workers", ("put", "get"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, *PEERS)),
     Table("one worker", ("put", "get"), 1, has_workers=True, stores=(OURS, *PEERS)),
     Table("pipelined", ("put", "get", "rmw"), 64, has_workers=False, stores=(OURS, *PEERS)),
 )
 
 
-def measure_tables(stores: Callable[[], list[MeasuredStore]], seconds: float, rounds: int) -> dict[str, list[Row]]:
-    """Return the rows of each table: the median of the rounds. Every second round takes the stores in reverse."""
+class LoadedStore:
+    """A running store, whose data is loaded once for all rounds."""
+
+    def __init__(self, store: MeasuredStore, pools: Mapping[int, WorkerPool], common: Measurement) -> None:
+        self._store = store
+        self._pools = pools
+        self._common = common
+        self._records = common.key_count // KEYS_PER_RECORD
+        self._loads = [
+            (table, op) for op in ORDER for table in TABLES if op in table.ops and store.name in table.stores
+        ]
+
+    def load(self) -> None:
+        click.echo(f"loading {self._store.name}", err=True)
+        load_keys(self._store, self._common)
+        if any(op in CORE_WORKLOADS for _, op in self._loads):
+            connect_workers(self._pools[WORKERS], self._store)
+            self._pools[WORKERS].load(self._records)
+
+    def measure_round(self) -> Iterator[tuple[Table, Row]]:
+        self._store.settle()
+        for pool in self._pools.values():
+            connect_workers(pool, self._store)
+        _wait_until_idle(self._common.seconds * 2)
+        for table, op in self._loads:
+            measure = self._measure_workers if table.has_workers else self._measure_pipelined
+            yield table, measure(op, table.outstanding)
+
+    def _measure_pipelined(self, op: str, calls: int) -> Row:
+        measurement = replace(self._common, op=op, outstanding=calls, pipeline=calls)
+        return measure_running(self._store, measurement, preload=False)
+
+    def _measure_workers(self, op: str, workers: int) -> Row:
+        pool = self._pools[workers]
+        measure = partial(
+            measure_workers, pool, self._store, warmup_s=self._common.warmup_s, seconds=self._common.seconds
+        )
+        if op in CORE_WORKLOADS:
+            result = measure(CORE_WORKLOADS[op], records=self._records)
+            self._records = pool.records
+        else:
+            result = measure(WORKER_OPS[op], records=self._common.key_count)
+        return row_of(self._store.name, op, workers, result)
+
+
+def _wait_until_idle(seconds_max: float) -> None:
+    """Let the previous store end its background work, which would slow down the next one."""
+    for _ in range(int(seconds_max / IDLE_SAMPLE_S)):
+        before = machine_cpu()
+        time.sleep(IDLE_SAMPLE_S)
+        if machine_cpu().since(before).busy_s < IDLE_CORES * IDLE_SAMPLE_S:
+            return
+
+
+def measure_tables(stores: Sequence[MeasuredStore], common: Measurement, rounds: int) -> dict[str, list[Row]]:
+    """Return the rows of each table: the median of the rounds, in each of which every store has a turn."""
     measured: dict[tuple[Table, str, str], list[Row]] = defaultdict(list)
-    for number in range(rounds):
-        for store in reversed(stores()) if number % 2 else stores():
-            for table, row in _measure_store(store, seconds):
+    with ExitStack() as running:
+        for store in stores:
+            running.enter_context(store)
+        pools = {size: running.enter_context(WorkerPool(size)) for size in (1, WORKERS)}
+        turns = [LoadedStore(store, pools, common) for store in stores]
+        for turn in turns:
+            turn.load()
+        for turn in turns * rounds:
+            for table, row in turn.measure_round():
                 print_progress(row)
                 measured[table, row.op, row.store].append(row)
     return {
@@ -65,31 +140,20 @@ def measure_tables(stores: Callable[[], list[MeasuredStore]], seconds: float, ro
     }
 
 
-def _measure_store(store: MeasuredStore, seconds: float) -> Iterator[tuple[Table, Row]]:
-    """Start a store once for all its loads. Gets come first, since etcd reads slowly after many writes."""
-    loads = [(table, op) for table in TABLES if store.name in table.stores for op in table.ops]
-    common = Measurement(op="put", outstanding=16, seconds=seconds, warmup_s=WARMUP_S, key_count=KEY_COUNT_DEFAULT)
-    with store:
-        load_keys(store, common)
-        for table, op in sorted(loads, key=lambda load: load[1] != "get"):
-            calls = table.outstanding
-            measurement = replace(common, op=op, outstanding=calls, pipeline=calls, has_workers=table.has_workers)
-            yield table, measure_running(store, measurement, preload=False)
-
-
 def as_markdown(rows: Sequence[Row]) -> str:
-    """Return a table with the ratios to both peers, and below it the remarks on errors and noise."""
-    rates = {(row.op, row.store): row.ops_per_s for row in rows}
-    lines = [
-        "| call | store | per second | ÷ etcd | ÷ Valkey | p50 ms | p99 ms | client CPU µs | servers' CPU µs |",
-        "|---|---|--:|--:|--:|--:|--:|--:|--:|",
-    ]
+    """Return a table with the ratios to the peers in it, and below it the remarks on errors and noise."""
+    by_load = {(row.op, row.store): row for row in rows}
+    peers = [peer for peer in PEERS if any(row.store == peer for row in rows)]
+    figures = ["per second", "range", *(f"÷ {peer}" for peer in peers)]
+    figures += ["p50 ms", "p99 ms", "client CPU µs", "servers' CPU µs"]
+    lines = [f"| load | store | {' | '.join(figures)} |", "|---|---|" + "--:|" * len(figures)]
     for row in rows:
         cells = [
             row.op,
             f"{OURS}, {row.store}" if row.store in OTHER_MODES else row.store,
-            f"{round(row.ops_per_s, -1):,.0f}",
-            *(f"{row.ops_per_s / rates[row.op, peer]:.2f}" for peer in PEERS),
+            _rate(row.ops_per_s),
+            f"{_rate(row.ops_per_s_min)}–{_rate(row.ops_per_s_max)}",
+            *(_ratio(row, by_load[row.op, peer]) for peer in peers),
             f"{row.p50_ms:.2f}",
             f"{row.p99_ms:.1f}",
             f"{row.client_cpu_us_per_op:,.0f}",
@@ -99,6 +163,18 @@ def as_markdown(rows: Sequence[Row]) -> str:
     return "\n\n".join(["\n".join(lines), *remarks(rows)])
 
 
+def _rate(ops_per_s: float) -> str:
+    return f"{round(ops_per_s, -1):,.0f}"
+
+
+def _ratio(row: Row, peer: Row) -> str:
+    """Return the ratio of the medians, with a mark if the ranges of the rounds overlap."""
+    if row is peer or not peer.ops_per_s:
+        return "–"
+    overlaps = row.ops_per_s_min <= peer.ops_per_s_max and peer.ops_per_s_min <= row.ops_per_s_max
+    return f"{'≈ ' if overlaps else ''}{row.ops_per_s / peer.ops_per_s:.2f}"
+
+
 def filled(page: str, sections: Mapping[str, str]) -> str:
     """Return the page with each measured section replaced."""
     pattern = re.compile(r"<!-- measured: (.+?) -->.*?<!-- end -->", re.DOTALL)
@@ -106,23 +182,28 @@ def filled(page: str, sections: Mapping[str, str]) -> str:
 
 
 @click.command("manual")
-@click.option("--seconds", type=click.FloatRange(0.1), default=8.0, show_default=True, help="Each measured window.")
-@click.option("--rounds", type=click.IntRange(1), default=1, show_default=True, help="The median is shown.")
+@click.option("--seconds", type=click.FloatRange(0.1), default=2.5, show_default=True, help="Each measured window.")
+@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="The median is shown.")
+@click.option("--keys", type=click.IntRange(100), default=KEY_COUNT_DEFAULT, show_default=True)
 @click.option("--write", is_flag=True, help="Replace the tables in the manual.")
 @folder_option
 @output_option
-def command(seconds: float, rounds: int, write: bool, folder: Path | None, output: str) -> None:
-    """Measure every table of the manual, beside etcd and Valkey. A round takes about six minutes."""
-
-    def stores() -> list[MeasuredStore]:
-        modes = [KvstoreCluster(NODES_DEFAULT, folder, name=m, settings=steady_settings(m)) for m in OTHER_MODES]
-        return [ValkeyServers(folder), KvstoreCluster(NODES_DEFAULT, folder), EtcdCluster(folder=folder), *modes]
-
+def command(seconds: float, rounds: int, keys: int, write: bool, folder: Path | None, output: str) -> None:
+    """Measure every table of the manual, beside etcd and Valkey. A round takes about three minutes."""
+    common = Measurement(
+        op="put", outstanding=WORKERS, seconds=seconds, warmup_s=seconds * WARMUP_SHARE, key_count=keys
+    )
     with exit_on_failure("manual"):
+        stores: list[MeasuredStore] = [
+            KvstoreCluster(NODES_DEFAULT, folder),
+            EtcdCluster(folder=folder),
+            *(KvstoreCluster(NODES_DEFAULT, folder, name=mode, settings=steady_settings(mode)) for mode in OTHER_MODES),
+            ValkeyServers(folder),
+        ]
         facts = machine_facts(store_folder(folder))
-        facts |= {store.name: store.version for store in stores() if store.name in PEERS}
+        facts |= {store.name: store.version for store in stores if store.name in PEERS}
         facts |= {"window": f"{seconds:g} s", "rounds": str(rounds)}
-        tables = measure_tables(stores, seconds, rounds)
+        tables = measure_tables(stores, common, rounds)
     sections = {"machine": facts_line(facts)} | {name: as_markdown(rows) for name, rows in tables.items()}
     if write:
         PAGE.write_text(filled(PAGE.read_text(encoding="utf-8"), sections), encoding="utf-8")

@@ -11,9 +11,9 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from itertools import permutations
 
-from bench.harness.histogram import Latencies
 from bench.harness.store import Sampler, StoreFailed
 from bench.harness.workload import LoadResult
+from kvstore.benchmark.latencies import Latencies
 from kvstore.client.aio.client import AsyncClient
 
 Load = Callable[[], LoadResult | None]

@@ -11,8 +11,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from bench.harness.histogram import Latencies
 from bench.harness.workload import LoadResult
+from kvstore.benchmark.latencies import Latencies
 
 ROOT = Path(__file__).resolve().parents[2]
 OUTPUTS = ("table", "json")

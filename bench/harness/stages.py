@@ -10,10 +10,10 @@ from typing import Any
 import click
 
 from bench.harness.arrivals import poisson_times
-from bench.harness.histogram import Latencies
 from bench.harness.workload import FailureCounter, OperationSource
 from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.kvstore_load import KEYSPACE, Call, check_read_after_write, drive_open, preload, put_or_get
+from kvstore.benchmark.latencies import Latencies
 from kvstore.client import AsyncClient
 
 KEY_COUNT = 20_000

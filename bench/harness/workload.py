@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
 from itertools import accumulate
 
-from bench.harness.histogram import Latencies
 from bench.harness.processes import MachineCpu, cpu_seconds, machine_cpu
+from kvstore.benchmark.latencies import Latencies
 
 OPS = ("put", "get", "mixed", "batch", "rmw")
 """Operations for every store; `rmw` reads a key and writes another value, if the key has not changed meanwhile."""

@@ -9,13 +9,13 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from bench.harness.arrivals import poisson_times
-from bench.harness.histogram import Latencies
 from bench.harness.processes import cpu_seconds
 from bench.harness.stages import Stage, run_stages
 from bench.harness.workload import CpuSample, FailureCounter, LoadFailed
 from bench.load import MODES
 from bench.stores.kvstore_cluster import KvstoreCluster, read_metrics
 from bench.stores.kvstore_load import Call, count_call, drive_open
+from kvstore.benchmark.latencies import Latencies
 
 BATCH_SIZES = (1, 8, 64, 512)
 TICK_S = 0.01

@@ -14,10 +14,10 @@ from random import Random
 from typing import NamedTuple
 
 from bench.harness.arrivals import poisson_times
-from bench.harness.histogram import Latencies
 from bench.planning.plan_costs import Cost, System
 from bench.planning.plan_measurements import Calibration
 from bench.planning.queueing import CORES, DEVICES, Server, Source, simulate
+from kvstore.benchmark.latencies import Latencies
 from kvstore.client.rpc.connection import GATHER_FROM, GATHER_S_MAX
 
 PUTS_MIN, SECONDS_MIN = 1_000, 2.0

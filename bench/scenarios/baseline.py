@@ -20,11 +20,11 @@ from pathlib import Path
 
 import click
 
-from bench.harness.histogram import Latencies
 from bench.harness.processes import cpu_seconds
 from bench.harness.report import ROOT
 from bench.load import folder_option, output_option, print_figures
 from bench.scenarios.baseline_echo import STREAM, UNARY, FramedProtocol
+from kvstore.benchmark.latencies import Latencies
 
 PAYLOAD_BYTES = 132
 KEY_COUNT = 100_000

@@ -13,11 +13,11 @@ from time import perf_counter
 
 import click
 
-from bench.harness.histogram import Latencies
 from bench.harness.store import StoreFailed
 from bench.load import exit_on_failure, folder_option, output_option, print_figures
 from bench.scenarios import flood
 from bench.stores.kvstore_cluster import KvstoreCluster
+from kvstore.benchmark.latencies import Latencies
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError
 

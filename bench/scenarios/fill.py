@@ -15,13 +15,13 @@ from typing import Any
 import click
 import uvloop
 
-from bench.harness.histogram import Latencies
 from bench.harness.processes import cpu_seconds, memory_of
 from bench.harness.report import print_progress_line
 from bench.harness.workload import BATCH_PUTS, VALUE_BYTES, FailureCounter, LoadFailed, key_of
 from bench.load import exit_on_failure, folder_option, nodes_option, output_option, partitions_option, print_figures
 from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.kvstore_load import KEYSPACE, PRELOAD_OUTSTANDING, Call, LoadTarget, drive, put_all
+from kvstore.benchmark.latencies import Latencies
 from kvstore.client.aio.client import AsyncClient
 
 HEAD = ("keys", "puts/s", "node µs/put", "p99 ms", "longest ms", "disk MB", "per user byte", "heap MB", "mapped MB")

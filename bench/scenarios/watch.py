@@ -15,11 +15,11 @@ from typing import Any
 
 import click
 
-from bench.harness.histogram import Latencies
 from bench.harness.processes import cpu_seconds
 from bench.load import folder_option, mode_option, output_option, partitions_option, print_figures
 from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.kvstore_load import KEYSPACE
+from kvstore.benchmark.latencies import Latencies
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 

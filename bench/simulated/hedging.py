@@ -12,10 +12,10 @@ from random import Random
 
 import click
 
-from bench.harness.histogram import Latencies
 from bench.harness.report import OUTPUTS, facts_line, machine_facts, print_table
 from bench.harness.sim_cluster import REQUEST_TIMEOUT_MS, SimulationFailed, start_cluster
 from bench.load import store_folder
+from kvstore.benchmark.latencies import Latencies
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived

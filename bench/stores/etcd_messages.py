@@ -47,6 +47,11 @@ def range_request(key: bytes) -> bytes:
     return encode_field(1, key)
 
 
+def scan_request(start: bytes, limit: int) -> bytes:
+    """Encode a RangeRequest for the keys from `start` on: range_end = 2 is a zero byte, limit = 3."""
+    return encode_field(1, start) + encode_field(2, b"\0") + b"\x18" + encode_varint(limit)
+
+
 def txn_of_puts(puts: Mapping[bytes, bytes]) -> bytes:
     """Encode a TxnRequest without conditions: success = 2, each a RequestOp whose request_put = 2."""
     return b"".join(encode_field(2, encode_field(2, put_request(key, value))) for key, value in puts.items())
@@ -89,6 +94,11 @@ def value_in_range_response(message: bytes) -> bytes | None:
     """Return the value of the requested key, or None if it is missing: RangeResponse.kvs = 2, KeyValue.value = 5."""
     found = _embedded(message, 2)
     return None if found is None else _embedded(found, 5) or b""
+
+
+def records_in_range_response(message: bytes) -> list[int | bytes]:
+    """Return each KeyValue undecoded: decoding it in Python would cost far more than in a real client of etcd."""
+    return [record for number, record in fields(message) if number == 2]
 
 
 def mod_revision_in_range_response(message: bytes) -> int:

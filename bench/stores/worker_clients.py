@@ -1,68 +1,88 @@
 """The ordinary synchronous Python client of each store, as a worker process of an application uses it."""
 
-from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any, Final
 
-from bench.harness.workload import LoadPlan
 from bench.stores import etcd_messages
+from kvstore.benchmark.worker import StoreClient
 
 CALL_TIMEOUT_S: Final = 30.0
 
 
-class SyncClient(NamedTuple):
-    """A durable put, and a get. Both raise if they fail."""
+class EtcdClient:
+    """Sends unary calls on a channel of grpcio."""
 
-    put: Callable[[bytes, bytes], object]
-    get: Callable[[bytes], bytes | None]
+    def __init__(self, channel: Any) -> None:
+        self._put = channel.unary_unary(etcd_messages.PUT_PATH)
+        self._range = channel.unary_unary(etcd_messages.RANGE_PATH)
+        self._txn = channel.unary_unary(etcd_messages.TXN_PATH)
 
+    def get(self, key: bytes) -> bytes | None:
+        return etcd_messages.value_in_range_response(self._range(etcd_messages.range_request(key)))
 
-def kvstore_client(plan: LoadPlan) -> SyncClient:
-    from bench.stores.kvstore_load import KEYSPACE
-    from kvstore.client import Client
+    def put(self, key: bytes, value: bytes) -> None:
+        self._put(etcd_messages.put_request(key, value))
 
-    db = Client(f"kv://{','.join(plan.endpoints)}/{KEYSPACE}", timeout=CALL_TIMEOUT_S)
-    return SyncClient(db.put, db.get)
+    def put_many(self, items: Mapping[bytes, bytes]) -> None:
+        self._txn(etcd_messages.txn_of_puts(items))
 
-
-def etcd_client(plan: LoadPlan) -> SyncClient:
-    """Send unary calls of grpcio to the leader."""
-    import grpc
-
-    channel = grpc.insecure_channel(plan.endpoints[0], [("grpc.enable_http_proxy", 0)])
-    call_put: Any = channel.unary_unary(etcd_messages.PUT_PATH)
-    call_range: Any = channel.unary_unary(etcd_messages.RANGE_PATH)
-    return SyncClient(
-        put=lambda key, value: call_put(etcd_messages.put_request(key, value)),
-        get=lambda key: etcd_messages.value_in_range_response(call_range(etcd_messages.range_request(key))),
-    )
+    def scan(self, *, start: bytes, limit: int) -> Sequence[object]:
+        return etcd_messages.records_in_range_response(self._range(etcd_messages.scan_request(start, limit)))
 
 
-def valkey_client(plan: LoadPlan) -> SyncClient:
-    """Use redis-py. SET travels in one packet with WAITAOF, which waits for two disks."""
-    from redis import Redis
+class ValkeyClient:
+    """Uses redis-py. SET travels in one packet with WAITAOF, which waits for two disks."""
 
-    from bench.stores.valkey_load import FEW_CONNECTIONS
+    def __init__(self, primary: Any, *, sends_wait: bool) -> None:
+        self._primary = primary
+        self._sends_wait = sends_wait
+        self.get = primary.get
 
-    primary = Redis.from_url(f"redis://{plan.endpoints[0]}", socket_timeout=CALL_TIMEOUT_S)
+    def put(self, key: bytes, value: bytes) -> None:
+        self.put_many({key: value})
 
-    def put(key: bytes, value: bytes) -> None:
-        commands = primary.pipeline(transaction=False)
-        commands.set(key, value)
-        if plan.outstanding <= FEW_CONNECTIONS:
+    def put_many(self, items: Mapping[bytes, bytes]) -> None:
+        commands = self._primary.pipeline(transaction=False)
+        for key, value in items.items():
+            commands.set(key, value)
+        if self._sends_wait:
             commands.wait(1, 0)
         commands.waitaof(1, 1, 0)
         commands.execute()
 
-    def get(key: bytes) -> bytes | None:
-        value = primary.get(key)
-        return value if isinstance(value, bytes) else None
-
-    return SyncClient(put, get)
+    def scan(self, *, start: bytes, limit: int) -> Sequence[object]:
+        raise TypeError("Valkey does not keep its keys in order")
 
 
-CLIENTS: Final = {
-    "bench.stores.kvstore_load": kvstore_client,
-    "bench.stores.etcd_load": etcd_client,
-    "bench.stores.valkey_load": valkey_client,
+def open_kvstore(endpoints: Sequence[str], _workers: int) -> AbstractContextManager[StoreClient]:
+    from bench.stores.kvstore_load import KEYSPACE
+    from kvstore.client import Client
+
+    return Client(f"kv://{','.join(endpoints)}/{KEYSPACE}", timeout=CALL_TIMEOUT_S)
+
+
+@contextmanager
+def open_etcd(endpoints: Sequence[str], _workers: int) -> Iterator[StoreClient]:
+    import grpc
+
+    with grpc.insecure_channel(endpoints[0], [("grpc.enable_http_proxy", 0)]) as leader:
+        yield EtcdClient(leader)
+
+
+@contextmanager
+def open_valkey(endpoints: Sequence[str], workers: int) -> Iterator[StoreClient]:
+    from redis import Redis
+
+    from bench.stores.valkey_load import FEW_CONNECTIONS
+
+    with Redis.from_url(f"redis://{endpoints[0]}", socket_timeout=CALL_TIMEOUT_S) as primary:
+        yield ValkeyClient(primary, sends_wait=workers <= FEW_CONNECTIONS)
+
+
+CLIENTS: Final[dict[str, Callable[[Sequence[str], int], AbstractContextManager[StoreClient]]]] = {
+    "bench.stores.kvstore_load": open_kvstore,
+    "bench.stores.etcd_load": open_etcd,
+    "bench.stores.valkey_load": open_valkey,
 }
 """By the load generator of the store."""

@@ -1,9 +1,10 @@
 """Connection of a command to a cluster or an embedded database: the client, its addresses, and names for display."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -42,6 +43,8 @@ class Connection:
     tls: "TlsFiles | None" = None
     login: "CallMetadata" = field(default=(), repr=False)
     """The credentials, as headers for the HTTP ports of the nodes."""
+    new_client: "Callable[[], Client] | None" = field(default=None, repr=False)
+    """Connects again with the same credentials, also in another process; None for an embedded database."""
     resources: ExitStack = field(default_factory=ExitStack)
     """What is closed after the client."""
     _destination: tuple[str | None, str | None] = (None, None)
@@ -207,9 +210,11 @@ def connect(settings: GlobalOptions, *, may_prompt: bool = True) -> Connection:
     tls = target.tls_files(*settings.tls_files.values())
     if tls is not None:  # gRPC would print its own lines about a failed handshake; it reads this when it is imported
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    new_client = partial(client.connect, cluster, timeout=settings.timeout, **asdict(login), **settings.tls_files)
     try:
-        connected = client.connect(cluster, timeout=settings.timeout, **asdict(login), **settings.tls_files)
-        return Connection(connected, target.endpoints, tls=tls, note=note, login=login.metadata())
+        return Connection(
+            new_client(), target.endpoints, tls=tls, note=note, login=login.metadata(), new_client=new_client
+        )
     except NotConnected as error:
         if settings.cluster is None and target.local is None and str(target).startswith(URL_DEFAULT):
             hint = config.profiles_hint(config.config_path())

@@ -45,6 +45,7 @@ COMMAND_MODULES = (
     "verbs.inspect",
     "verbs.replicas",
     "verbs.top",
+    "bench.commands",
     "verbs.members",
     "verbs.recover",
     "verbs.maintenance",

@@ -33,6 +33,7 @@ _COMMANDS: tuple[tuple[Scope, tuple[str, ...]], ...] = (
     (WRITES | {"read"}, ("del",)),
     (EVERYTHING, ("hash", "members", "counter", "set", "map", "register", "flag")),
     (EVERYTHING, ("resolve", "conflicts restore", "import", "shell", "\\i", "\\e", "\\watch")),
+    (EVERYTHING - {"keyspace", "key_format"}, ("bench",)),
     (KEYS | {"acks"}, ("begin", "txn", "lock")),
     (KEYS, ("conflicts", "where", "outcome", "why-not-gc")),
     (KEYS - {"node", "zone"}, ("replicas",)),

@@ -8,11 +8,11 @@ from click.testing import CliRunner
 
 from bench import mode_comparison, multileader_replication
 from bench.__main__ import main
-from bench.harness.histogram import Latencies
 from bench.harness.report import Row, row_of
 from bench.harness.workload import LoadResult
 from bench.load import Measurement
 from bench.multileader_replication import CaughtUp, TopologyResult, measure_catch_up, measure_topologies, topology_table
+from kvstore.benchmark.latencies import Latencies
 
 pytestmark = pytest.mark.heavy
 

@@ -124,7 +124,7 @@ def test_every_global_option_has_a_variable() -> None:
 
 def test_unimplemented_verbs_are_absent() -> None:
     heads = {command.path[0] for command in REGISTRY.commands}
-    assert not heads & {"trace", "bench"}
+    assert "trace" not in heads
 
 
 def nothing(context: object, parsed: object) -> CliResult:

@@ -25,7 +25,7 @@ LAYERS = (  # lowest layer first; packages of one layer do not import each other
     ("kvstore.wire",),  # above the node, whose requests and effects it encodes; the node handles no encoded messages
     ("kvstore.server", "kvstore.client", "kvstore.sim"),
     ("kvstore.local",),
-    ("kvstore.gateway", "kvstore.deploy"),  # the page changes the faults of a local cluster
+    ("kvstore.gateway", "kvstore.deploy", "kvstore.benchmark"),  # the page changes the faults of a local cluster
     ("kvstore.cli", "kvstore.testing"),
     ("kvstore", "chaos", "bench"),
     ("cluster",),  # its demo uses the workload and the checker of chaos

@@ -7,23 +7,23 @@ import pytest
 from click.testing import CliRunner
 
 from bench import compare, manual
-from bench.harness.store import BenchError
+from bench.harness.report import median_round
 from bench.load import Measurement, load_keys, measure_running
 from bench.stores.kvstore_cluster import KvstoreCluster
 
 
 @pytest.mark.cluster
-def test_workers_count_only_calls_that_find_their_value():
+def test_workers_report_missing_values_and_tables_mark_noise():
     gets = Measurement(op="get", outstanding=2, seconds=1, warmup_s=0, key_count=100, has_workers=True)
     with KvstoreCluster(1) as store:
         load_keys(store, gets)
         row = measure_running(store, replace(gets, op="mixed"), preload=False)
-        with pytest.raises(BenchError, match="a worker failed"):
-            measure_running(store, replace(gets, key_count=100_000), preload=False)
-    assert row.ops > 0 and row.client_cpu_us_per_op > 0
-    rates = {"kvstore": 300, "etcd": 200, "valkey": 600}
-    table = manual.as_markdown([replace(row, store=name, ops_per_s=rate) for name, rate in rates.items()])
-    assert "| mixed | kvstore | 300 | 1.50 | 0.50 |" in table
+        unloaded = measure_running(store, replace(gets, key_count=100_000), preload=False)
+    assert row.ops > 0 and row.client_cpu_us_per_op > 0 and not row.errors
+    assert unloaded.errors and unloaded.first_error == "a record was not found"
+    rates = {"kvstore": (240, 300, 310), "etcd": (250, 190, 200), "valkey": (600, 320, 700)}
+    rows = [median_round([replace(row, store=name, ops_per_s=rate) for rate in rates[name]]) for name in rates]
+    assert "| mixed | kvstore | 300 | 240–310 | ≈ 1.50 | 0.50 |" in manual.as_markdown(rows)
 
 
 @pytest.mark.parametrize("options", ["--op rmw", "--peer pouchdb", "--outstanding 8", "--pipeline 8"])
