@@ -1,5 +1,6 @@
 """Verbs for concurrent writes: siblings and resolve for values that were kept, conflicts for dropped ones."""
 
+from collections.abc import Callable
 from typing import Any
 
 from kvstore.cli.context import CommandRefused, Context
@@ -178,26 +179,30 @@ def resolve(context: Context, parsed: Parsed) -> CliResult:
             )
         given = record.siblings[pick - 1].value
     elif function is not None:
-        given = _merge(function, [one.value for one in record.siblings])
+        given = merger_named(function)(record)
     written = context.db.write(record.key, given, context=record)
     result = write_result(context, record.key, written)
     shown = context.value_text(given)
     return DoneResult(message=f"OK  {shown}", facts=result.facts, raw=result.raw, response_info=result.response_info)
 
 
-def _merge(name: str, values: list[bytes]) -> bytes:
-    """Return the result of a merge function for siblings. Raises ConfigError, CommandRefused."""
+def merger_named(name: str) -> Callable[[Any], bytes]:
+    """Return a function that merges the siblings of a record, or raises CommandRefused. Raises ConfigError."""
     from kvstore.core.merge_functions.merger import STEPS_MAX, Failed, InstructionBudget, merged_all
+    from kvstore.core.text_format import quoted
     from kvstore.server.merge_functions import find_by_name
 
     function = find_by_name(name).function
     assert function is not None, "named() returns usable functions"
-    try:
-        return merged_all(function, InstructionBudget(STEPS_MAX), values)
-    except Failed as error:
-        raise CommandRefused(
-            f"{function} cannot merge the siblings: {error}", "resolve KEY --pick N | --value V"
-        ) from error
+
+    def merge(record: Any) -> bytes:
+        try:
+            return merged_all(function, InstructionBudget(STEPS_MAX), [one.value for one in record.siblings])
+        except Failed as error:
+            remedy = f"resolve {quoted(record.key)} --pick N | --value V"
+            raise CommandRefused(f"{function} cannot merge the siblings: {error}", remedy) from error
+
+    return merge
 
 
 COMMANDS = (

@@ -257,7 +257,7 @@ def _send(view: "Space[bytes]", pairs: list[Pair], seen: dict[bytes, Any]) -> No
     again one by one.
     """
     try:
-        _send_together(view, pairs, seen)
+        put_pairs(view, pairs, seen)
     except KvError as error:
         failed: dict[bytes, KvError] = getattr(error, "failed", {})
         refused = [pair for pair in pairs if isinstance(failed.get(pair.key), InvalidRequest)]
@@ -265,7 +265,7 @@ def _send(view: "Space[bytes]", pairs: list[Pair], seen: dict[bytes, Any]) -> No
             raise
         for pair in refused:
             try:
-                _send_together(view, [pair], seen)
+                put_pairs(view, [pair], seen)
                 del failed[pair.key]
             except InvalidRequest as alone:
                 failed[pair.key] = alone
@@ -275,7 +275,7 @@ def _send(view: "Space[bytes]", pairs: list[Pair], seen: dict[bytes, Any]) -> No
             raise
 
 
-def _send_together(view: "Space[bytes]", pairs: Iterable[Pair], seen: dict[bytes, Any]) -> None:
+def put_pairs(view: "Space[bytes]", pairs: Iterable[Pair], seen: dict[bytes, Any]) -> None:
     with view.batch() as sent:
         for pair in pairs:
             sent.put(pair.key, pair.value, context=seen.get(pair.key), ttl=_remaining_ttl(pair))
@@ -290,9 +290,14 @@ def _is_stored(pair: Pair, record: "Record[bytes]") -> bool:
     """Return whether the key has exactly this value and expiry, so that a repeated import changes nothing."""
     if pair.siblings or len(record.siblings) != 1 or record.siblings[0].value != pair.value:
         return False
-    if pair.expires is None or record.expires is None:
-        return pair.expires is record.expires
-    return abs(pair.expires - record.expires) < timedelta(seconds=1)
+    return is_same_expiry(pair.expires, record.expires)
+
+
+def is_same_expiry(one: datetime | None, other: datetime | None) -> bool:
+    """An expiry is written as a ttl, so it shifts by the time that the write takes."""
+    if one is None or other is None:
+        return one is other
+    return abs(one - other) < timedelta(seconds=1)
 
 
 def _report_failed(batch: list[Pair], raised: KvError, summary: ImportSummary) -> list[Pair]:

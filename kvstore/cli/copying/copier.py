@@ -1,0 +1,143 @@
+"""Finds the keys in which two keyspaces differ, a batch at a time.
+
+A *pass* scans both keyspaces side by side, so it also finds the keys that only the target has. A watch, which begins
+before the pass, names the keys that change. If it loses events, another watch and another pass begin. Neither supplies
+values: the writer reads them anew, so an old page or a repeated event cannot undo a later write.
+"""
+
+from collections.abc import Iterator
+from heapq import merge
+from itertools import groupby
+from operator import attrgetter
+from typing import Final
+
+from kvstore.cli.copying.writer import CopyWriter
+from kvstore.cli.verbs.import_keys import BATCH_BYTES, BATCH_KEYS
+from kvstore.client.deadlines import clocks
+from kvstore.client.records import Record
+from kvstore.client.results import EventKind
+from kvstore.client.sync.space import Space
+from kvstore.client.sync.watch import Watch
+from kvstore.core.errors import FeedCompacted, KvError
+
+BATCH_KEYS_MIN: Final = 32
+IDLE_S: Final = 0.05
+"""Seconds without an event after which the gathered changes are copied."""
+GATHER_S: Final = 0.25
+QUIET_S: Final = 2.0
+"""Seconds without a change after which the copy has caught up, if the source answers."""
+
+
+class Copier:
+    """Call `step` until `is_done`. After a KvError it can be called again."""
+
+    def __init__(self, source: Space[bytes], target: Space[bytes], writer: CopyWriter, *, follows: bool) -> None:
+        self._source = source
+        self._target = target
+        self._writer = writer
+        self._follows = follows
+        self._clocks = clocks.get()
+        self._watch: Watch[bytes] | None = None
+        self._scans: Iterator[list[Record[bytes]]] | None = None
+        self._next_key: bytes | None = b""
+        """Where the pass continues; None after its end."""
+        self._batch: dict[bytes, None] = {}
+        self._largest_bytes = 1
+        self._quiet_since = self._clocks.monotonic()
+        self.compared = 0
+        """Number of keys that the latest pass has compared."""
+        self.lag_s = 0.0
+        """The age of the oldest change in the last batch."""
+        self.has_caught_up = False
+
+    @property
+    def is_in_pass(self) -> bool:
+        return self._next_key is not None
+
+    @property
+    def is_done(self) -> bool:
+        return not (self._follows or self.is_in_pass or self._batch)
+
+    @property
+    def _is_batch_full(self) -> bool:
+        """The size of a value that an event replaces is unknown, so each key counts as the largest so far."""
+        return len(self._batch) >= min(BATCH_KEYS, max(BATCH_KEYS_MIN, 8 * BATCH_BYTES // self._largest_bytes))
+
+    def step(self) -> None:
+        """Copy one batch. Changes come first, so that the watch does not fall behind during a pass."""
+        try:
+            if self._follows:
+                self._gather_changes()
+            if self._next_key is not None:
+                self._gather_differences(self._next_key)
+                self._on_activity()
+            if self._batch:
+                self._writer.copy(self._batch)
+                self._batch.clear()
+                self._on_activity()
+            elif self._clocks.monotonic() - self._quiet_since >= QUIET_S:
+                self._confirm_quiet()
+        except FeedCompacted:
+            self.close()
+            self._next_key = b""
+            self.compared = 0
+        except KvError:
+            self._scans = None
+            self._on_activity()
+            raise
+
+    def _on_activity(self) -> None:
+        self._quiet_since = self._clocks.monotonic()
+        self.has_caught_up = False
+
+    def _confirm_quiet(self) -> None:
+        """A source that does not answer is quiet, too. So each partition is read, and then the watch once more."""
+        list(self._source.scan(limit=1, keys_only=True))
+        self._quiet_since = self._clocks.monotonic()
+        self.has_caught_up = True
+        self._gather_changes()
+
+    def _gather_changes(self) -> None:
+        self._watch = self._watch or self._source.watch(progress=IDLE_S)
+        until = self._clocks.monotonic() + GATHER_S
+        self.lag_s = 0.0
+        while not self._is_batch_full and self._clocks.monotonic() < until:
+            event = next(self._watch)
+            if event.kind == EventKind.PROGRESS:
+                return
+            self._on_activity()
+            self.lag_s = max(self.lag_s, event.behind)
+            if event.version is not None and event.version.wall:
+                self.lag_s = max(self.lag_s, self._clocks.wall() - event.version.wall / 1_000)
+            if event.key:
+                self._batch[event.key] = None
+                self._largest_bytes = max(self._largest_bytes, len(event.value or b""))
+
+    def _gather_differences(self, start: bytes) -> None:
+        self._scans = self._scans or self._scan_both(start)
+        until = self._clocks.monotonic() + GATHER_S
+        while not self._is_batch_full and self._clocks.monotonic() < until:
+            records = next(self._scans, None)
+            if records is None:
+                self._next_key = None
+                return
+            key = records[0].key
+            if len(records) == 1 or not self._writer.is_equal(*records):
+                self._batch[key] = None
+            self._largest_bytes = max(self._largest_bytes, *(len(each.content or b"") for each in records))
+            self._next_key = key + b"\0"
+            self.compared += 1
+
+    def _scan_both(self, start: bytes) -> Iterator[list[Record[bytes]]]:
+        """Yield the records of each key: that of one keyspace, or those of the source and the target."""
+        key_of = attrgetter("key")
+        both = merge(self._source.scan_records(start=start), self._target.scan_records(start=start), key=key_of)
+        for _, records in groupby(both, key_of):
+            yield list(records)
+
+    def close(self) -> None:
+        if self._watch is not None:
+            self._watch.close()
+        self._watch = None
+        self._scans = None
+        self._on_activity()

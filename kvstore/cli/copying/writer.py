@@ -1,0 +1,130 @@
+"""Gives keys of the target the present state that they have in the source. Each call can be repeated."""
+
+from collections.abc import Collection
+from itertools import zip_longest
+
+from kvstore.cli.context import CommandRefused
+from kvstore.cli.file_formats.pairs import Pair
+from kvstore.cli.verbs.conflicts import merger_named
+from kvstore.cli.verbs.data import UNRESOLVED
+from kvstore.cli.verbs.import_keys import is_same_expiry, put_pairs
+from kvstore.client.options import LAST_WRITER_WINS
+from kvstore.client.records import Record
+from kvstore.client.sync.space import Space
+from kvstore.core.crdt import state as crdt
+from kvstore.core.crdt.updates import Type
+from kvstore.core.text_format import quoted
+from kvstore.core.typed_values import to_plain_value, type_of
+
+
+class CopyWriter:
+    """Both spaces have the codec `stored`. `resolver` is `lww`, the name of a merge function, or None."""
+
+    def __init__(self, source: Space[bytes], target: Space[bytes], resolver: str | None) -> None:
+        self._source = source
+        self._target = target
+        self._info = target.info()
+        self._takes_newest = resolver == LAST_WRITER_WINS
+        self._merge = None if resolver is None or self._takes_newest else merger_named(resolver)
+        self.written = 0
+        self.deleted = 0
+
+    def is_equal(self, source: Record[bytes], target: Record[bytes]) -> bool:
+        """Return whether the target has the values and expiries that a copy would give it."""
+        wanted = self._pairs_of(source)
+        present = {self._comparable(each.value): each.expires for each in target.siblings}
+        return len(wanted) == len(target.siblings) and all(
+            (value := self._comparable(pair.value)) in present and is_same_expiry(pair.expires, present[value])
+            for pair in wanted
+        )
+
+    def _comparable(self, value: bytes) -> object:
+        """A keyspace of CRDTs stores an imported one under other dots."""
+        if self._info.merges and type_of(value) == "crdt":
+            return (*crdt.decode(value).types, to_plain_value(value))
+        return value
+
+    def copy(self, keys: Collection[bytes]) -> None:
+        """Raises KvError, or CommandRefused if the target cannot hold a value."""
+        sources = self._source.read_many(keys)
+        targets = self._target.read_many(keys)
+        changed = {key: self._pairs_of(sources[key]) for key in keys if not self.is_equal(sources[key], targets[key])}
+        gone = [key for key, pairs in changed.items() if not pairs]
+        self._delete(gone)
+        self.deleted += len(gone)
+        if self._info.merges:
+            self._write_crdts([pairs[0] for pairs in changed.values() if pairs], targets)
+        else:
+            contexts = targets if self._info.is_leaderless else {}
+            for layer in zip_longest(*changed.values()):
+                put_pairs(self._target, filter(None, layer), contexts)
+                contexts = {}  # further siblings replace nothing
+        self.written += len(changed) - len(gone)
+
+    def _delete(self, keys: list[bytes]) -> None:
+        with self._target.batch() as batch:
+            for key in keys:
+                batch.delete(key)
+
+    def _pairs_of(self, record: Record[bytes]) -> list[Pair]:
+        """Return the values that the target must get. Siblings with equal values count as one."""
+        expiries = {each.value: each.expires for each in record.siblings}
+        if len(expiries) > 1 and self._takes_newest:
+            expiries = {record.siblings[-1].value: record.siblings[-1].expires}
+        elif len(expiries) > 1 and self._merge is not None:
+            expiries = {self._merge(record): record.expires}
+        elif len(expiries) == 1:
+            expiries = dict.fromkeys(expiries, record.expires)
+        elif expiries and (not self._info.is_leaderless or self._info.conflicts.startswith(("lww", "crdt"))):
+            raise CommandRefused(
+                f"{quoted(record.key)} has {len(expiries)} siblings, but keyspace {self._info.name} keeps one value",
+                "--resolve lww takes the newest, and --resolve NAME applies a function of `merge list`",
+                UNRESOLVED,
+            )
+        pairs = [Pair(0, record.key, value, expires) for value, expires in expiries.items()]
+        for pair in pairs:
+            self._check(pair)
+        return pairs
+
+    def _check(self, pair: Pair) -> None:
+        """Refuse a value that would expire at another time in the target, or could not be updated there."""
+        info = self._info
+        kind = type_of(pair.value)
+        if info.is_leaderless and kind != ("crdt" if info.merges else "string"):
+            what = f"holds a {'CRDT' if kind == 'crdt' else kind}, for which keyspace {info.name} has no operations"
+            remedy = "delete the key, or copy to a keyspace with a leader, which holds every type"
+        elif info.merges and pair.expires is not None:
+            what = f"expires, but the CRDTs of keyspace {info.name} do not"
+            remedy = "persist the key, or copy to a keyspace with a leader"
+        elif info.ttl_ms and pair.expires is None:
+            what = f"never expires, but would get the default ttl of keyspace {info.name}"
+            remedy = "give the target its default ttl after the copy"
+        else:
+            return
+        raise CommandRefused(f"{quoted(pair.key)} {what}", remedy)
+
+    def _write_crdts(self, pairs: list[Pair], targets: dict[bytes, Record[bytes]]) -> None:
+        """A put would be merged with the present value. So that value is updated, or else deleted first."""
+        replaced = [pair for pair in pairs if not self._update_crdt(pair, targets[pair.key].content)]
+        self._delete([pair.key for pair in replaced if targets[pair.key].exists])
+        put_pairs(self._target, replaced, {})
+
+    def _update_crdt(self, pair: Pair, present: bytes | None) -> bool:
+        """Update a counter, set or register, because each put of a whole CRDT may add an actor to its context."""
+        before = crdt.EMPTY_STATE if present is None else crdt.decode(present)
+        after = crdt.decode(pair.value)
+        old = crdt.value_of(before)
+        new = crdt.value_of(after)
+        match before.types, after.types:
+            case [Type.COUNTER], [Type.COUNTER]:
+                self._target.counter(pair.key).add(new - old)
+            case [Type.REGISTER], [Type.REGISTER]:
+                self._target.register(pair.key).assign(new)
+            case [Type.SET], [Type.SET]:
+                if new - old:
+                    self._target.set(pair.key).add(*new - old)
+                if old - new:
+                    self._target.set(pair.key).remove(*old - new)
+            case _:
+                return False
+        return True

@@ -1,0 +1,155 @@
+"""`keyspace copy` makes the target equal to the source, between all modes."""
+
+from itertools import count, permutations
+
+import pytest
+
+import kvstore
+from kvstore.cli.connection import connect
+from kvstore.cli.copying import copier
+from kvstore.cli.copying.copier import Copier
+from kvstore.cli.copying.writer import CopyWriter
+from kvstore.client.sync.watch import Watch
+from kvstore.core.errors import FeedCompacted, KvError
+from kvstore.testing import SimCluster
+from tests.support.cli.fake_client import CommandLine
+from tests.support.cli.real_client import command_line_on
+
+MODES = ["leader", "multileader", "leaderless"]
+NUMBERS = count()
+
+
+@pytest.fixture(scope="module")
+def db(tmp_path_factory):
+    with kvstore.open(tmp_path_factory.mktemp("data")) as db:
+        yield db
+
+
+def create(db, mode="leader", **settings):
+    return db.keyspace(db.create_keyspace(f"k{next(NUMBERS)}", mode=mode, partitions=2, **settings).name)
+
+
+def copy(db, source, target, *options):
+    return command_line_on(db)("keyspace", "copy", source.info().name, target.info().name, *options, "-o", "table")
+
+
+@pytest.mark.parametrize("modes", list(permutations(MODES, 2)))
+def test_a_second_pass_writes_changes_and_deletes(db, modes, monkeypatch):
+    monkeypatch.setattr(copier, "BATCH_KEYS", 2)
+    source, target = (create(db, mode) for mode in modes)
+    source.put_many({"a": b"1", "b": b"", b"\xff": b"\xff", "same": b"1"})
+    source.put("session", b"1", ttl=3600)
+    assert "compared 5 keys, wrote 5, deleted 0" in copy(db, source, target).text
+    assert abs(target.read("session").expires - source.read("session").expires).total_seconds() < 60
+    source["session"] = b"1"
+    source["a"] = b"2"
+    del source["b"]
+    assert "add --yes" in copy(db, source, target).err and target["a"] == b"1"
+    assert "wrote 2, deleted 1" in copy(db, source, target, "--yes").text
+    assert dict(target.scan()) == dict(source.scan()) and target.read("session").expires is None
+
+
+@pytest.mark.parametrize("modes", [*permutations(MODES, 2), ("leaderless", "leaderless")])
+def test_crdts_never_add_up_and_can_be_updated_afterwards(db, modes):
+    source, target = (create(db, mode, **({} if mode == "leader" else {"conflicts": "crdt"})) for mode in modes)
+    for number in range(3):
+        source.counter("hits").add(5)
+        source.set("tags").add(number)
+        source.set("tags").remove(number - 1)
+        source.register("name").assign(number)
+        source.map("cart").counter("tea").add(1)
+        assert copy(db, source, target, "--yes").code == 0
+        assert dict(target.scan()) == dict(source.scan())
+    assert "wrote 0, deleted 0" in copy(db, source, target, "--yes").text
+    target.counter("hits").add(1)
+    assert target.counter("hits").value() == 16
+
+
+def test_siblings_are_kept_resolved_or_refused(db):
+    source = create(db, "leaderless")
+    source.put("cart", b'["tea"]')
+    source.put("cart", b'["milk"]')
+    for mode in ("leaderless", "multileader"):
+        target = create(db, mode)
+        assert "wrote 1" in copy(db, source, target).text
+        assert [each.value for each in target.read("cart").siblings] == [b'["tea"]', b'["milk"]']
+        assert "wrote 0" in copy(db, source, target, "--yes").text
+    target = create(db)
+    refused = copy(db, source, target)
+    assert refused.code == 4 and "--resolve" in refused.err
+    copy(db, source, target, "--resolve", "lww")
+    assert target["cart"] == b'["milk"]'
+    copy(db, source, target, "--resolve", "json-union", "--yes")
+    assert target["cart"] == b'["milk","tea"]'
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [({"mode": "leaderless"}, "holds a hash"), ({"ttl": 60}, "default ttl"), ({"value_bytes_max": 1024}, "user")],
+)
+def test_it_stops_at_a_value_that_the_target_cannot_hold(db, settings, reason):
+    source = create(db)
+    source.hash("user").update({"name": b"x" * 2000})
+    done = copy(db, source, create(db, **settings))
+    assert done.code == 2 and reason in done.err and "incomplete" in done.err
+
+
+def test_it_copies_to_another_database_but_not_onto_itself(tmp_path):
+    with kvstore.open(tmp_path / "old") as old:
+        old.put("a", b"1")
+    line = CommandLine()
+    line.connect = connect
+    command = ["-c", str(tmp_path / "old"), "keyspace", "copy", "default", "default"]
+    assert "onto itself" in line(*command).err
+    assert line(*command, "--to", str(tmp_path / "new")).code == 0
+    with kvstore.open(tmp_path / "new") as new:
+        assert new["a"] == b"1"
+
+
+@pytest.mark.parametrize(("has_caught_up", "code"), [(False, 130), (True, 0)])
+def test_the_exit_code_after_ctrl_c_shows_whether_it_had_caught_up(db, monkeypatch, has_caught_up, code):
+    step = Copier.step
+
+    def interrupted(self):
+        step(self)
+        if self.has_caught_up == has_caught_up:
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr(Copier, "step", interrupted)
+    monkeypatch.setattr(copier, "QUIET_S", 0)
+    source = create(db)
+    source.put("a", b"1")
+    assert copy(db, source, create(db), "--follow").code == code
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_it_follows_through_a_pass_an_outage_and_a_gap(mode, monkeypatch):
+    def catch_up():
+        following.step()
+        while not following.has_caught_up:
+            following.step()
+        assert dict(target.scan()) == dict(source.scan())
+
+    def lose_events(self):
+        raise FeedCompacted()
+
+    monkeypatch.setattr(copier, "BATCH_KEYS", 2)
+    with SimCluster(1) as cluster:
+        source = create(cluster.client(), mode)
+        target = create(cluster.client())
+        source.put_many(dict.fromkeys("abcdef", b"old"))
+        following = Copier(source, target, CopyWriter(source, target, None), follows=True)
+        following.step()
+        source["a"] = source["e"] = b"new"
+        del source["f"]
+        following.step()
+        cluster.kill("n1")
+        with pytest.raises(KvError):
+            catch_up()
+        cluster.start("n1")
+        catch_up()
+        del source["b"]
+        with monkeypatch.context() as patch:
+            patch.setattr(Watch, "__next__", lose_events)
+            following.step()
+        catch_up()

@@ -1,0 +1,120 @@
+"""A mirror equals its keyspace in every mode, and reports what has really changed."""
+
+import pytest
+
+from kvstore import codecs
+from kvstore.client.deadlines import clocks
+from kvstore.core.errors import DeadlineExceeded, InvalidRequest, UnknownKeyspace
+from kvstore.testing import SimCluster
+
+
+@pytest.fixture(params=["leader", "multileader", "leaderless"])
+def cluster(request):
+    with SimCluster(mode=request.param, partitions=2) as cluster:
+        yield cluster
+
+
+def unread(mirror, wait_s=1):
+    found = []
+    with pytest.raises(DeadlineExceeded):
+        found.extend((each.kind, each.key, each.previous, each.value) for each in mirror.changes(timeout=wait_s))
+    return found
+
+
+def test_it_begins_complete_and_reports_only_real_changes(cluster):
+    db = cluster.client().space("app/", codec=codecs.json)
+    db.put_many({"a": 1, "b": None})
+    with db.mirror() as mirror, db.mirror("none") as empty:
+        assert mirror.is_complete and mirror == {b"a": 1, b"b": None} and mirror["a"] == 1
+        assert empty.is_complete and not empty
+        db["a"] = 1
+        db["a"] = 2
+        del db["a"]
+        assert unread(mirror) == [("put", b"a", 1, 2), ("delete", b"a", 2, None)]
+    assert list(mirror.changes()) == [] and mirror.is_cut_off
+
+
+def test_a_key_stays_until_it_expires_even_if_the_local_clock_is_ahead(cluster):
+    db = cluster.async_client()
+
+    async def scenario():
+        true = clocks.get()
+        clocks.set(true._replace(wall=lambda: true.wall() + 60))
+        await db.put("a", b"1", ttl=3)
+        began = cluster.now
+        async with db.mirror() as mirror:
+            change = await anext(mirror.changes())
+            assert (change.kind, change.previous, len(mirror)) == ("expire", b"1", 0)
+            assert 2.9 < cluster.now - began < 3.5
+
+    cluster.run(scenario())
+
+
+@pytest.mark.parametrize("outage_s", [15, 90])
+def test_it_shows_an_outage_and_recovers(cluster, outage_s):
+    db = cluster.client()
+    db.put_many({"stays": b"1", "goes": b"1"})
+    db.put("expires", b"1", ttl=5)
+    with db.mirror() as mirror:
+        cluster.kill(*cluster.nodes)
+        cluster.sleep(outage_s)
+        assert mirror.is_cut_off and set(mirror) == {b"stays", b"goes"}
+        for node in cluster.nodes:
+            cluster.start(node, wait=False)
+        cluster.wait_ready()
+        cluster.client().delete("goes")
+        assert [change[:2] for change in unread(mirror, 8)] == [("expire", b"expires"), ("delete", b"goes")]
+        assert not mirror.is_cut_off and mirror.error is None
+
+
+def test_it_is_cut_off_beside_a_node_in_the_minority(cluster):
+    with cluster.client(near="n1").mirror() as mirror:
+        cluster.partition(["n1"])
+        cluster.sleep(70)  # simulated connections have no keepalive, so the polls must time out
+        cluster.client(near="n2").put("a", b"1")
+        assert mirror.is_cut_off
+        cluster.heal()
+        assert next(mirror.changes(timeout=60)).key == b"a"
+        cluster.sleep(10)
+        assert not mirror.is_cut_off
+
+
+def test_it_follows_a_keyspace_that_is_created_again():
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        space = db.keyspace("config")
+        with pytest.raises(UnknownKeyspace):
+            space.mirror()
+        db.create_keyspace("config")
+        space.put_many({"a": b"1", "b": b"1"})
+        mirror = space.mirror()
+        db.drop_keyspace("config")
+        cluster.sleep(3)
+        assert isinstance(mirror.error, UnknownKeyspace) and len(mirror) == 2
+        db.create_keyspace("config")
+        space.put("b", b"2")
+        cluster.sleep(3)
+        assert mirror == {b"b": b"2"} and mirror.is_complete
+        db.close()
+        assert mirror.is_cut_off
+
+
+def test_siblings_are_resolved_and_expire_one_by_one():
+    with SimCluster(1, mode="leaderless") as cluster:
+        db = cluster.client().space(codec=codecs.json)
+        db.put("a", 1)
+        db.put("a", 2, ttl=2)
+        with db.mirror() as newest, db.space(resolver=lambda key, values: sum(values)).mirror() as summed:
+            assert (newest["a"], summed["a"]) == (2, 3)
+            cluster.sleep(3)
+            assert (newest["a"], summed["a"]) == (1, 1)
+
+
+def test_a_value_that_cannot_be_decoded_is_left_out(caplog):
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        db.put_many({"a": b"1", "b": b"{"})
+        assert db.space(codec=codecs.json).mirror() == {b"a": 1}
+        assert "leaves out the key b'b'" in caplog.text
+        with pytest.raises(InvalidRequest, match="async with"):
+            cluster.async_client().mirror().get("a")
