@@ -524,18 +524,20 @@ class WatchRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., since: _Optional[str] = ..., snapshot: _Optional[bool] = ..., progress_ms: _Optional[int] = ..., expirations: _Optional[bool] = ...) -> None: ...
 
 class WatchReply(_message.Message):
-    __slots__ = ("events", "cursor", "behind_ms", "more", "begins_again")
+    __slots__ = ("events", "cursor", "behind_ms", "more", "begins_again", "ends_snapshot")
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     BEHIND_MS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     BEGINS_AGAIN_FIELD_NUMBER: _ClassVar[int]
+    ENDS_SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     events: _containers.RepeatedCompositeFieldContainer[Event]
     cursor: str
     behind_ms: int
     more: bool
     begins_again: bool
-    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., cursor: _Optional[str] = ..., behind_ms: _Optional[int] = ..., more: _Optional[bool] = ..., begins_again: _Optional[bool] = ...) -> None: ...
+    ends_snapshot: bool
+    def __init__(self, events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., cursor: _Optional[str] = ..., behind_ms: _Optional[int] = ..., more: _Optional[bool] = ..., begins_again: _Optional[bool] = ..., ends_snapshot: _Optional[bool] = ...) -> None: ...
 
 class Event(_message.Message):
     __slots__ = ("kind", "record", "operation")

@@ -46,12 +46,16 @@ async def watch(call: Call, request: pb.WatchRequest) -> AsyncGenerator[pb.Watch
     async with _MeasuredWatch(call, request) as changes:
         yield pb.WatchReply(cursor=changes.cursor)
         replied_at = monotonic()
+        was_in_snapshot = Cursor.parse(changes.cursor).scanned is not None
         while await changes.wait_for_event():
             events = list(iter(changes.pop_event, None))
             for reply in _replies(events, changes.behind_ms):
                 call.caller.require(Right.READ, versions.keyspace.name, request.key or request.prefix)
                 yield reply
                 replied_at = monotonic()
+            if was_in_snapshot and not events[-1].during_snapshot:
+                yield pb.WatchReply(cursor=changes.cursor, ends_snapshot=True)
+            was_in_snapshot = events[-1].during_snapshot
             wants_progress = events[-1].kind == EventKind.PROGRESS and monotonic() - replied_at >= progress_s
             if wants_progress or contact.is_check_due:
                 is_complete = contact.check(changes.groups, changes.unavailable_s())

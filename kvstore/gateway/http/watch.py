@@ -10,6 +10,7 @@ from msgspec import Meta
 
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.results import Event, EventKind
+from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import ClientClosed, KvError, NotReady
 from kvstore.core.rights import Right
 from kvstore.gateway.http.routing import Call, Content, Route
@@ -71,6 +72,7 @@ async def _events(call: Call, keyspace: str, prefix: bytes, watch: AsyncWatch[by
         yield _format(EventKind.PROGRESS, {}, watch.cursor)  # a client that reconnects at once misses nothing
         sent_at = monotonic()
         is_lagging = False
+        is_in_snapshot = _is_in_snapshot(watch)
         while True:
             event = await anext(watch)
             call.caller.require(Right.READ, keyspace, prefix)
@@ -79,6 +81,10 @@ async def _events(call: Call, keyspace: str, prefix: bytes, watch: AsyncWatch[by
                 yield _piece(watch, event)
                 sent_at = monotonic()
             is_lagging = event.kind == EventKind.LAGGING
+            if is_in_snapshot or event.kind == EventKind.COMPACTED:
+                is_in_snapshot = _is_in_snapshot(watch)
+                if not is_in_snapshot:
+                    yield _format(EventKind.PROGRESS, {"ends_snapshot": True}, watch.cursor)
     except ClientClosed:
         stopping = NotReady("the node is stopping: continue at another one, after the last id")
         yield _format("problem", ApiProblem.of(stopping, writes=False))
@@ -86,6 +92,10 @@ async def _events(call: Call, keyspace: str, prefix: bytes, watch: AsyncWatch[by
         yield _format("problem", ApiProblem.of(error, writes=False))
     finally:
         watch.close()
+
+
+def _is_in_snapshot(watch: AsyncWatch[bytes]) -> bool:
+    return Cursor.parse(watch.cursor).scanned is not None
 
 
 def _piece(watch: AsyncWatch[bytes], event: Event[bytes]) -> bytes:

@@ -83,6 +83,7 @@ async def test_a_snapshot_is_followed_by_what_is_written_after_it(cluster: InPro
     await kv.PutMany(pb.PutManyRequest(keyspace=keyspace, pairs=[pb.Pair(key=key, value=b"1") for key in KEYS]))
     watcher = Watcher(cluster, keyspace=keyspace, snapshot=True)
     assert await watcher.until(len(KEYS)) == [(SNAPSHOT, key, b"1") for key in KEYS]
+    assert (await watcher.receive()).ends_snapshot
     context = watcher.events[0].record.version if mode != "leader" else ""
     await kv.Put(pb.PutRequest(keyspace=keyspace, key=KEYS[0], value=b"2", context=context))
     assert (await watcher.until(len(KEYS) + 1))[-1] == (PUT, KEYS[0], b"2")

@@ -336,6 +336,7 @@ async def test_a_watch_has_a_snapshot_keeps_alive_and_ends_with_a_problem(api, m
         events = [await next_event() for _ in range(4)]
         assert [each["event"] for each in events] == ["progress", "snapshot", "snapshot", "progress"]
         assert ["id" in each for each in events] == [True, False, True, True]
+        assert events[-1]["data"] == {"ends_snapshot": True}
         await api.delete("watched")
         while (event := await next_event())["event"] != "problem":
             pass
