@@ -5,6 +5,7 @@
     parameters.py          definition of its arguments and options
     verbs/                 the commands of the command line and the shell
     splits/                the commands that give a keyspace more partitions
+    copying/               the command that makes a keyspace equal to another one
     bench/                 the command that measures a cluster
     shell/                 the interactive shell, its backslash commands and scripts
     commandline.py         the registry as a click program; the shell uses the same parser

@@ -54,6 +54,7 @@ COMMAND_MODULES = (
     "verbs.keyspaces",
     "verbs.alter",
     "splits.commands",
+    "copying.commands",
     "verbs.users",
     "verbs.roles",
     "verbs.deploy",

@@ -17,8 +17,8 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.placement.keyspaces import CONFLICTS, Keyspace, Settings, check_settings
 
 FIXED: Final = {
-    "name": "export the keys and import them into a new keyspace",
-    "mode": "the modes store values in different forms; export the keys and import them into a new keyspace",
+    "name": "`kvstore keyspace copy` fills a new keyspace",
+    "mode": "the modes store values in different forms; `kvstore keyspace copy` fills a new keyspace",
     "partitions": "only a split adds some",
 }
 """Settings that no alteration changes, with the reason and the alternative."""
@@ -43,8 +43,8 @@ def check_alteration(keyspace: Keyspace, after: Settings, nodes: Collection[str]
     if before.hash_tags != after.hash_tags and before.partitions > 1:
         raise InvalidRequest(
             f"hash tags can be turned on or off only while a keyspace has one partition, and {keyspace.name} has "
-            f"{before.partitions}: keys with braces would belong to other partitions; export the keys and import them "
-            "into a new keyspace"
+            f"{before.partitions}: keys with braces would belong to other partitions; `kvstore keyspace copy` "
+            "fills a new keyspace"
         )
     if before.has_intents and not after.has_intents:
         raise InvalidRequest(f"the transactions of keyspace {keyspace.name} cannot be turned off: {FIXED['name']}")
@@ -72,7 +72,7 @@ def _check_conflicts(keyspace: Keyspace, after: Settings) -> None:
             if before.merges or after.merges
             else "replicas that drop concurrent values would not agree with those that keep them"
         )
-        raise InvalidRequest(f"{refused}: {reason}; export the keys and import them into a new keyspace")
+        raise InvalidRequest(f"{refused}: {reason}; `kvstore keyspace copy` fills a new keyspace")
     if keyspace.offline_leaders:
         names = ", ".join(leader.name for leader in keyspace.offline_leaders)
         raise InvalidRequest(f"{refused}: its offline leaders ({names}) keep the settings with which they joined")

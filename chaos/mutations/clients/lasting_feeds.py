@@ -5,6 +5,7 @@ from functools import partial
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.client.aio.group_leases import PartitionAssignment
+from kvstore.client.recipes.mirror_state import MirrorState
 from kvstore.core.change_feed import RecentWrites
 from kvstore.core.ids import GroupId, Millis
 from kvstore.node.feeds.reader_hold import ReaderHold
@@ -35,6 +36,11 @@ RULES = (
         "group-begins-everywhere",
         "A new group has a position in every partition when its first consumer has joined.",
         replace_with(PartitionAssignment, "_write_start", _write_no_start),
+    ),
+    _rule(
+        "mirror-drops-keys-after-a-gap",
+        "After lost events, a mirror removes the keys that the new snapshot lacks.",
+        replace_with(MirrorState, "end_snapshot", do_nothing),
     ),
     _rule(
         "readers-hold-the-log",

@@ -48,7 +48,8 @@ def copy_keyspace(context: Context, parsed: Parsed) -> CliResult:
         except CommandRefused as error:
             raise CommandRefused(f"{INCOMPLETE}: {error}", error.remedy, error.exit_code) from error
         except KvError as error:
-            what = f"{INCOMPLETE}: {describe_error(error)}"
+            place = f" at {context.key_text(error.key)}" if error.key else ""
+            what = f"{INCOMPLETE}{place}: {describe_error(error)}"
             raise CommandRefused(what, f"{remedy_for(error)}; then {RUN_AGAIN}", error.exit_code) from error
     facts = {"compared": copier.compared, "written": writer.written, "deleted": writer.deleted}
     return DoneResult(message=_counts(copier, writer), facts=facts)

@@ -105,7 +105,7 @@ def test_the_advised_command_keeps_the_hash_tags_after_a_cancellation(cluster, k
     advised = re.search("follow it: kvstore (.*)", started.text)[1]
     assert kvstore("keyspace", "cancel-split", "notes").code == 0
     assert document(kvstore, *advised.split(), "--yes")["hash_tags"]
-    assert "export the keys" in kvstore(*SPLIT, "--no-hash-tags").err
+    assert "keyspace copy" in kvstore(*SPLIT, "--no-hash-tags").err
 
 
 def test_other_changes_are_refused_at_once_during_a_split(cluster, kvstore):

@@ -308,6 +308,35 @@ def test_a_compacted_log_is_reported_as_an_event() -> None:
     play(scenario)
 
 
+def test_consumers_share_a_snapshot_and_repeat_the_key_whose_handler_failed() -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        for key in KEYS:
+            cluster.write((key, b"old"))
+        with pytest.raises(ZeroDivisionError):
+            async with db.watch(prefix="k", group="mailer", snapshot=True) as events:
+                await anext(events)
+                raise ZeroDivisionError
+        one = Consumer(db, slow_s=2)
+        await asyncio.sleep(3)
+        other = Consumer(db, slow_s=2)
+        await asyncio.sleep(60)
+        assert one.handled and other.handled and set(one.handled + other.handled) == set(KEYS)
+
+    play(scenario)
+
+
+def test_a_group_with_a_snapshot_gets_the_keys_again_after_a_gap() -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        async with db.watch("k", group="mailer"):
+            pass
+        cluster.write((b"k", b"1"))
+        cluster.begins = dict.fromkeys(cluster.groups, 1)
+        async with db.watch("k", group="mailer", snapshot=True, timeout=5) as events:
+            assert [(await anext(events)).kind for _ in range(2)] == ["compacted", "snapshot"]
+
+    play(scenario)
+
+
 def test_a_group_needs_a_name() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         for wrong in ({"group": ""}, {"group": "a/b"}):
