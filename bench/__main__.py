@@ -25,6 +25,7 @@ COMMANDS = {
     "calls": ("bench.scenarios.calls", "Measure calls with a few keys, short scans and locks, beside gets and puts."),
     "fill": ("bench.scenarios.fill", "Measure cost, stalls and disk space while a keyspace grows."),
     "backup": ("bench.scenarios.backup", "Measure backup and restore beside cp and etcd, and their cost for clients."),
+    "cold": ("bench.scenarios.cold", "Measure loads on data that is not in memory, beside a quiet client."),
     "large": ("bench.scenarios.large", "Measure restart, repair, rebuild, backup and restore of a large keyspace."),
     "members": ("bench.scenarios.members", "Measure a join, a replacement and splits under load."),
     "soak": ("bench.scenarios.soak", "Test that the memory of nodes stays flat under an hour of load."),

@@ -90,6 +90,9 @@ class BenchReplica:
         """Always true: no tombstones are collected here."""
         return True
 
+    def is_page_loaded(self, reader: object, start: bytes, limit: int) -> bool:
+        return True
+
     def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         return self._counted.page(leaves, start, limit)
 

@@ -34,6 +34,7 @@ from chaos.mutations.clients import (
 )
 from chaos.mutations.cluster import (
     backup,
+    cold_data,
     copies,
     disaster_recovery,
     environment,
@@ -120,6 +121,7 @@ RULES: dict[str, Rule] = {
         parameters,
         disaster_recovery,
         health,
+        cold_data,
         backup,
         partition_reads,
         tls,

@@ -5,7 +5,7 @@ adds a key when it is deleted or gets a value with a time to live. After a crash
 in memory, a scan over all records finds them, a few at a time.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from heapq import heappop, heappush
 from operator import itemgetter
 from typing import Final, Protocol
@@ -48,7 +48,20 @@ def readable_page(
     return records, after if not end or after < end else b"", [key]
 
 
-class ScannedTable(PageReader, Protocol):
+class LoadingTable(Protocol):
+    """A table whose records may have to come from the disk. After False, a reader asks again at its next tick."""
+
+    @property
+    def is_cold(self) -> bool:
+        """Whether readers may have to wait, so that ticks should have pauses."""
+        ...
+
+    def is_page_loaded(self, reader: object, start: bytes, limit: int, bytes_max: int) -> bool: ...
+
+    def are_loaded(self, reader: object, keys: Sequence[bytes]) -> bool: ...
+
+
+class ScannedTable(PageReader, LoadingTable, Protocol):
     """The table that holds the records."""
 
     def known(self, key: bytes) -> Versions:
@@ -77,6 +90,10 @@ POPPED_MAX: Final = 2_000
 """Limit for the keys that are collected at once to keep up with writers."""
 
 
+class _DueReader:
+    """Tells the loads of due keys from those of the scan."""
+
+
 class Tombstones:
     """Tombstones by the time when they may be collected: at least `after_ms` after the last write."""
 
@@ -96,6 +113,7 @@ class Tombstones:
         """Whether another scan follows. One that began again before its end might never reach the last keys."""
         self._since_scan = self._since_pop = 0
         """Tombstones that were recorded since the last `scan_some`, and since the last `pop_due`."""
+        self._due_reader = _DueReader()
         self._all_before = NEVER
         """Tombstones due from then on may be missing, because there were too many."""
 
@@ -164,6 +182,8 @@ class Tombstones:
         if self._cursor is None:
             return
         count = min(SCAN_RECORDS_MAX, SCAN_RECORDS + SCANNED_PER_WRITE * self._since_scan)
+        if not self._table.is_page_loaded(self, self._cursor, count, SCAN_BYTES):
+            return
         records, upto, _ = readable_page(self._table, self._cursor, b"", count, SCAN_BYTES)
         for key, record in records:
             self.record(key, decode(record))
@@ -171,13 +191,24 @@ class Tombstones:
         if self._cursor is None and self._scans_again:
             self._cursor, self._scans_again = b"", False
 
+    def _first_due_keys(self, wall: Millis, count: int) -> list[bytes]:
+        first: list[tuple[Millis, bytes]] = []
+        while self._due and self._due[0][0] <= wall and len(first) < count:
+            first.append(heappop(self._due))
+        for entry in first:
+            heappush(self._due, entry)
+        return [key for _, key in first]
+
     def pop_due(self, wall: Millis, count: int) -> dict[bytes, bytes]:
         """Remove and return keys that may be collected now, with the digests of their records.
 
         They are up to `count`, and more after many writes, so that they are removed faster than they come.
         """
         found: dict[bytes, bytes] = {}
-        most, self._since_pop = min(POPPED_MAX, count + 2 * self._since_pop), 0
+        most = min(POPPED_MAX, count + 2 * self._since_pop)
+        if not self._table.are_loaded(self._due_reader, self._first_due_keys(wall, most)):
+            return found
+        self._since_pop = 0
         for _ in range(max(most, EXAMINED_MAX)):
             if not self._due or self._due[0][0] > wall or len(found) == most:
                 break

@@ -83,3 +83,7 @@ class Prefetcher:
             return True
         self._loads[reader] = load
         return False
+
+    def forget(self, reader: object) -> None:
+        """Handle that a reader will ask for other rows than it did last."""
+        self._loads.pop(reader, None)

@@ -89,8 +89,10 @@ class StateTree:
         self.damaged_keys.clear()
 
     def count(self, limit: int) -> int:
-        """Count the next records, at most `limit`. Return how many were read: 0 once `is_complete`."""
-        if self._cursor is None:
+        """Count the next records, at most `limit`. Return how many were read: 0 once `is_complete`, and while they
+        are not in memory.
+        """
+        if self._cursor is None or not self.is_page_loaded(self, self._cursor, limit):
             return 0
         records, upto, unread = readable_page(self._state, self._cursor, b"", limit, PAGE_BYTES)
         for key, record in records:
@@ -99,6 +101,9 @@ class StateTree:
         self.damaged_keys.update(unread)
         self._cursor = upto or None
         return len(records) + len(unread)
+
+    def is_page_loaded(self, reader: object, start: bytes, limit: int) -> bool:
+        return self._state.is_page_loaded(reader, start, limit, PAGE_BYTES)
 
     def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         """Return the digests of a page of records, for exchanges with other replicas, without damaged rows."""

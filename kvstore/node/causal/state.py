@@ -226,6 +226,10 @@ class CausalState:
             size += row_size
         return records, b""
 
+    @property
+    def is_cold(self) -> bool:
+        return self._engine.prefetcher.is_cold
+
     def is_page_loaded(self, reader: object, start: bytes, limit: int, bytes_max: int) -> bool:
         """Return whether background work may read this page now, as `Prefetcher.is_loaded` does."""
         span = Span(*value_range(self.data, start, b""), min(limit or PAGE_ROWS_MAX, PAGE_ROWS_MAX), bytes_max)

@@ -5,7 +5,7 @@ from typing import Final
 from kvstore.core.causality import decode, fully_expired_at
 from kvstore.core.ids import Instant
 from kvstore.core.intents import last_commit_of
-from kvstore.replication.table_scans import SCAN_BYTES, SCAN_RECORDS, PageReader, readable_page
+from kvstore.replication.table_scans import SCAN_BYTES, SCAN_RECORDS, ScannedTable, readable_page
 
 PAUSE_MS: Final = 30_000
 
@@ -20,7 +20,9 @@ class KeptTombstones:
         self._found = 0
         self._cursor = b""
 
-    def read_page(self, now: Instant, table: PageReader) -> None:
+    def read_page(self, now: Instant, table: ScannedTable) -> None:
+        if not table.is_page_loaded(self, self._cursor, SCAN_RECORDS, SCAN_BYTES):
+            return
         records, self._cursor, _ = readable_page(table, self._cursor, b"", SCAN_RECORDS, SCAN_BYTES)
         for _, record in records:
             versions = decode(record)

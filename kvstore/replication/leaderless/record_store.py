@@ -22,12 +22,13 @@ from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.messages import Operation, Record, Run
+from kvstore.replication.table_scans import LoadingTable
 
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
 
-class RecordTable(Protocol):
+class RecordTable(LoadingTable, Protocol):
     """Records by key. A change is visible at once; the log entry that is written with it makes it durable."""
 
     gc_rounds: tuple[int, int]

@@ -212,6 +212,8 @@ class TombstoneCollector:
         keys = self.tombstones.pop_due(now.wall, _KEYS_PER_ROUND)
         if keys:
             self._propose(replica, now, keys, None, out)
+        elif replica.table.is_cold:
+            self._next_at = Millis(now.monotonic + SCAN_INTERVAL_MS)
 
     def _known_blockers(self, replica: "LeaderlessReplica") -> Iterator[tuple[NodeId, str]]:
         """Yield the nodes that cannot agree, as far as this replica knows without a vote, with their reasons."""

@@ -22,6 +22,7 @@ import msgspec
 from kvstore.core.causality import Context, Sibling, Versions, descends
 from kvstore.core.errors import Corruption
 from kvstore.replication.merkle import Tree
+from kvstore.replication.table_scans import LoadingTable
 
 Record = tuple[bytes, bytes]
 """(key, versions): the record of a key, as encoded by `core.causality.encode`."""
@@ -91,7 +92,7 @@ def is_ready(commit: Commit, vector: Context) -> bool:
 # ── records of a leader ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class RecordTable(Protocol):
+class RecordTable(LoadingTable, Protocol):
     """Records by key. A change is visible at once; the log entry that is written with it makes it durable."""
 
     def known(self, key: bytes) -> Versions:

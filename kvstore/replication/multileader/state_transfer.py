@@ -114,6 +114,11 @@ class StateTransfer:
         """Whether it has work for the next step, and does not wait for a message."""
         return self._is_counting or self.is_merging
 
+    @property
+    def next_key(self) -> bytes:
+        """Where the next page begins."""
+        return self._start
+
     def keep_tree(self, replica: "MultileaderReplica") -> None:
         """Use this leader's tree while the source builds its own. Otherwise each would drop its tree in turn."""
         if self._number and self._leaves is None and not (self._is_counting or replica.is_recovering):

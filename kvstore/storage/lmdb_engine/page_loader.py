@@ -7,7 +7,7 @@ A thread works on a load for one *turn*, in a read transaction of its own. There
 
     new         a turn ends at its first fault, so rows that are in memory never queue behind those that are not
     slow        loads that have faulted share `SLOW_THREADS`; small ones pass large ones that came shortly before
-    background  one thread while other loads run, otherwise `BACKGROUND_THREADS`
+    background  `BACKGROUND_THREADS`; while other loads need the disk, one thread, with pauses
 
 The threads start when the engine first turns cold.
 """
@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from heapq import heappop, heappush
 from threading import Condition, Thread
-from time import monotonic
+from time import monotonic, sleep
 from typing import Final
 
 import lmdb
@@ -32,6 +32,13 @@ BACKGROUND_THREADS: Final = 4
 TURN_FAULTS: Final = 16
 COLD_S: Final = 3.0
 """The engine stays cold for this long after a fault."""
+YIELD_S: Final = 0.5
+"""Background loads yield for this long after a fault of another load."""
+PAUSE_FACTOR: Final = 4
+PAUSE_S_MAX: Final = 0.05
+"""The pause after a turn that yields, as a multiple of its duration, and its limit."""
+SECOND_PASS_S: Final = 0.25
+"""A load that took longer is read once more, because its first pages may have been evicted again."""
 SAMPLE_STRIDE: Final = 32
 """A sample has one row in this many."""
 SPAN_ROWS: Final = 256
@@ -46,6 +53,8 @@ class _QueuedLoad(Load):
         self.items = items
         """The row keys and spans that no thread has taken."""
         self.size = sum(min(item.rows_max, SPAN_ROWS) if isinstance(item, Span) else 1 for item in items)
+        self.second_pass = list(items)
+        self.began = monotonic()
         self.rank = 0
         """The faults of all loads before its arrival, plus its size."""
         self.turns = 0
@@ -92,6 +101,7 @@ class PageLoader(Prefetcher):
         self.loop_faults = major_faults()
         """Those of the event loop's thread."""
         self._cold_until = 0.0
+        self._yields_until = 0.0
         self._changed = Condition()
         self._new: deque[_QueuedLoad] = deque()
         self._slow = _SharedQueue()
@@ -179,7 +189,12 @@ class PageLoader(Prefetcher):
     def _run(self) -> None:
         while turn := self._begin_turn():
             load, queue = turn
+            began = monotonic()
             faults = self._take_turn(load, 1 if queue is None else TURN_FAULTS)
+            if faults and queue is not self._background:
+                self._yields_until = monotonic() + YIELD_S
+            elif faults and began < self._yields_until:
+                sleep(min(PAUSE_S_MAX, PAUSE_FACTOR * (monotonic() - began)))
             if self._end_turn(load, queue, faults) and self.on_done is not None:
                 self.on_done()
 
@@ -205,7 +220,7 @@ class PageLoader(Prefetcher):
     def _next_turn(self) -> tuple[_QueuedLoad, _SharedQueue | None] | None:
         """Each shared queue gets one thread before new loads get any, so that a stream of these starves neither."""
         slow_max = 1 if self._new else SLOW_THREADS
-        background_max = 1 if self._new or self._turns > self._background.turns else BACKGROUND_THREADS
+        background_max = 1 if self._new or monotonic() < self._yields_until else BACKGROUND_THREADS
         for queue, turns_max in (self._slow, slow_max), (self._background, background_max):
             if queue.turns < turns_max and (load := queue.first()) is not None:
                 return load, queue
@@ -227,6 +242,9 @@ class PageLoader(Prefetcher):
             if faults:
                 self.faults += faults
                 self._cold_until = monotonic() + COLD_S
+            if not (load.turns or load.items) and monotonic() - load.began > SECOND_PASS_S:
+                load.items.extend(load.second_pass)
+                load.second_pass.clear()
             if load.has_work:
                 (queue or self._slow).add(load)
             if self._pauses:

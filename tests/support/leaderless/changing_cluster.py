@@ -29,6 +29,9 @@ class DictTree:
             self._built = dict(self._table.rows), self._table.build_tree()
         return self._built[1]
 
+    def is_page_loaded(self, reader: object, start: bytes, limit: int) -> bool:
+        return True
+
     def page(self, leaves, start, limit):
         records, upto = self._table.page(start, b"", limit, 1 << 20)
         return DigestPage([(key, record_digest(key_hash(key), record)) for key, record in records], upto, len(records))

@@ -43,6 +43,8 @@ LogStep = tuple[list[Record], list[Operation], list[bytes], tuple[int, int] | No
 class DictTable:
     """A table in a dict. Damaged keys raise until they are put again."""
 
+    is_cold = False
+
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
         self.operations: dict[tuple[int, int], tuple[int, int]] = {}

@@ -38,6 +38,9 @@ class Map:
     def accepts(self, tag: int) -> bool:
         return tag >= self.collected
 
+    def is_page_loaded(self, reader: object, start: bytes, limit: int) -> bool:
+        return True
+
     def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         keys = sorted(key for key in self.records if key >= start)
         looked, upto = keys[:limit], keys[limit] if len(keys) > limit else b""

@@ -54,6 +54,7 @@ class Reclaimer:
         """Up to where the index was searched for expired values."""
         self._purged_to = b""
         """Up to where all history was dropped before its time, for lack of space; later history comes after it."""
+        self._loaded_stamp = 0
         self.collected_bytes = 0
         """Size of the rows that were read to remove them. Only differences have a meaning."""
         self.expired_rows = 0
@@ -70,7 +71,11 @@ class Reclaimer:
 
     def is_loaded(self) -> bool:
         """Return whether the rows of a periodic clean-up are in memory."""
-        return self._engine.prefetcher.is_loaded(self, self.next_rows(COLLECTED_ROWS_MIN))
+        prefetcher = self._engine.prefetcher
+        if self._loaded_stamp != self._rows.meta.stamp:  # more rows may be outdated by now
+            self._loaded_stamp = self._rows.meta.stamp
+            prefetcher.forget(self)
+        return prefetcher.is_loaded(self, self.next_rows(COLLECTED_ROWS_MIN))
 
     def _tombstone_of(self, _row: bytes, record: bytes) -> bytes | None:
         return None if record[:1] == BY_VALUE else self._prefix + unpack_superseded(record).key

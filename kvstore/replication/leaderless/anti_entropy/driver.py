@@ -46,6 +46,8 @@ class CountedTree(Protocol):
         """Add up to `limit` further records to the tree. Return how many were inspected. Raise Corruption."""
         ...
 
+    def is_page_loaded(self, reader: object, start: bytes, limit: int) -> bool: ...
+
     def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         """See `ReplicaView.page`."""
         ...
@@ -75,6 +77,9 @@ class ReplicaViewAdapter:
 
     def accepts(self, tag: int) -> bool:
         return self._replica.gc_epochs.accepts(tag)
+
+    def is_page_loaded(self, reader: object, start: bytes, limit: int) -> bool:
+        return self._counted.is_page_loaded(reader, start, limit)
 
     def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         return self._counted.page(leaves, start, limit)

@@ -78,6 +78,10 @@ class ReplicaView(Protocol):
     def accepts(self, tag: int) -> bool:
         """Return whether records with this tag may be merged."""
 
+    def is_page_loaded(self, reader: object, start: bytes, limit: int) -> bool:
+        """Return whether a page is in memory. If not, it is being loaded for this reader."""
+        ...
+
     def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         """Return the keys in these leaves (None: all) from `start` on. Inspects at most `limit` keys, and at least
         one.
@@ -278,6 +282,8 @@ class Comparison:
             theirs = list(zip(listed.keys, listed.digests, strict=True))
             listed_all = False
             while not listed_all:
+                while not self._ours.is_page_loaded(self, start, limit):
+                    yield ExchangePause(Millis(5))
                 page = self._ours.page(wanted, start, limit)
                 self.cost += INSPECTION_COST * page.inspected
                 end = _smaller_end(page.upto, listed.upto)

@@ -1,0 +1,172 @@
+"""No step reads many rows that are not in memory, and the work that waits for them delays no other work."""
+
+import asyncio
+from contextlib import contextmanager
+from random import Random
+
+import pytest
+
+from chaos.simulation.run import SimulationRun, config_of
+from kvstore.core.errors import Overloaded
+from kvstore.placement.keyspaces import MODES
+from kvstore.testing import SimCluster
+from tests.support.node.cold_disks import use_cold_disks
+
+DATA = {b"key%03d" % number: b"v" * 100 for number in range(200)}
+ROW_US = 5_000
+STEP_FAULTS_MAX = 6
+"""A step may look at the first or last row of a few tables."""
+SETTINGS = {"storage": {"flush_interval_ms": 200}, "raft": {"log_entries_max": 16}}
+
+
+class Scene:
+    def __init__(self, cluster, disks, mode):
+        self.cluster = cluster
+        self.disks = disks.values()
+        self.db = cluster.client()
+        options = {"history_seconds": 5} if mode == "leader" else {"conflicts": "lww"}
+        self.db.create_keyspace("large", mode=mode, partitions=2, **options)
+        self.space = self.db.keyspace("large")
+        self.space.put_many(DATA)
+        cluster.sleep(1)
+
+    @contextmanager
+    def cold(self, settle_s=0.1):
+        """Check that the block needs rows from the disk, and that no step waits for them."""
+        for disk in self.disks:
+            disk.evict()
+        evicted = sum(len(disk.evicted) for disk in self.disks)
+        yield
+        self.cluster.sleep(settle_s)
+        assert max([count for disk in self.disks for count in disk.faults.values()], default=0) <= STEP_FAULTS_MAX
+        assert sum(len(disk.evicted) for disk in self.disks) <= evicted - len(DATA) // 4
+
+
+@pytest.fixture(params=MODES)
+def mode(request):
+    return request.param
+
+
+@pytest.fixture
+def scene(mode, monkeypatch):
+    disks = use_cold_disks(monkeypatch, lambda rows: 50 + ROW_US * rows)
+    with SimCluster(settings=SETTINGS) as cluster:
+        yield Scene(cluster, disks, mode)
+
+
+@pytest.mark.detects(
+    "requests-wait-for-rows", "messages-wait-for-rows", "followers-wait-for-rows", "slices-wait-for-rows"
+)
+def test_reads_writes_and_flushes(scene):
+    with scene.cold():
+        assert scene.space.get_many(DATA) == DATA
+    with scene.cold():
+        assert dict(scene.space.scan()) == DATA
+    with scene.cold(settle_s=3):
+        scene.space.put_many(dict.fromkeys(DATA, b"new"))
+    with scene.cold(settle_s=3), scene.space.batch() as batch:
+        for key in DATA:
+            batch.delete(key)
+    assert not list(scene.space.scan())
+
+
+def test_another_keyspace_is_served_meanwhile(scene):
+    async def main(db):
+        reading = asyncio.ensure_future(db.keyspace("large").get_many(DATA))
+        await asyncio.sleep(0.05)
+        for _ in range(5):
+            await db.put("quiet", b"1")
+            assert await db.get("quiet") == b"1"
+        assert not reading.done()
+        assert await reading == DATA
+
+    scene.cluster.sleep(2)  # background readers load the rows, too
+    with scene.cold():
+        scene.cluster.run(main(scene.cluster.async_client()))
+
+
+def test_scrub_backup_restart_and_rebuild(scene, mode, tmp_path):
+    cluster = scene.cluster
+    with scene.cold():
+        scene.db.backup(tmp_path / "backup")
+    for number in range(40):  # so that the logs are cut
+        scene.space.put("other", b"%d" % number)
+    with scene.cold():
+        assert all(each.rows >= len(DATA) for each in scene.db.scrub())
+    with scene.cold(settle_s=8):
+        cluster.kill("n2")
+        cluster.wipe("n2")
+        cluster.start("n2")
+    if mode != "leader":
+        with scene.cold(settle_s=3):
+            cluster.kill("n1")
+            cluster.start("n1")
+    assert not any(node["problems"] for node in scene.db.status().nodes)
+
+
+def test_removal_of_expired_values(scene, mode):
+    scene.space.put_many(DATA, ttl="2s")
+    scene.cluster.sleep(1)
+    with scene.cold(settle_s=25 if mode == "leader" else 65):
+        pass
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_split(scene):
+    with scene.cold():
+        list(scene.db.splits.follow(scene.db.splits.start("large", 4, force=True), timeout=60))
+    assert scene.space.get_many(DATA) == DATA
+
+
+@pytest.mark.parametrize("mode", ["leaderless"])
+def test_repair(scene):
+    scene.cluster.pause_repair()
+    scene.cluster.kill("n3")
+    scene.space.put("missed", b"")
+    scene.cluster.start("n3")
+    scene.cluster.sleep(1)
+    with scene.cold():
+        scene.db.repair("large")
+
+
+@pytest.mark.parametrize("mode", ["leader"])
+def test_validation_of_a_transaction(scene):
+    with scene.cold(settle_s=3), scene.space.transaction() as transaction:
+        transaction.put("count", b"%d" % len(list(transaction.scan())))
+        for disk in scene.disks:
+            disk.evict()
+    assert scene.space.get("count") == b"200"
+
+
+@pytest.mark.parametrize("mode", ["leader"])
+@pytest.mark.detects("waiting-writes-keep-their-order")
+def test_a_put_does_not_pass_a_waiting_delete_of_its_key(scene):
+    async def main(space):
+        await space.put("first", b"")
+        deleting = asyncio.gather(*map(space.delete, DATA))
+        await asyncio.sleep(0.05)
+        await space.put("key000", b"later")
+        await deleting
+
+    with scene.cold():
+        scene.cluster.run(main(scene.cluster.async_client().keyspace("large")))
+    assert scene.space.get("key000") == b"later"
+
+
+@pytest.mark.parametrize("mode", ["leader"])
+def test_a_write_that_finds_too_many_waiting_is_refused_and_not_executed(scene, monkeypatch):
+    monkeypatch.setattr("kvstore.node.cold_data.disk_waits.WAITING_MAX", 0)
+    with pytest.raises(Overloaded, match="waits for its disk"):
+        scene.space.delete("key000", timeout=1)
+    monkeypatch.undo()
+    assert scene.space.get("key000") == DATA[b"key000"]
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.heavy) for seed in range(1, 12))])
+@pytest.mark.parametrize("kind", [*MODES, "transactions"])
+def test_the_guarantees_hold_under_faults_if_loads_end_in_any_order(kind, seed, monkeypatch):
+    rng = Random(seed)
+    use_cold_disks(monkeypatch, lambda _: rng.randrange(200_000 if rng.random() < 0.05 else 3_000))
+    result = SimulationRun(config_of(seed, kind)).execute(5)
+    assert result.valid, result

@@ -1,0 +1,83 @@
+"""Simulated nodes whose values are not in memory: loads take virtual time, and reads without a load are counted."""
+
+from collections import Counter
+from itertools import islice
+
+from kvstore.node.effects import TimePassed
+from kvstore.sim.machine import Machine
+from kvstore.storage.keys import HISTORY, VALUE
+from kvstore.storage.prefetch import Keys, Load, Prefetcher
+
+
+class ColdDisk(Prefetcher):
+    def __init__(self, machine, delay_us):
+        super().__init__()
+        self.is_cold = True
+        self.machine = machine
+        self.delay_us = delay_us
+        self.evicted = set()
+        self.faults = Counter()
+        """Evicted rows that were read without a load, by the number of the step."""
+
+    def evict(self):
+        scan = self.machine.disk.engine.scan
+        self.evicted = {key for table in (VALUE, HISTORY) for key, _ in scan(table, table + b"\xff")}
+
+    def load(self, rows, *, is_background=False):
+        rows = list(rows)
+        if not rows:
+            return None
+        missing = self.evicted.intersection(key for each in rows for key in self._keys_of(each))
+        load = Load()
+        self.machine._scheduler.after(self.delay_us(len(missing)), self._end, load, missing, self.machine.node)
+        return load
+
+    def _end(self, load, missing, node):
+        self.evicted -= missing
+        load.is_done = True
+        if self.machine.node is node:
+            self.machine._enqueue(TimePassed())
+
+    def _keys_of(self, rows):
+        if isinstance(rows, Keys):
+            yield from rows.to_row_keys(rows.keys)
+            return
+        size = 0
+        for key, row in islice(self.machine.disk.engine.scan(rows.start, rows.end), rows.rows_max + 1):
+            yield key
+            if size >= rows.bytes_max or not self.evicted:
+                return
+            if rows.refers_to is not None:
+                yield rows.refers_to(key, row)
+            size += len(key) + len(row)
+
+    def on_read(self, key):
+        if key in self.evicted:
+            self.evicted.remove(key)
+            self.faults[self.machine.steps] += 1
+
+    def watched(self, reader):
+        get = reader.get
+        scan = reader.scan
+        reader.get = lambda key: self.on_read(key) or get(key)
+        reader.scan = lambda *bounds, **how: (self.on_read(row[0]) or row for row in scan(*bounds, **how))
+        return reader
+
+
+def use_cold_disks(monkeypatch, delay_us):
+    """Give each node that starts from now on a cold disk. `delay_us` gets the number of evicted rows of a load."""
+    disks = {}
+    start = Machine.start
+
+    def start_cold(machine):
+        if machine.name not in disks:
+            disks[machine.name] = ColdDisk(machine, delay_us)
+        cold = machine.disk.engine.prefetcher = disks[machine.name]
+        start(machine)
+        if machine.node is not None:
+            engine = cold.watched(machine.node.engine)
+            snapshot = engine.snapshot
+            engine.snapshot = lambda: cold.watched(snapshot())
+
+    monkeypatch.setattr(Machine, "start", start_cold)
+    return disks
