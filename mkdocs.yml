@@ -45,6 +45,7 @@ nav:
       - guides/locks.md
       - guides/edits.md
       - guides/watch.md
+      - guides/queues.md
       - guides/documents.md
       - guides/offline.md
       - guides/web-frameworks.md

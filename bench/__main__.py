@@ -19,6 +19,7 @@ COMMANDS = {
     "hedging": ("bench.simulated.hedging", "Measure tail latency with a slow replica (simulated)."),
     "regions": ("bench.simulated.regions", "Measure the latency of each mode across three regions (simulated)."),
     "watch": ("bench.scenarios.watch", "Measure the delay of watches, and the cost of idle ones."),
+    "queue": ("bench.scenarios.job_queue", "Measure jobs a second, and the cost of a job in a long queue."),
     "fairness": ("bench.scenarios.fairness", "Measure the latency of a quiet client beside one that floods the node."),
     "embedded": ("bench.scenarios.embedded", "Measure get and put of an embedded database beside the fsync."),
     "idle": ("bench.scenarios.idle", "Measure memory and CPU of idle nodes, with few and many keyspaces."),
