@@ -21,6 +21,8 @@ client is the one that applications use; only its transport, clock and random nu
     sim_cluster.py          SimCluster and its clients; a synchronous one runs the loop until its call is done
     local_cluster.py        LocalCluster: real processes
     plugin.py               fixtures for pytest
+    redirection.py          sends an application's own clients to the cluster of a fixture
+    inventory.py            removes what a test has added to a shared cluster
 
 In virtual time there are no threads, sockets or processes: such a test must leave out or replace the parts of the
 application that use them.

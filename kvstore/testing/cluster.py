@@ -23,6 +23,12 @@ RUN_TIMEOUT_S = 300.0
 
 Node = int | str
 """1 for the first node, or its name."""
+Side = Node | Iterable[Node]
+"""The nodes on one side of a partition."""
+
+
+def nodes_of(side: Side) -> Iterable[Node]:
+    return [side] if isinstance(side, Node) else side
 
 
 class Stuck(AssertionError):
@@ -145,11 +151,11 @@ class Cluster(ABC):
         """Apply a fault to the nodes."""
 
     @abstractmethod
-    def partition(self, *sides: Iterable[Node]) -> None:
+    def partition(self, *sides: Side) -> None:
         """Partition the network: nodes, and clients near them, can only reach nodes on their own side.
 
             cluster.partition(["n1", "n2"])  # and all others on the other side
-            cluster.partition([1], [2, 3], [4, 5])
+            cluster.partition(1, [2, 3], [4, 5])
 
         Lasts until the next partition, or `heal`. Clients created without `near` still reach every node.
         """

@@ -7,7 +7,8 @@ import asyncio
 import time
 from asyncio import TimerHandle, get_running_loop
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from random import Random
 from typing import Any, TypeVar
@@ -17,7 +18,8 @@ from kvstore.client.config import KEYSPACE_DEFAULT
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.options import ReplicationMode
 from kvstore.client.rpc.grpc_transport import WELCOME_TIMEOUT_S, GrpcTransport
-from kvstore.client.rpc.transport import Listener
+from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.client.rpc.transport import Listener, Transport
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, NotConnected
 from kvstore.core.ids import GroupId, NodeId
@@ -29,7 +31,7 @@ from kvstore.sim.conditions import Conditions
 from kvstore.sim.distances import Distance
 from kvstore.sim.faults import Fault
 from kvstore.sim.scheduler import SECOND
-from kvstore.testing.cluster import RUN_TIMEOUT_S, Cluster, Node, Stuck
+from kvstore.testing.cluster import RUN_TIMEOUT_S, Cluster, Node, Side, Stuck, nodes_of
 from kvstore.v1 import kv_pb2 as pb
 
 _RETRY_INTERVAL_S = 0.02
@@ -65,6 +67,8 @@ class LocalCluster(Cluster):
         self._root_password_file = (settings or {}).get("auth", {}).get("root_password_file")
         self._runner: asyncio.Runner | None = None
         self._clients: list[Client | AsyncClient] = []
+        self._keyspace = ""
+        """The keyspace of new clients, if it is not the default one."""
         self._sides: dict[str, int] = {}
         """The side of the partition on which each node is; empty without a partition."""
         try:
@@ -74,17 +78,33 @@ class LocalCluster(Cluster):
             raise
 
     def down(self) -> None:
-        clients, self._clients = self._clients, []
         try:
-            for client in clients:
-                if isinstance(client, Client):
-                    client.close()
-                else:
-                    self.run(client.close())
+            self._close_clients(0)
             if self._runner is not None:
                 self._runner.close()
         finally:
             self.processes.down()
+
+    @contextmanager
+    def _test_scope(self, keyspace: str) -> Iterator[None]:
+        """Give the clients that the block creates this keyspace, and close them at its end."""
+        first = len(self._clients)
+        self._keyspace = keyspace
+        try:
+            yield
+        finally:
+            self._keyspace = ""
+            self._close_clients(first)
+
+    def _close_clients(self, first: int) -> None:
+        while len(self._clients) > first:
+            client = self._clients.pop()
+            if isinstance(client, Client):
+                client.close()
+            elif not client._runtime._running:
+                self.run(client.close())
+            elif not (client._runtime.loop.is_closed() or client._runtime.loop.is_running()):
+                client._runtime.loop.run_until_complete(client.close())
 
     # ── clients and time ─────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -104,7 +124,9 @@ class LocalCluster(Cluster):
         return client
 
     def async_client(self, *, near: Node | None = None, zone: str | None = "", **options: Any) -> AsyncClient:
-        client = AsyncClient(self._url_at(near, zone), **self._transport_option(near), **self._with_login(options))
+        client = _SelfClosingClient(
+            self._url_at(near, zone), **self._transport_option(near), **self._with_login(options)
+        )
         self._clients.append(client)
         return client
 
@@ -116,7 +138,8 @@ class LocalCluster(Cluster):
     def _url_at(self, near: Node | None, zone: str | None) -> str:
         if zone == "" and near is not None:
             zone = self.zone_of(near)
-        return f"{self.url}/?zone={zone}" if zone else self.url
+        url = f"{self.url}/{self._keyspace}"
+        return f"{url}?zone={zone}" if zone else url
 
     def _transport_option(self, near: Node | None) -> dict[str, Any]:
         """Return the client option that sets its transport."""
@@ -200,8 +223,8 @@ class LocalCluster(Cluster):
         self._names = {node.client: node.id for node in self.processes.record.nodes}
         self._distances = injected_faults.load(self.processes.folder / FAULTS, ()).distances
 
-    def partition(self, *sides: Iterable[Node]) -> None:
-        parts = [[self.name_of(n) for n in side] for side in sides]
+    def partition(self, *sides: Side) -> None:
+        parts = [[self.name_of(n) for n in nodes_of(side)] for side in sides]
         self.processes.partition(*parts)
         self._sides = {name: number for number, part in enumerate(parts, 1) for name in part}
 
@@ -234,6 +257,27 @@ class LocalCluster(Cluster):
 
     def wipe(self, n: Node) -> None:
         self.processes.wipe(n)
+
+
+class _SelfClosingClient(AsyncClient):
+    """Closes when its event loop ends, which under pytest-asyncio is before the end of the cluster."""
+
+    def _create_runtime(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> ClientRuntime:
+        return _SelfClosingRuntime(endpoints, link)
+
+
+class _SelfClosingRuntime(ClientRuntime):
+    def _start(self) -> None:
+        super()._start()
+        closing = asyncio.Event()
+        self.before_close[closing.set] = None
+        self._closer = self.loop.create_task(self._close_when_cancelled(closing))
+
+    async def _close_when_cancelled(self, closing: asyncio.Event) -> None:
+        try:
+            await closing.wait()
+        finally:
+            await self.close()
 
 
 class _PartitionedTransport(GrpcTransport):

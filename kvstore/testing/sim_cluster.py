@@ -52,7 +52,7 @@ from kvstore.sim.faults import (
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import Trace
 from kvstore.storage.engine import Engine
-from kvstore.testing.cluster import RUN_TIMEOUT_S, Cluster, Node
+from kvstore.testing.cluster import RUN_TIMEOUT_S, Cluster, Node, Side, nodes_of
 from kvstore.testing.sim_transport import SimTransport
 from kvstore.testing.virtual_loop import VirtualLoop
 
@@ -286,8 +286,8 @@ class SimCluster(Cluster):
     def _add_distance(self, distance: Distance) -> None:
         self._cluster.network.distances.add(distance)
 
-    def partition(self, *sides: Iterable[Node]) -> None:
-        parts = [[self._machine(n).name for n in side] for side in sides]
+    def partition(self, *sides: Side) -> None:
+        parts = [[self._machine(n).name for n in nodes_of(side)] for side in sides]
         named = [name for part in parts for name in part]
         if len(set(named)) < len(named):
             raise InvalidRequest("a node cannot be on two sides of a partition")
