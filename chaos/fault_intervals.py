@@ -63,13 +63,16 @@ def intervals_of(injected: Iterable[ScheduledFault]) -> tuple[FaultInterval, ...
 
 
 def _interval(fault: Fault, began: float, ended: float | None) -> FaultInterval:
+    detail = str(fault)
+    if isinstance(fault, Weather | ClientWeather):
+        detail = name_of(fault) + detail.removeprefix(type(fault).__name__)
     return FaultInterval(
-        what=display_name(fault), nodes=_affected_nodes(fault), began=began, ended=ended, detail=str(fault)
+        what=display_name(fault), nodes=_affected_nodes(fault), began=began, ended=ended, detail=detail
     )
 
 
 def display_name(fault: Fault) -> str:
-    """Return the name under which the fault is counted. For network faults it lists their kinds: `Weather loss`."""
+    """Return the name under which the fault is counted. For network faults it lists their kinds: `Network loss`."""
     if not isinstance(fault, Weather | ClientWeather):
         return name_of(fault)
     bad = (

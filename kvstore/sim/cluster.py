@@ -358,6 +358,10 @@ def name_of(fault: Fault) -> str:
     """Return the name under which a fault is counted."""
     name = type(fault).__name__
     match fault:
+        case Weather():
+            return "Network"
+        case ClientWeather():
+            return "ClientNetwork"
         case Partition(shape=shape):
             return f"Partition {shape}"
         case Crash(nodes=nodes, in_step=in_step):

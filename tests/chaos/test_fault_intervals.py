@@ -54,4 +54,4 @@ def test_network_faults_are_named_by_their_kinds() -> None:
     (interval,) = intervals_of(
         [ScheduledFault(1.0, ClientWeather(bad)), ScheduledFault(2.0, ClientWeather(NO_NETWORK_FAULTS))]
     )
-    assert (interval.what, interval.ended) == ("ClientWeather loss reorder", 2.0)
+    assert (interval.what, interval.ended) == ("ClientNetwork loss reorder", 2.0)

@@ -29,4 +29,4 @@ def test_a_cluster_survives_all_device_faults() -> None:
     with forbid_nondeterminism():
         report = SimulationRun(config).execute(6)
     assert report.valid, report.message
-    assert {"FullDisk", "FailingDisk", "ClientWeather", "ClockDrift", "Weather"} <= {*report.faults}
+    assert {"FullDisk", "FailingDisk", "ClientNetwork", "ClockDrift", "Network"} <= {*report.faults}
