@@ -1,4 +1,7 @@
-"""Writes the stamp of `kvstore/system/build.py` into wheels and source distributions, which have no git history."""
+"""Writes the stamp of `kvstore/system/build.py` into wheels and source distributions, which have no git history.
+
+Wheels also get the .proto files, beside the code that is generated from them.
+"""
 
 import runpy
 from pathlib import Path
@@ -17,6 +20,8 @@ class StampHook(BuildHookInterface):
         file = Path(self._folder.name, "stamp")
         file.write_text(build["stamp"]())
         build_data["force_include"][str(file)] = build["STAMP_FILE"]
+        if self.target_name == "wheel":
+            build_data["force_include"][str(Path(self.root, "proto/kvstore/v1"))] = "kvstore/v1"
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         self._folder.cleanup()

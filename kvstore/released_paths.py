@@ -12,8 +12,6 @@ from types import ModuleType
 from typing import Final
 
 MOVED: Final = {
-    "kvstore.codecs": "kvstore.client.codecs",  # these two are also attributes of the package
-    "kvstore.errors": "kvstore.core.errors",
     "kvstore.client.async_client": "kvstore.client.aio.client",
     "kvstore.client.async_lock": "kvstore.client.aio.lock",
     "kvstore.client.async_session": "kvstore.client.aio.session",

@@ -51,7 +51,8 @@ def pack_wheel() -> Wheel:
 
 def _package_files() -> dict[str, bytes]:
     root = Path(__file__).parents[2]
-    return {
+    schemas = sorted(root.glob("proto/kvstore/v1/*.proto"))  # of a checkout; an installed package contains them
+    return {f"kvstore/v1/{file.name}": file.read_bytes() for file in schemas} | {
         file.relative_to(root).as_posix(): file.read_bytes()
         for package in PACKAGES
         for file in sorted((root / package).rglob("*"))

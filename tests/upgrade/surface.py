@@ -18,7 +18,6 @@ import kvstore.testing
 from kvstore.cli.entry_point import make_registry
 from kvstore.cli.registry import Availability
 from kvstore.node.config import NodeConfig
-from kvstore.released_paths import MOVED
 
 CONTRACTS = ("access", "admin", "coordination", "details", "kv", "ring")
 
@@ -49,8 +48,7 @@ def python_api():
 
 
 def exported(module):
-    home = MOVED.get(module.__name__, module.__name__)  # `import kvstore.errors` replaces the attribute by an alias
-    own = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == home]
+    own = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == module.__name__]
     return [(name, getattr(module, name)) for name in getattr(module, "__all__", own) if not name.startswith("_")]
 
 
