@@ -26,16 +26,21 @@ If two keys of a dict have the same text in JSON, like 1 and "1", `json` keeps t
 from collections.abc import Callable, Iterator
 from json import JSONEncoder
 from math import isfinite
-from typing import Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import msgspec
 
 from kvstore.client import pydantic_models
 from kvstore.client.pydantic_models import dump_model, load_model
-from kvstore.client.round_trip import change_of
+from kvstore.client.round_trip import change_of, undeclared_fields
 from kvstore.core.errors import CodecError, InvalidRequest
 
-V = TypeVar("V")
+if TYPE_CHECKING:  # with a default, `tx: kvstore.Transaction` needs no type argument; Python 3.11 has no defaults
+    import typing_extensions
+
+    V = typing_extensions.TypeVar("V", default=Any)
+else:
+    V = TypeVar("V")
 _STRICT = JSONEncoder(allow_nan=False, check_circular=False)
 
 
@@ -62,7 +67,7 @@ class Raw:
             return bytes(value)
         raise InvalidRequest(
             f"a value must be bytes, got {type(value).__name__}: encode it yourself, "
-            "or use a space with a codec, like db.space(codec=codecs.text)"
+            f"or use a space with a codec, like db.space(codec=codecs.{'text' if isinstance(value, str) else 'json'})"
         )
 
     def decode(self, data: bytes) -> bytes:
@@ -184,6 +189,8 @@ def unreadable_value(key: bytes, error: CodecError) -> CodecError:
 
 
 def _check_unchanged(written: Any, read: Any, kind: Any) -> None:
+    if field := next(undeclared_fields(written, read), None):
+        raise ValueError(f"{field} is not declared and would be lost. Add the field to the type, or leave it out")
     if change := change_of(written, read, kind):
         raise ValueError(f"{change}. Declare each subclass in a union, and let each field be read as it is written")
 

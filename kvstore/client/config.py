@@ -47,6 +47,7 @@ KEYSPACE_DEFAULT = "default"
 _SETTINGS = ("consistency", "acks", "timeout", "max_staleness", "read", "write", "sloppy", "zone")
 _TLS_SETTINGS = ("ca", "cert", "key")
 _EXPECTED_FORM = f"expected kv://HOST:PORT[,HOST:PORT…]/[KEYSPACE][?{'=…&'.join(_SETTINGS)}=…]"
+_PATH_ADVICE = "is a path: kvstore.open(folder) opens an embedded database, and a cluster is given as kv://HOST:PORT"
 OPTIONS_DEFAULT = Options()
 _ENDPOINT = re.compile(r"""(?P<host>\[(?P<ipv6>[^\]]+)\]|[^\s:;|\\"'<>\[\]]+)(?::(?P<port>[^:]*))?""")
 
@@ -95,6 +96,8 @@ def parse_url(url: str, options: Options = OPTIONS_DEFAULT) -> Target:
     >>> parse_url("kv://10.0.0.1,10.0.0.2:7402/?timeout=2s").endpoints
     ('10.0.0.1:7401', '10.0.0.2:7402')
     """
+    if _is_path(url):
+        raise InvalidRequest(f"{url!r} {_PATH_ADVICE}")
     if not isinstance(url, str):
         raise InvalidRequest(f"a URL must be text, got {type(url).__name__}; {_EXPECTED_FORM}")
     url, credentials = split_credentials(url)
@@ -118,6 +121,12 @@ def parse_url(url: str, options: Options = OPTIONS_DEFAULT) -> Target:
         raise InvalidRequest("a kv:// URL does not use TLS: write kvs:// to use the certificates")
     tls = files if scheme.lower() == "kvs" else None
     return Target(endpoints, keyspace, _options(settings, options), settings.get("zone", ""), None, tls, credentials)
+
+
+def _is_path(given: object) -> bool:
+    if isinstance(given, str):
+        return given.startswith((".", "/", "~", "file:/")) and "@" not in given  # an error must not show a password
+    return isinstance(given, os.PathLike)
 
 
 def endpoint_of(text: str) -> str:
@@ -322,6 +331,8 @@ def _resolve_name(name: str, path: Path) -> str | RunningCluster:
     Running clusters are preferred to stopped ones. A stopped one is still returned: the client cannot reach it, and its
     error explains how to start it. Another cluster may use the default port meanwhile.
     """
+    if _is_path(name):
+        raise ConfigError(f"{name!r} {_PATH_ADVICE}")
     if not isinstance(name, str):
         raise ConfigError(f"a cluster is given as kv://HOST:PORT or by its name, got {name!r}")
     if ":" in name:

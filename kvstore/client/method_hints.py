@@ -1,6 +1,6 @@
 """Errors that name the method to use in place of one that other stores and dictionaries have: `db.incr("a")`."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import wraps
 from typing import Any, NoReturn, TypeVar
 
@@ -15,8 +15,11 @@ METHODS = {
     "clear": "mapping().clear()",
     "compare_and_set": _CAS,
     "compare_and_swap": _CAS,
+    "count": "scan(prefix, keys_only=True), and count the keys",
     "decr": "increment(key, -1)",
     "decrby": "increment(key, -amount)",
+    "delete_many": "batch() and its delete(key), or delete_range(prefix)",
+    "delete_prefix": "delete_range(prefix)",
     "expireat": "expire(key, at=time)",
     "flushall": "drop_keyspace(name)",
     "flushdb": "delete_range(everything=True)",
@@ -52,6 +55,18 @@ METHODS = {
     "values": _SCAN,
 }
 """By method of another store: the call that does the same here."""
+ARGUMENTS = {
+    ("put", "ex"): "use ttl=seconds",
+    ("put", "expire"): "use ttl=seconds",
+    ("put", "keep_ttl"): "use update(key, change, keep_ttl=True)",
+    ("put", "keepttl"): "use update(key, change, keep_ttl=True)",
+    ("put", "nx"): "use if_absent=True",
+    ("put", "px"): "use ttl=seconds",
+    ("scan", "count"): "use limit=number",
+    ("scan", "match"): "use a prefix, or start and end",
+    ("scan", "reverse"): "scans only ascend, so use reversed(list(…)) on a small range, or keys that count down",
+}
+"""By method and argument of another store: the advice."""
 
 
 class WrongMethod(AttributeError, TypeError):
@@ -61,22 +76,39 @@ class WrongMethod(AttributeError, TypeError):
 class _Missing:
     """An attribute that does not exist. `__getattr__` would do the same, but slow down all other attributes."""
 
-    def __init__(self, name: str, use: str) -> None:
-        self._name, self._use = name, use
+    def __init__(self, name: str, use: str, is_own_method: bool = True) -> None:
+        self._name = name
+        self._use = use
+        self._is_own_method = is_own_method
 
     def __get__(self, instance: object, owner: type) -> NoReturn:
         message = f"{owner.__name__!r} object has no attribute {self._name!r}"
-        has_other = hasattr(owner, self._use.partition("(")[0])
+        has_other = not self._is_own_method or hasattr(owner, self._use.partition("(")[0])
         raise AttributeError(f"{message}: use {self._use}" if has_other else message, name=self._name, obj=instance)
 
 
 def with_method_hints(cls: Class) -> Class:
     """Add the hints to a class. They are not in its body, so type checkers still report the names as missing."""
+    return _add_hints(cls, {name: _Missing(name, use) for name, use in METHODS.items() if not hasattr(cls, name)})
 
+
+def refers_to(use: str, *names: str) -> Callable[[Class], Class]:
+    """Add hints for methods that another object has. `{}` in `use` stands for the name of the method."""
+    return lambda cls: _add_hints(cls, {name: _Missing(name, use.format(name), is_own_method=False) for name in names})
+
+
+def unknown_argument(method: str, names: Iterable[str]) -> TypeError:
+    """Return Python's error for the first of these keyword arguments, with advice if another store has it."""
+    name = next(iter(names))
+    message = f"{method}() got an unexpected keyword argument {name!r}"
+    advice = ARGUMENTS.get((method, name))
+    return TypeError(f"{message}: {advice}" if advice else message)
+
+
+def _add_hints(cls: Class, hints: dict[str, _Missing]) -> Class:
     def without_hints(self: object) -> list[str]:
-        return [name for name in object.__dir__(self) if name not in METHODS or hasattr(type(self), name)]
+        return [name for name in object.__dir__(self) if name not in hints or hasattr(type(self), name)]
 
-    hints = {name: _Missing(name, use) for name, use in METHODS.items() if not hasattr(cls, name)}
     for name, attribute in {**hints, "__dir__": without_hints}.items():
         setattr(cls, name, attribute)
     return cls

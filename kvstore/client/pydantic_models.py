@@ -93,6 +93,31 @@ def fields_in(value: Any) -> dict[str, Any] | None:
     return {name: getattr(value, name, None) for name in names} | (getattr(value, "__pydantic_extra__", None) or {})
 
 
+def fields_by_key(value: Any) -> dict[Any, Any] | None:
+    """Return the fields of a model, dataclass or struct by the keys that a dict may have for them.
+
+    Return None if the class may read any key: it is a root model, or has a validator that gets the whole dict.
+    """
+    kind = type(value)
+    fields: dict[Any, Any] = fields_in(value) or {}
+    if isinstance(value, Struct):
+        renamed = zip(kind.__struct_encode_fields__, fields.values(), strict=True)
+        return {value.__struct_config__.tag_field: None, **dict(renamed)}
+    decorators = getattr(kind, "__pydantic_decorators__", None)
+    if decorators is None:
+        return fields
+    is_root = getattr(kind, "__pydantic_root_model__", False)
+    if is_root or any(each.info.mode != "after" for each in decorators.model_validators.values()):
+        return None
+    for name, field in declared_fields(kind).items():
+        found = fields.setdefault(name, None)
+        for alias in getattr(field.validation_alias, "choices", [field.validation_alias]):
+            fields |= {alias.path[0]: None} if hasattr(alias, "path") else {alias: found}
+    for name, computed in decorators.computed_fields.items():
+        fields |= dict.fromkeys((name, computed.info.alias))
+    return fields
+
+
 def has_dataclasses(kind: Any) -> bool:
     """Return whether msgspec creates pydantic dataclasses when it decodes this type."""
     pending: list[Any] = [type_info(kind)] if "pydantic.dataclasses" in sys.modules else []

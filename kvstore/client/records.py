@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, Final, Generic, TypeVar
 
+from kvstore.client.method_hints import refers_to
 from kvstore.core.errors import ConflictError
 from kvstore.core.ids import OperationId
 from kvstore.core.intents import SERIALIZABLE
@@ -198,7 +199,8 @@ def conflict_error(record: Record[Any]) -> ConflictError:
     """Return the error for reading a single value of a key that has siblings."""
     return ConflictError(
         f"{record.key!r} has {len(record.concurrent)} siblings (concurrent values): read(key).siblings "
-        "returns them, resolve(record, value) replaces them, and a resolver combines them in reads",
+        "returns them, resolve(record, value) replaces them, and a resolver combines them in reads. "
+        "To overwrite a value, use update, or put with context=record",
         key=record.key,
         record=record,
     )
@@ -264,6 +266,7 @@ class Partition:
         return f"{self.keyspace} p{self.number:02d} group={self.group} {nodes}"
 
 
+@refers_to("db.keyspace(name).{}(…), because these are only the settings", "put", "get", "scan", "space", "counter")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyspaceInfo:
     """The settings of a keyspace."""

@@ -5,12 +5,12 @@ the type does not declare is converted: a tuple becomes the declared list, and a
 """
 
 from collections import deque
-from collections.abc import Mapping, Set
+from collections.abc import Iterator, Mapping, Set
 from datetime import UTC, datetime
 from types import UnionType
 from typing import Annotated, Any, Union, get_args, get_origin
 
-from kvstore.client.pydantic_models import declared_fields, fields_in, is_model, load_model
+from kvstore.client.pydantic_models import declared_fields, fields_by_key, fields_in, is_model, load_model
 
 _SEQUENCES = list, tuple, deque, Set
 _NO_CHANGE = ""
@@ -33,6 +33,28 @@ def change_of(written: Any, read: Any, kind: Any, place: str = "value") -> str:
         return f"{place} would come back with another value" if _differs(written, read) else _NO_CHANGE
     changes = (change_of(before, after, inner, place + step) for step, before, after, inner in parts)
     return next(filter(None, changes), _NO_CHANGE)
+
+
+def undeclared_fields(written: Any, read: Any, place: str = "value") -> Iterator[str]:
+    """Yield the items of dicts that are lost because a dict comes back as an object without such a field."""
+    if _is_equal(written, read):
+        return
+    if isinstance(written, Mapping) and fields_in(read) is not None:
+        fields = fields_by_key(read)
+        if fields is None:
+            return
+        for key, value in written.items():
+            if key in fields:
+                yield from undeclared_fields(value, fields[key], f"{place}[{key!r}]")
+            else:
+                yield f"{place}[{key!r}]"
+        return
+    try:
+        parts = _parts(written, read, Any)
+    except ValueError:
+        return  # `change_of` reports it
+    for step, before, after, _ in parts or ():
+        yield from undeclared_fields(before, after, place + step)
 
 
 def _as_model(kind: Any, stored: Any) -> Any:

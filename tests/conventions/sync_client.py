@@ -38,7 +38,9 @@ BY_HAND = {"AsyncClient": {"close", "__aenter__", "__aexit__"}}
 FUNCTIONS = {("AsyncLock", "acquire"): "acquire_lock"}
 """Methods that call a function of sync/loop_thread.py instead."""
 DIRECT = {
-    "space": {"get", "read", "exists", "put", "write", "delete", "erase", "resolve", "_read_for_update"},
+    "space": {
+        "get", "read", "exists", "put", "write", "delete", "erase", "resolve", "_read_for_update", "_write_update",
+    },
     "edits": {
         "edit", "read_stored", "increment", "append", "swap", "pop", "expire", "persist",
         "value", "get", "update", "remove", "contains", "add",

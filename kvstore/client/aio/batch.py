@@ -7,6 +7,7 @@ from typing import NamedTuple, Self, TypeVar
 
 from kvstore.client.aio.view import KeyspaceView, check_size, combined_error
 from kvstore.client.keys import Key, Token, WriteCondition, delete_condition_of, is_newer_than, write_condition_of
+from kvstore.client.method_hints import refers_to
 from kvstore.client.options import Options, Ttl, ttl_ms_of
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, Ended, WriteColumns, check_atomic_size, in_slices
 from kvstore.client.rpc.request_batch import copy_error
@@ -45,6 +46,7 @@ class _BufferedWrite(NamedTuple):
         return self.if_absent or self.if_version is not None or self.context is not None
 
 
+@refers_to("db.{}(…) or a transaction, because a batch has only put and delete", "counter", "get", "increment")
 class AsyncBatch(KeyspaceView[V]):
     """Buffered writes. Created by `batch()` and used as a context manager.
 

@@ -9,7 +9,7 @@ from typing import Any, NoReturn, TypeVar
 from kvstore.client import codecs
 from kvstore.client.aio.crdt_values import CrdtLocation, Timeout, has_effect
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, duration_of, retry_delay_s
-from kvstore.client.aio.view import KeyspaceView
+from kvstore.client.aio.view import KeyspaceView, check_codec
 from kvstore.client.codecs import Codec
 from kvstore.client.crdt_rows import state_of
 from kvstore.client.keys import Key, Token, context_of, encode_key_part, is_newer_than
@@ -104,6 +104,7 @@ class CausalSpace(AsyncTransactionSpace[V]):
         return _BufferedLocation(self, key)
 
     def space(self, prefix: str | bytes = "", *, codec: Codec[Any] | None = None) -> "CausalSpace[Any]":
+        check_codec(codec or self._codec)
         below = self._prefix + encode_key_part(prefix)
         return CausalSpace(self, self._keyspace, below, codec or self._codec, self._attempt)
 

@@ -17,7 +17,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.core import edits, typed_values
 from kvstore.core.commands import EDIT_OVERHEAD_BYTES, EDITS_LEVEL, Kind, StoredValue, edits_unavailable
 from kvstore.core.edits import Edit, EditResult
-from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, KvError, Overloaded, ValueTooLarge
+from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, KvError, Overloaded, ValueTooLarge, WrongMode
 
 if TYPE_CHECKING:
     from kvstore.client.aio.documents import AsyncDocuments
@@ -90,7 +90,10 @@ class AsyncEditableSpace(KeyspaceView[V]):
     async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> StoredValue | None:
         batcher = await self._read_batcher(deadline, self._options)
         if batcher.route.is_causal:
-            raise edits_unavailable(batcher.route.info.mode)
+            raise WrongMode(
+                f"hashes, sets of members and read_stored need leader mode, not {batcher.route.info.mode} mode: "
+                "get(key) returns an imported hash or set as JSON, and the CRDTs map and set work in every mode"
+            )
         row: StoredValue | None = await batcher.submit(key, deadline)
         return row
 

@@ -1,13 +1,12 @@
 """AsyncSession: a space whose requests share the guarantees of one session, for asyncio."""
 
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.codecs import V
 from kvstore.client.rpc.session_state import SessionTracker
-
-V = TypeVar("V")
 
 
 class AsyncSession(AsyncSpace[V]):

@@ -22,8 +22,8 @@ from kvstore.client.aio.crdt_values import (
     CrdtLocation,
 )
 from kvstore.client.aio.edits import AsyncEditableSpace
-from kvstore.client.aio.view import KeyspaceView
-from kvstore.client.codecs import Codec
+from kvstore.client.aio.view import KeyspaceView, check_codec
+from kvstore.client.codecs import Codec, V
 from kvstore.client.crdt_rows import state_of
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.keys import Key, encode_key_part
@@ -47,7 +47,6 @@ from kvstore.core.ranges import range_after
 
 # ── transaction ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-V = TypeVar("V")
 W = TypeVar("W")
 D = TypeVar("D")
 K = TypeVar("K", str, bytes)
@@ -318,6 +317,7 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
 
     def space(self, prefix: str | bytes = "", *, codec: Codec[Any] | None = None) -> "AsyncTransactionSpace[Any]":
         """Return the keys with a prefix, in the same transaction, with another codec if one is given."""
+        check_codec(codec or self._codec)
         below = self._prefix + encode_key_part(prefix)
         return AsyncTransactionSpace(self, self._keyspace, below, codec or self._codec, self._attempt)
 

@@ -5,6 +5,7 @@ from typing import Generic, Self, TypeVar
 
 from kvstore.client.aio.batch import AsyncBatch
 from kvstore.client.keys import Key, Token
+from kvstore.client.method_hints import refers_to
 from kvstore.client.options import Ttl
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.core.errors import KvError
@@ -13,6 +14,7 @@ from kvstore.core.versions import Version
 V = TypeVar("V")
 
 
+@refers_to("db.{}(…) or a transaction, because a batch has only put and delete", "counter", "get", "increment")
 class Batch(Handle, Generic[V]):
     """Buffered writes. Created by `batch()` and used as a context manager.
 

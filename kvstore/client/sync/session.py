@@ -1,12 +1,11 @@
 """Generated from kvstore/client/aio/session.py by tests/conventions/regenerate.py: do not edit."""
 
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from kvstore.client.aio.session import AsyncSession
+from kvstore.client.codecs import V
 from kvstore.client.sync.space import Space
-
-V = TypeVar("V")
 
 
 class Session(Space[V]):

@@ -288,7 +288,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
             record, value = self._thread.run_direct(self._inner._read_for_update(key, read=read, resolver=resolver))
             if isinstance(record.version, CausalVersion):
                 value = change(value)
-                self._thread.run(
+                self._thread.run_direct(
                     self._inner._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
                 )
                 return value
@@ -296,7 +296,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
             while True:
                 value = change(record.value)
                 try:
-                    self._thread.run(
+                    self._thread.run_direct(
                         self._inner._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
                     )
                     return value

@@ -10,7 +10,7 @@ from kvstore.client.aio.transaction import (
     AsyncTransactionCounter,
     AsyncTransactionSpace,
 )
-from kvstore.client.codecs import Codec
+from kvstore.client.codecs import Codec, V
 from kvstore.client.keys import Key
 from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import Ttl
@@ -23,7 +23,6 @@ from kvstore.client.transactions.read_write_set import Remaining
 from kvstore.core.errors import ClientClosed
 from kvstore.core.ids import OperationId
 
-V = TypeVar("V")
 W = TypeVar("W")
 D = TypeVar("D")
 K = TypeVar("K", str, bytes)

@@ -34,6 +34,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 def blocks() -> Iterator[str]:
     public = {name: getattr(kvstore, name) for name in [*kvstore.__all__, "open", "open_async"]}
     classes = [each for name, each in public.items() if inspect.isclass(each) and not name.startswith("Async")]
+    classes = [each for each in classes if not issubclass(each, Exception)]  # errors have their own page
     classes += [BackupInfo, BackupProgress, BackupSchedule, PruneResult, RestoreResult]
     yield "# Python API"
     yield INTRODUCTION
@@ -130,7 +131,7 @@ def _signature(name: str, function: Function) -> str:
     result = ast.unparse(function.returns).strip("'")
     if any("property" in ast.unparse(decorator) for decorator in function.decorator_list):
         return fenced(f"{name}: {result}", "py")
-    arguments = re.sub(r"^self(, )?", "", ast.unparse(function.args)).replace("=", " = ")
+    arguments = re.sub(r"^self(, )?|, \*\*unknown: Never", "", ast.unparse(function.args)).replace("=", " = ")
     text = f"{'async ' if isinstance(function, ast.AsyncFunctionDef) else ''}{name}({arguments}) -> {result}"
     unbreakable = re.sub(r"(?<!,) ", "\0", text.removesuffix(" -> None"))
     lines = textwrap.fill(unbreakable, 80, subsequent_indent="    ", break_long_words=False, break_on_hyphens=False)
