@@ -521,7 +521,8 @@ class LeaderlessReplica:
         """Merge records one by one. Where a row of this replica is damaged, request the key from all other replicas."""
         for record in records:
             try:
-                self.merge([record])
+                if self.table.record(record[0]) != record[1]:  # a rebuild gets most records from two sources
+                    self.merge([record])
             except Corruption:
                 self.on_damage(record[0])
 
