@@ -65,7 +65,10 @@ if TYPE_CHECKING:
     from kvstore.client.key_replicas import ReplicaCopy as ReplicaCopy
     from kvstore.client.options import Acks as Acks
     from kvstore.client.options import Consistency as Consistency
+    from kvstore.client.recipes.election import AsyncElection as AsyncElection
+    from kvstore.client.recipes.election import Leader as Leader
     from kvstore.client.recipes.job import AsyncJob as AsyncJob
+    from kvstore.client.recipes.lease import AsyncLease as AsyncLease
     from kvstore.client.recipes.mirror import AsyncMirror as AsyncMirror
     from kvstore.client.recipes.mirror_state import Change as Change
     from kvstore.client.recipes.queue import AsyncQueue as AsyncQueue
@@ -82,7 +85,9 @@ if TYPE_CHECKING:
     from kvstore.client.results import LostValue as LostValue
     from kvstore.client.sync.client import Client as Client
     from kvstore.client.sync.client import connect as connect
+    from kvstore.client.sync.election import Election as Election
     from kvstore.client.sync.job import Job as Job
+    from kvstore.client.sync.lease import Lease as Lease
     from kvstore.client.sync.lock import Lock as Lock
     from kvstore.client.sync.mirror import Mirror as Mirror
     from kvstore.client.sync.queue import Queue as Queue
@@ -106,8 +111,10 @@ released_paths.install()
 _DEFINED_IN = {
     "Acks": "kvstore.client.options",
     "AsyncClient": "kvstore.client.aio.client",
+    "AsyncElection": "kvstore.client.recipes.election",
     "AsyncSession": "kvstore.client.aio.session",
     "AsyncJob": "kvstore.client.recipes.job",
+    "AsyncLease": "kvstore.client.recipes.lease",
     "AsyncLock": "kvstore.client.aio.lock",
     "AsyncMirror": "kvstore.client.recipes.mirror",
     "AsyncQueue": "kvstore.client.recipes.queue",
@@ -116,12 +123,15 @@ _DEFINED_IN = {
     "Change": "kvstore.client.recipes.mirror_state",
     "Client": "kvstore.client.sync.client",
     "Consistency": "kvstore.client.options",
+    "Election": "kvstore.client.sync.election",
     "Event": "kvstore.client.results",
     "EventKind": "kvstore.client.results",
     "KeyReplicas": "kvstore.client.key_replicas",
     "Job": "kvstore.client.sync.job",
     "JobCounts": "kvstore.client.recipes.queue",
     "KeyspaceInfo": "kvstore.client.records",
+    "Leader": "kvstore.client.recipes.election",
+    "Lease": "kvstore.client.sync.lease",
     "Lock": "kvstore.client.sync.lock",
     "LostValue": "kvstore.client.results",
     "Mirror": "kvstore.client.sync.mirror",

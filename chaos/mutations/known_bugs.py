@@ -37,9 +37,8 @@ def _wait_at_future_cursors(after: Function) -> Function:
 
 
 async def _renew_unconditionally(self: AsyncLock, caller: object, timeout: float | str | None) -> None:
-    requested_at = self._clock()
-    self._latest.version = await self._keys.put(self._name, self._latest.owner, ttl=self._ttl_s, timeout=timeout)
-    self._latest.expires_at = requested_at + self._ttl_s
+    key = self._latest.key
+    key.version = await key.create(timeout, if_absent=False)
 
 
 def _end_the_log_at_damage(load: Function) -> Function:

@@ -56,6 +56,11 @@ def seconds_of(duration: float | str, what: str = "timeout") -> float:
     return float(min(duration, SECONDS_MAX))
 
 
+def wait_seconds_of(duration: float | str) -> float:
+    """Like `seconds_of`, for a wait that may also be 0 or infinite."""
+    return float(duration) if duration in (0, inf) else seconds_of(duration)
+
+
 @contextmanager
 def timeout(seconds: float | str) -> Iterator[None]:
     """Limit the total time of all calls in the block to `seconds` (a number, or text like `500ms`).

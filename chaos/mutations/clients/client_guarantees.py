@@ -9,6 +9,7 @@ from chaos.workloads.lock import LOCK
 from kvstore.client.aio import space
 from kvstore.client.aio.group_subscription import SubscriptionGuard
 from kvstore.client.keys import WriteCondition
+from kvstore.client.recipes.renewal import Renewal
 from kvstore.client.rpc import session_state
 from kvstore.core.log_entries import Entry
 from kvstore.node.feeds.leader_feed import CountedChanges, LogFeed
@@ -86,6 +87,11 @@ _LOCK_RULES = (
         "A lock is acquired only if it has no holder.",
         wrap_with(space, "write_condition_of", _take_held_lock),
         mode="transactions",
+    ),
+    Rule(
+        "holders-read-the-clock",
+        "The holder of a lease knows of its loss directly after a pause, before any timer has run.",
+        replace_with(Renewal, "lost", property(lambda renewal: renewal._error is not None)),
     ),
 )
 

@@ -11,7 +11,7 @@ from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.programs import Program
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult
-from kvstore.core.errors import KvError, LockLost
+from kvstore.core.errors import LockLost
 from kvstore.system import require_posix
 from kvstore.system.supervisor import forwarded_signals, now
 
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from kvstore.client.sync.lock import Lock
 
 TTL_S = 30.0
-RENEWALS_PER_TTL = 3
-"""The lock is renewed after 1/TRIES of its ttl, and a renewal may take as long, so one may fail."""
+CHECKS_PER_TTL = 30
+"""How often the command looks whether the client has renewed or lost the lock."""
 NOT_FOUND = 127
 
 
@@ -29,52 +29,37 @@ def lock(context: Context, parsed: Parsed) -> CliResult:
     ttl_s = parsed.seconds("ttl")
     if ttl_s is None:
         ttl_s = TTL_S
-    started = now()
-    with context.db.lock(context.key(parsed.word("name")), ttl_s) as held:
+    with context.db.lock(context.key(parsed.word("name")), ttl_s, renew=True) as held:
         context.terminal.flush()
-        until = started + ttl_s
-        if (
-            now() > started + ttl_s / RENEWALS_PER_TTL
-        ):  # acquiring took long, so the lock may end soon after `until`: renew it now
-            until = _renewed(held, ttl_s)
-        return CliResult(exit_code=_run(held, [str(word) for word in parsed.words("command")], ttl_s, until))
+        return CliResult(exit_code=_run(held, [str(word) for word in parsed.words("command")], ttl_s / CHECKS_PER_TTL))
 
 
-def _run(held: "Lock", words: Sequence[str], ttl_s: float, until: float) -> int:
+def _run(held: "Lock", words: Sequence[str], interval_s: float) -> int:
     """Run the command and return its exit code. If the lock is lost, end the command and raise LockLost.
 
-    `until` is the time to which the lock is certainly held, by a clock shared with the supervisor.
+    The supervisor gets the time to which the lock is held, so that it ends the command even if this process is paused.
     """
     environment = os.environ | {"KVSTORE_FENCE": str(held.fence)}
-    why: KvError | None = None
+    until = now() + held.remaining
     with Program(words, environment, until) as running, _signals_for(running):
-        while True:
+        while not held.lost:
             try:
-                code = running.wait(max(until - now() - ttl_s * (1 - 1 / RENEWALS_PER_TTL), ttl_s / 100))
+                code = running.wait(interval_s)
             except TimeoutError:
-                raise _lock_lost(why or LockLost("it was not renewed in time")) from why
+                raise _lock_lost("it was not renewed in time") from None
             except OSError as error:
                 raise CommandRefused(f"{words[0]} cannot be run: {error.strerror}", exit_code=NOT_FOUND) from error
             if code is not None:
                 return code
-            try:
-                until = _renewed(held, ttl_s)
+            checked_at = now()
+            if (remaining := held.remaining) and checked_at + remaining > until + interval_s:
+                until = checked_at + remaining
                 running.extend_deadline(until)
-            except LockLost as error:
-                raise _lock_lost(error) from error
-            except KvError as error:  # may be temporary; there is time for another attempt
-                why = error
+        raise _lock_lost("it has expired, or another client has changed its key")
 
 
-def _renewed(held: "Lock", ttl_s: float) -> float:
-    """Renew the lock and return the time to which it is certainly held."""
-    started = now()
-    held.renew(timeout=ttl_s / RENEWALS_PER_TTL)
-    return started + ttl_s
-
-
-def _lock_lost(error: KvError) -> LockLost:
-    return LockLost(f"the lock was lost, so the command was ended: {error}", **error.facts)
+def _lock_lost(reason: str) -> LockLost:
+    return LockLost(f"the lock was lost, so the command was ended: {reason}")
 
 
 @contextmanager

@@ -15,14 +15,14 @@ A split gives the keyspace a new number and new partitions. Until one of these h
 in its place. So it is claimed when the parent's owner has released it or is dead, and begins at the parent's position.
 """
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
 from kvstore.client.options import Options
+from kvstore.client.recipes.renewal import complete_all
 from kvstore.client.records import Record
 from kvstore.client.rpc.connection_pool import find_route
 from kvstore.client.rpc.routing import Route
@@ -91,13 +91,6 @@ async def consumer_groups(runtime: ClientRuntime, keyspace: str, deadline: float
         while rows := await scan.chunk():
             names |= {state.group for key, _ in rows if (state := parse_state_key(key))}
     return sorted(name.decode(errors="replace") for name in names)
-
-
-async def _complete_all(writes: Iterable[Awaitable[object]]) -> None:
-    """Run writes at the same time. Raise the first error when all have ended."""
-    for result in await asyncio.gather(*writes, return_exceptions=True):
-        if isinstance(result, BaseException):
-            raise result
 
 
 class PartitionAssignment:
@@ -185,7 +178,7 @@ class PartitionAssignment:
         claims = (claim(group, records[group]) for group in ours if group in claimed)
         starts = map(self._write_start, sorted(group for group in free - claimed if leases[group] is None))
         try:
-            await _complete_all([*map(rewrite, kept), *map(self._write_release, self._releasing), *claims, *starts])
+            await complete_all([*map(rewrite, kept), *map(self._write_release, self._releasing), *claims, *starts])
         finally:
             if lost := kept.keys() - self.owned:
                 leave(lost)
@@ -230,7 +223,7 @@ class PartitionAssignment:
     async def release(self) -> None:
         """Release all partitions, so that others need not wait for the lease to expire. Raises KvError."""
         self.give_up()
-        await _complete_all(map(self._write_release, self._releasing))
+        await complete_all(map(self._write_release, self._releasing))
         await self._rows.delete(f"member/{self._consumer}")
 
     async def _write_release(self, group: GroupId) -> None:

@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import Iterable
 from functools import partial
+from math import inf
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
@@ -19,6 +20,7 @@ from kvstore.client.aio.group_leases import SCANNED, PartitionAssignment
 from kvstore.client.aio.group_subscription import Subscription, SubscriptionGuard, bind_to_tag
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.options import Options
+from kvstore.client.recipes.renewal import TIMER_S_MIN, Heartbeat
 from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.long_polls import LongPolls
@@ -36,9 +38,6 @@ if TYPE_CHECKING:
 
 
 V = TypeVar("V")
-RENEWALS_PER_LEASE: Final = 3
-"""Number of renewals per lease."""
-TIMER_S_MIN: Final = 0.001
 NOTICES: Final = (EventKind.PROGRESS, EventKind.LAGGING, EventKind.COMPACTED)
 """The kinds of events without a key."""
 
@@ -76,7 +75,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._since_positions: ByPartition = {}
         self._consumer = f"{self._client ^ self._runtime.rng.getrandbits(64):016x}"
         self._assignment: PartitionAssignment | None = None
-        self._renewal_task: asyncio.Task[None] | None = None
+        self._heartbeat: Heartbeat | None = None
         self._renewal: asyncio.Task[None] | None = None
         """The latest renewal. A consumer that leaves waits for it: a cancelled write may still change its row."""
         self._lease_timer: asyncio.TimerHandle | None = None
@@ -101,8 +100,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._runtime.run_cleanup(self._release(claims))
             raise
         self._assignment = claims
-        self._renewal_task = asyncio.get_running_loop().create_task(self._keep_renewing(claims))
-        self._runtime.before_close[self._on_client_close] = None
+        self._keep_renewing(claims, self._runtime.clock())
 
     async def _bind_to_tag(self, route: Route) -> None:
         tag = hashed_part(self._key_or_prefix) if self._is_key else hash_tag(self._key_or_prefix)
@@ -150,22 +148,25 @@ class AsyncGroupWatch(AsyncWatch[V]):
 
         The writes are left to tasks, because the caller may be cancelled.
         """
-        assert self._assignment and self._renewal and self._renewal_task, "it has begun"
-        if self._renewal_task.cancelling():  # the consumer is leaving
+        assert self._assignment and self._renewal and self._heartbeat, "it has begun"
+        if self._heartbeat.is_stopped:  # the consumer is leaving
             self.close()
         elif not self._renewal.done():
             await asyncio.wait([self._renewal])
         else:
             polls.close()
-            self._renewal_task.cancel()
+            self._heartbeat.stop()
             self._assignment.give_up()
             self._renewal = asyncio.create_task(self._leave(self._assignment))
             self._assignment = self._assign(self._route_found.latest)
-            self._renewal_task = asyncio.create_task(self._keep_renewing(self._assignment, after=self._renewal))
+            self._keep_renewing(self._assignment, renewed_at=-inf)
 
     async def _renew(self, claims: PartitionAssignment) -> None:
-        self._renewal = asyncio.create_task(self._write_leases(claims))
-        await asyncio.wait([self._renewal])  # which continues if this is cancelled
+        heartbeat = self._heartbeat
+        self._renewal = asyncio.create_task(self._write_leases(claims, after=self._renewal))
+        await asyncio.shield(asyncio.gather(self._renewal, return_exceptions=True))
+        if heartbeat is not None and heartbeat.is_stopped:
+            return
         self._drop_overdue(claims)
         if claims.restarted and (cursor := self._cursor) is not None:
             claims.restarted.clear()
@@ -173,7 +174,9 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._recovery = self._events[-1], list(claims.unreported)
         self._renewal.result()
 
-    async def _write_leases(self, claims: PartitionAssignment) -> None:
+    async def _write_leases(self, claims: PartitionAssignment, after: asyncio.Task[None] | None) -> None:
+        if after is not None and not after.done():  # it releases the partitions from before a split
+            await after
         await self._guard().renew()
         await claims.renew(self._add_partitions, self._remove_partitions)
 
@@ -216,37 +219,26 @@ class AsyncGroupWatch(AsyncWatch[V]):
     async def _present_position(self, polls: LongPolls, group: GroupId) -> Positions:
         return await polls.current_positions(group) | ({(group, SCANNED): b""} if self._snapshot else {})
 
-    async def _keep_renewing(self, claims: PartitionAssignment, after: asyncio.Task[None] | None = None) -> None:
-        """Renew at intervals. With `after`, the first renewal follows that task at once."""
-        interval_s = self.lease_s / RENEWALS_PER_LEASE
-        await (asyncio.sleep(interval_s) if after is None else asyncio.wait([after]))
-        while True:
-            try:
-                await self._renew(claims)
-            except ClientClosed:
-                return
-            except InvalidRequest as error:
-                assert self._polls is not None, "it has begun"
-                if "consumer_group" in error.facts:  # the SubscriptionGuard has refused this consumer
-                    self._polls.fail(error)
-                else:  # the keyspace with the positions was dropped
-                    self._polls.fail(type(error)(f"the group {self._group_name} has lost its positions: {error}"))
-                return
-            except KvError as error:
-                log.debug("the leases of group %s could not be renewed: %s", self._group_name, error)
-            await asyncio.sleep(interval_s)
+    def _keep_renewing(self, claims: PartitionAssignment, renewed_at: float) -> None:
+        """Renew without a common deadline: each partition has its own, and is claimed again after an outage."""
+        self._heartbeat = Heartbeat(self._runtime, self.lease_s, lambda _: self._renew(claims), self._on_renewal_end)
+        self._heartbeat.start(renewed_at)
+
+    def _on_renewal_end(self, error: KvError) -> None:
+        assert self._polls is not None and self._renewal is not None, "it has begun"
+        if isinstance(error, ClientClosed):
+            self._stop_renewing()
+            self._renewal.cancel()
+        elif "consumer_group" in error.facts:  # the SubscriptionGuard has refused this consumer
+            self._polls.fail(error)
+        else:  # the keyspace with the positions was dropped
+            self._polls.fail(type(error)(f"the group {self._group_name} has lost its positions: {error}"))
 
     def _stop_renewing(self) -> None:
-        self._runtime.before_close.pop(self._on_client_close, None)
-        if self._renewal_task is not None:
-            self._renewal_task.cancel()
+        if self._heartbeat is not None:
+            self._heartbeat.stop()
         if self._lease_timer is not None:
             self._lease_timer.cancel()
-
-    def _on_client_close(self) -> None:
-        self._stop_renewing()
-        if self._renewal is not None:
-            self._renewal.cancel()
 
     # --- assigned partitions ------------------------------------------------------------------------------------------
 

@@ -9,37 +9,42 @@ Waiting clients get the lock in the order of their arrival (`transactions/lock_t
 """
 
 import asyncio
-import logging
-from asyncio import Task, get_running_loop, shield, sleep
-from collections.abc import Awaitable, Callable
+from asyncio import get_running_loop, shield, sleep
+from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self
 
+from kvstore.client.codecs import Structured
+from kvstore.client.deadlines import block_deadline, wait_seconds_of
 from kvstore.client.ignored_options import warn_once
-from kvstore.client.keys import Key, Token, encode_key
+from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl, ttl_ms_of
+from kvstore.client.recipes.owned_key import OwnedKey
+from kvstore.client.recipes.renewal import RENEWALS_PER_TTL, Renewal
 from kvstore.client.records import KeyspaceInfo, Record
 from kvstore.client.transactions.acquisition import Acquisition, Caller, current_caller
 from kvstore.client.transactions.lock_turn import LockTurn
 from kvstore.core.errors import (
     ClientClosed,
+    CodecError,
     DeadlineExceeded,
     InvalidRequest,
     KvError,
     LockHeld,
     LockLost,
     PreconditionFailed,
-    UnknownKeyspace,
     WrongMode,
 )
-from kvstore.core.versions import Version
 
 if TYPE_CHECKING:
     from kvstore.client.aio.space import AsyncSpace
 
-V = TypeVar("V")
-T = TypeVar("T")
+REQUEST_S_MIN: Final = 1.0
+"""Seconds that the requests of an acquisition get at least, however short its wait for other holders is."""
+ATTEMPT_S: Final = 3600.0
+"""A wait without a limit consists of attempts of this length."""
 LAST_READ_S = 0.5
 """A poll that fails within this time had too little left; it does not show an outage."""
 POLL_DELAY_S_FIRST: Final = 0.02
@@ -48,8 +53,6 @@ POLL_DELAY_S_MAX: Final = 0.5
 from the first value to this one. A waiter that loses the race for a free lock keeps its bound, so that many waiters
 do not all poll at the highest rate.
 """
-
-log = logging.getLogger("kvstore.client")
 
 
 def check_mode(info: KeyspaceInfo) -> None:
@@ -73,30 +76,35 @@ def held_error(holder: Record[bytes]) -> LockHeld:
     return LockHeld(f"{holder.key!r} is held{held_by}", key=holder.key)
 
 
-def lost_error(name: bytes) -> LockLost:
-    return LockLost(
-        f"{name!r} expired before it was renewed or released; another holder may have had it since", key=name
-    )
-
-
 class AsyncLock:
     """A distributed lock. Created by `lock()`; used as a context manager, or with `acquire` and `release`.
 
-        async with db.lock("report", ttl=30) as lock:
+        async with db.lock("report", ttl=30, renew=True) as lock:
             await storage.write(report, fence=lock.fence)  # must reject a lower number than it has seen
-            await lock.renew()  # another 30 seconds
 
     The lock is released at the end of the block. This raises LockLost if it had expired before, unless the block itself
     raises an exception. Threads or tasks may share the object: each waits until the one before has released it.
     """
 
-    def __init__(self, view: "AsyncSpace[Any]", name: Key, ttl: Ttl, timeout: float | str | None) -> None:
+    def __init__(
+        self,
+        view: "AsyncSpace[Any]",
+        name: Key,
+        ttl: Ttl,
+        timeout: float | str | None,
+        *,
+        renew: bool = False,
+        value: Any = None,
+    ) -> None:
         if view._options.snapshot is not None:
             warn_once("as_of has no effect on locks")
         self._keys = view._raw_space(view._options.durable("locks"))
         self._runtime = view._runtime
         self._clock, self._rng = view._runtime.clock, view._runtime.rng
         self._name, self._ttl_s, self._timeout = encode_key(name), ttl_ms_of(ttl) / 1000, timeout
+        self._renews = renew
+        self._codec = view._codec
+        self._value = None if value is None else view._codec.encode(value)
         self._latest = self._new_acquisition()
         """The acquisition that holds the lock, waits for it in the cluster, or has ended last."""
         self._latest.ended.set()
@@ -112,42 +120,99 @@ class AsyncLock:
     @property
     def lost(self) -> bool:
         """Whether the lock is not held or has expired, by the local clock. Sends no request."""
-        return not self._is_held or self._clock() >= self._latest.expires_at
+        return self.remaining == 0
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lock stays held without a further renewal; 0 if it is lost."""
+        own = self._latest
+        expires_at = own.key.requested_at + self._ttl_s if own.renewal is None else own.renewal.expires_at
+        return max(expires_at - self._clock(), 0) if self._is_held else 0
+
+    async def wait_lost(self, timeout: float | str = inf) -> bool:
+        """Wait until a lock with `renew=True` is lost or released. Returns False if the timeout ends first."""
+        if not self._renews:
+            raise InvalidRequest("wait_lost needs a lock with renew=True; `remaining` shows when this one expires")
+        renewal = self._latest.renewal
+        return renewal is None or await renewal.wait(wait_seconds_of(timeout))
 
     @property
     def _is_held(self) -> bool:
         """Whether this process has acquired the lock and not released it."""
         return self._latest.is_held and self._latest.client == self._runtime.operation_ids.client
 
-    async def acquire(self) -> int:
-        """Wait for the lock and return its `fence`.
+    async def acquire(self, blocking: bool = True, timeout: float | str | None = None) -> int:
+        """Wait for the lock and return its `fence`. With `blocking=False`, return 0 if it has another holder.
+
+        `timeout` replaces that of `lock()`: 0 tries once, and `math.inf` waits without a limit, also through outages.
 
         Raises LockHeld if another holder has it until the timeout, and WrongMode in a keyspace without a leader. If the
         call is cancelled, or fails with an error after which the lock may have been acquired (`maybe_applied`), the
         client releases it in the background. If that fails, too, the lock expires after its ttl.
         """
-        return await self._acquire(self._new_acquisition())
+        return await self._acquire(self._new_acquisition(), blocking, timeout)
 
     def _new_acquisition(self) -> Acquisition:
-        return Acquisition(self._runtime.operation_ids.client)
+        return Acquisition(self._runtime.operation_ids.client, OwnedKey(self._keys, self._name, b"", self._ttl_s))
 
-    async def _acquire(self, own: Acquisition) -> int:
-        deadline = self._keys._deadline(self._timeout)
+    def _new_key(self) -> OwnedKey:
+        """Return the key for one attempt. By default its value names the host and process, with a random number."""
+        if self._value is not None:
+            return OwnedKey(self._keys, self._name, self._value, self._ttl_s)
+        owner = f"{self._runtime.describe_process()} {self._rng.getrandbits(64):016x}"
+        value = owner.encode()
+        if isinstance(self._codec, Structured):
+            with suppress(CodecError):  # its type admits no text
+                value = self._codec.encode(owner)
+        return OwnedKey(self._keys, self._name, value, self._ttl_s, is_unique=True)
+
+    async def _acquire(
+        self,
+        own: Acquisition,
+        blocking: bool = True,
+        timeout: float | str | None = None,
+        value_for: Callable[[int], bytes] | None = None,
+    ) -> int:
+        """`value_for` returns a value that depends on the fence. It replaces the first one before this returns."""
+        wait_s = self._wait_seconds(blocking, timeout)
         own.succeed(self._latest)
-        await self._wait_for_other_callers(own, deadline)
-        self._latest = own
-        own.owner = f"{self._runtime.describe_process()} {self._rng.getrandbits(64):016x}".encode()
-        bound_s = POLL_DELAY_S_FIRST
         try:
-            own.turn = await create_turn(self._keys, self._name, self._ttl_s, deadline)
-            await own.turn.wait(deadline)
-            while (holder := await self._try_acquire(own, deadline)) is not None:
-                bound_s = await self._wait_until_free(holder, own.turn, deadline, bound_s)
-        except BaseException:
-            own.ended.set()
+            while not own.fence:
+                try:
+                    await self._attempt(own, ATTEMPT_S if wait_s == inf else wait_s, value_for)
+                except KvError as error:
+                    may_pass = error.retryable or isinstance(error, LockLost)
+                    if wait_s < inf or not may_pass or self._clock() + POLL_DELAY_S_MAX >= block_deadline.get():
+                        raise
+                    own.leave_queue()
+                    await sleep(POLL_DELAY_S_MAX)
+        except BaseException as error:
+            own.end()
             own.leave_queue()
-            raise
+            if blocking or not isinstance(error, LockHeld):
+                raise
         return own.fence
+
+    def _wait_seconds(self, blocking: bool, timeout: float | str | None) -> float:
+        if blocking not in (True, False) or (not blocking and timeout is not None):
+            raise InvalidRequest("acquire takes either blocking=False or timeout=SECONDS")
+        if not blocking:
+            return 0
+        given = self._timeout if timeout is None else timeout
+        return self._keys._options.timeout_s if given is None else wait_seconds_of(given)
+
+    async def _attempt(self, own: Acquisition, wait_s: float, value_for: Callable[[int], bytes] | None) -> None:
+        deadline = self._keys._deadline(max(wait_s, REQUEST_S_MIN) if wait_s else None)
+        waits_until = min(deadline, self._clock() + wait_s)
+        if self._latest is not own:
+            await self._wait_for_other_callers(own, waits_until)
+            self._latest = own
+        own.key = self._new_key()
+        own.turn = await create_turn(self._keys, self._name, self._ttl_s, deadline)
+        await own.turn.wait(waits_until)
+        bound_s = POLL_DELAY_S_FIRST
+        while (holder := await self._try_acquire(own, deadline, value_for)) is not None:
+            bound_s = await self._wait_until_free(holder, own.turn, waits_until, bound_s)
 
     async def _wait_for_other_callers(self, own: Acquisition, deadline: float) -> None:
         """Wait until no other thread or task uses this object. Raises InvalidRequest or LockHeld."""
@@ -163,59 +228,42 @@ class AsyncLock:
             message = f"{self._name!r} is held or awaited by another thread or task that uses this lock object"
             raise LockHeld(message, key=self._name) from None
         if self._latest.client == own.client:
-            self._latest.ended.set()  # it may be a lost one, for which others wait
+            self._latest.end()  # it may be a lost one, for which others wait
 
-    async def _try_acquire(self, own: Acquisition, deadline: float) -> Record[bytes] | None:
+    async def _try_acquire(
+        self, own: Acquisition, deadline: float, value_for: Callable[[int], bytes] | None
+    ) -> Record[bytes] | None:
         """Try to acquire the lock. Returns None on success, else the record of the current holder."""
-        requested_at = self._clock()
-        put = self._keys.put(
-            self._name, own.owner, if_absent=True, ttl=self._ttl_s, timeout=max(deadline - requested_at, 0.001)
-        )
-        taking = get_running_loop().create_task(put)
-        self._runtime.await_on_close(taking)
+        key = own.key
         try:
-            version = await shield(taking)
+            fence = (await key.create(max(deadline - self._clock(), 0.001))).stamp
+            if value_for is not None:
+                key.value = value_for(fence)
+                await key.renew(max(deadline - self._clock(), REQUEST_S_MIN))
+            # A write that has waited through an outage leaves too little of the ttl, by the local clock.
+            while self._renews and key.requested_at + self._ttl_s / RENEWALS_PER_TTL < self._clock() < deadline:
+                await key.renew(max(deadline - self._clock(), REQUEST_S_MIN))
             if self._runtime.closed:
                 raise ClientClosed()
         except PreconditionFailed as refused:
             holder: Record[bytes] = refused.current
             return holder
         except BaseException:  # cancelled, for example
-            self._runtime.run_cleanup(self._undo_acquire(own, taking))
+            self._runtime.run_cleanup(key.clean_up())
             raise
-        own.version = version
-        own.fence = self._fence = version.stamp
-        own.expires_at = requested_at + self._ttl_s
+        if self._renews:
+            renewal = Renewal(self._runtime, self._ttl_s, key.renew)
+            renewal.start(key.requested_at)
+            own.renewal = renewal
+        self._fence = own.fence = fence
         return None
-
-    async def _undo_acquire(self, own: Acquisition, taking: Task[Version]) -> None:
-        """Delete the key if this put has written it or may have done so."""
-        try:
-            own.version = await taking
-        except KvError as error:
-            if error.definite:
-                return
-        await self._clean_up(own)
 
     def _abandon(self, own: Acquisition) -> None:
         """Release the lock in the background, if this acquisition holds it."""
-        if own.is_held:
-            own.ended.set()
+        if own.is_held and own.client == self._runtime.operation_ids.client:
+            own.end()
             own.leave_queue()
-            self._runtime.run_cleanup(self._clean_up(own))
-
-    async def _clean_up(self, own: Acquisition) -> None:
-        """Delete the key if it belongs to this acquisition. An outage is awaited for as long as the key may live."""
-        timeout = max(self._ttl_s, self._keys._options.timeout_s)
-        try:
-            if own.version is None:
-                found = await self._keys.read(self._name, timeout=timeout)
-                own.version = found.version if found.value == own.owner else None
-            await self._delete(own, timeout)
-        except LockLost:
-            return
-        except KvError as error:
-            log.debug("the lock %r was not released and remains until it expires: %s", self._name, error)
+            self._runtime.run_cleanup(own.key.clean_up())
 
     async def _wait_until_free(self, holder: Record[bytes], turn: LockTurn, deadline: float, bound_s: float) -> float:
         """Wait until the lock is free, and return the next bound of the delay. Raises LockHeld at the deadline."""
@@ -243,11 +291,7 @@ class AsyncLock:
         own = self._latest
         self._check_held(own)
         own.renewer = caller
-        requested_at = self._clock()
-        own.version = await self._change_if_held(
-            own, lambda seen: self._keys.put(self._name, own.owner, if_version=seen, ttl=self._ttl_s, timeout=timeout)
-        )
-        own.expires_at = requested_at + self._ttl_s
+        await own.key.renew(timeout)
 
     async def release(self, *, timeout: float | str | None = None) -> None:
         """Release the lock, even if this call is cancelled. Raises LockLost if it had expired.
@@ -259,54 +303,35 @@ class AsyncLock:
         own = self._latest
         if not own.is_release_unconfirmed:
             if own.fence and own.version is None:
-                own.ended.set()  # the caller knows that it is lost, so the next one may begin
+                own.end()  # the caller knows that it is lost, so the next one may begin
             self._check_held(own)
-            own.ended.set()
+            own.end()
         giving_back = get_running_loop().create_task(self._release(own, timeout))
         self._runtime.await_on_close(giving_back)
         await shield(giving_back)
 
     async def _release(self, own: Acquisition, timeout: float | str | None) -> None:
         try:
-            await self._delete(own, timeout)
+            await own.key.delete(timeout)
         except LockLost:
             if not own.is_release_unconfirmed:  # otherwise an earlier attempt may have deleted the key
                 raise
         except KvError:
             if not (own.is_release_unconfirmed or self._runtime.closed):
-                self._runtime.run_cleanup(self._clean_up(own))
+                self._runtime.run_cleanup(own.key.clean_up())
             own.is_release_unconfirmed = True
             raise
         finally:
             own.leave_queue()
         own.is_release_unconfirmed = False
 
-    async def _delete(self, own: Acquisition, timeout: float | str | None) -> None:
-        await self._change_if_held(own, lambda seen: self._keys.delete(self._name, if_version=seen, timeout=timeout))
-        own.version = None
-
     def _check_held(self, own: Acquisition) -> None:
+        if own.renewal is not None and (error := own.renewal.error) is not None:
+            raise LockLost(f"{self._name!r} is not held: {error}", key=self._name)
         if not own.is_held:
             raise LockLost(f"{self._name!r} is not held: acquire it first", key=self._name)
         if own.client != self._runtime.operation_ids.client:
             raise LockLost(f"{self._name!r} is held by the process that this one was forked from", key=self._name)
-
-    async def _change_if_held(self, own: Acquisition, change: Callable[[Token], Awaitable[T]]) -> T:
-        """Change the key if it still has the value of this acquisition. Raises LockLost."""
-        while (version := own.version) is not None:
-            try:
-                return await change(version)
-            except PreconditionFailed as refused:  # by a renewal that is concurrent, or whose response was lost
-                current: Record[bytes] = refused.current
-                own.version = current.version if current.value == own.owner else None
-            except InvalidRequest as error:
-                route = self._runtime.cluster_map.used_routes.get(self._keys._keyspace)
-                is_same = route is not None and route.group_of(self._keys._stored_key(self._name)) == version.group
-                if is_same and not isinstance(error, UnknownKeyspace):
-                    raise
-                own.version = None
-                raise LockLost(f"the keyspace of {self._name!r} was dropped or restored", key=self._name) from error
-        raise lost_error(self._name)
 
     async def __aenter__(self) -> Self:
         await self.acquire()
@@ -319,11 +344,11 @@ class AsyncLock:
         own = self._latest
         if not self._leave_block(own):
             return
-        was_held = self._is_held
+        seemed_held = self._is_held or (own.renewal is not None and not own.renewal.is_inherited)
         try:
             await self.release()
         except KvError:
-            if kind is None and was_held:  # otherwise the block's exception is more important, or it knows of the loss
+            if kind is None and seemed_held:  # else the block's exception is more important, or it knows of the loss
                 raise
         except BaseException:  # an interrupt may have come before the release began
             with suppress(KvError):

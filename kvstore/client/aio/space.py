@@ -66,6 +66,8 @@ from kvstore.client.options import (
     expires_ms_of,
     ttl_ms_of,
 )
+from kvstore.client.recipes.election import AsyncElection
+from kvstore.client.recipes.lease import AsyncLease
 from kvstore.client.recipes.mirror import AsyncMirror
 from kvstore.client.recipes.queue import AsyncQueue
 from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
@@ -1034,17 +1036,47 @@ class AsyncSpace(AsyncEditableSpace[V]):
 
     # --- locks and watches --------------------------------------------------------------------------------------------
 
-    def lock(self, name: Key, ttl: Ttl = 30, *, timeout: float | str | None = None) -> AsyncLock:
+    def lock(
+        self,
+        name: Key,
+        ttl: Ttl = 30,
+        *,
+        timeout: float | str | None = None,
+        renew: bool = False,
+        value: V | None = None,
+    ) -> AsyncLock:
         """Return a lock that has one holder at a time, for at most `ttl` unless it is renewed.
 
             async with db.lock("report", ttl="1m", timeout=10) as lock:
                 print(lock.fence)  # higher than that of every earlier holder
 
-        Entering the block waits for other holders until the `timeout`, then it raises LockHeld. The lock is stored
-        under the key `name`, where `get` shows its holder. It needs a keyspace with a leader. See `AsyncLock` for the
-        use of `fence`.
+        Entering the block waits for other holders until the `timeout`, then it raises LockHeld. A timeout of 0 tries
+        once, and `math.inf` waits without a limit. With `renew=True` the client renews the lock until it is released.
+
+        The lock is stored under the key `name`, where `get` shows the `value`, by default a text that names the holder.
+        It needs a keyspace with a leader. See `AsyncLock` for the use of `fence`.
         """
-        return AsyncLock(self, name, ttl, timeout)
+        return AsyncLock(self, name, ttl, timeout, renew=renew, value=value)
+
+    def lease(self, ttl: Ttl = 10) -> AsyncLease[V]:
+        """Return a lease, whose keys expire at most `ttl` after this process has died or lost contact with the cluster.
+
+            async with db.lease(ttl=10) as lease:
+                await lease.put("services/api/1", b"10.0.0.1:80")
+
+        The client renews it in the background. It needs a keyspace with a leader.
+        """
+        return AsyncLease(self, ttl)
+
+    def election(self, name: Key, ttl: Ttl = 10) -> AsyncElection[V]:
+        """Return a candidate or observer of an election. A leader that fails is replaced after `ttl`.
+
+            async with db.election("scheduler") as election:
+                token = await election.campaign(b"10.0.0.1:80")
+
+        The election is stored as JSON under the key `name`. It needs a keyspace with a leader.
+        """
+        return AsyncElection(self, name, ttl)
 
     def queue(self, name: Key, *, visibility: Ttl = 30, attempts: int = 5, backoff: Ttl = 1) -> AsyncQueue[V]:
         """Return a job queue that is stored below `name/`. It needs a keyspace with a leader.

@@ -6,7 +6,7 @@ the application computes or sleeps.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from math import inf
 from typing import Final
@@ -30,6 +30,13 @@ is called again after other errors, so it must allow for its own earlier write o
 log = logging.getLogger("kvstore.client")
 
 
+async def complete_all(writes: Iterable[Awaitable[object]]) -> None:
+    """Run writes at the same time. Raise the first error when all have ended."""
+    for result in await asyncio.gather(*writes, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result
+
+
 class Heartbeat:
     """Calls `renew` three times per ttl, one call at a time. `on_end` gets a final error, also if the client closes."""
 
@@ -45,17 +52,13 @@ class Heartbeat:
         self.failure: KvError | None = None
         """The error of the latest call."""
 
-    @property
-    def is_renewing(self) -> bool:
-        return self._attempt is not None and not self._attempt.done()
-
     def start(self, renewed_at: float) -> None:
         """Make the first call an interval after this time of the client's clock."""
         if self._runtime.closed:
             self._on_close()
-            return
-        self._runtime.before_close[self._on_close] = None
-        self._schedule(renewed_at + self._interval_s)
+        elif not self.is_stopped:
+            self._runtime.before_close[self._on_close] = None
+            self._schedule(renewed_at + self._interval_s)
 
     def stop(self) -> None:
         """Make no further call. One in flight continues, because a cancelled write could still take effect."""
@@ -77,6 +80,8 @@ class Heartbeat:
         self._attempt = self._runtime.run_in_background(self._call())
 
     async def _call(self) -> None:
+        if self.is_stopped:
+            return
         began = self._runtime.clock()
         try:
             await self._renew(self._interval_s)

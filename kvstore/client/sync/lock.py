@@ -1,6 +1,7 @@
 """Generated from kvstore/client/aio/lock.py by tests/conventions/regenerate.py: do not edit."""
 
 from contextlib import suppress
+from math import inf
 from types import TracebackType
 from typing import Self
 
@@ -13,9 +14,8 @@ from kvstore.core.errors import KvError
 class Lock(Handle):
     """A distributed lock. Created by `lock()`; used as a context manager, or with `acquire` and `release`.
 
-        with db.lock("report", ttl=30) as lock:
+        with db.lock("report", ttl=30, renew=True) as lock:
             storage.write(report, fence=lock.fence)  # must reject a lower number than it has seen
-            lock.renew()  # another 30 seconds
 
     The lock is released at the end of the block. This raises LockLost if it had expired before, unless the block itself
     raises an exception. Threads or tasks may share the object: each waits until the one before has released it.
@@ -33,14 +33,25 @@ class Lock(Handle):
         """Whether the lock is not held or has expired, by the local clock. Sends no request."""
         return self._inner.lost
 
-    def acquire(self) -> int:
-        """Wait for the lock and return its `fence`.
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lock stays held without a further renewal; 0 if it is lost."""
+        return self._inner.remaining
+
+    def wait_lost(self, timeout: float | str = inf) -> bool:
+        """Wait until a lock with `renew=True` is lost or released. Returns False if the timeout ends first."""
+        return self._thread.run(self._inner.wait_lost(timeout))
+
+    def acquire(self, blocking: bool = True, timeout: float | str | None = None) -> int:
+        """Wait for the lock and return its `fence`. With `blocking=False`, return 0 if it has another holder.
+
+        `timeout` replaces that of `lock()`: 0 tries once, and `math.inf` waits without a limit, also through outages.
 
         Raises LockHeld if another holder has it until the timeout, and WrongMode in a keyspace without a leader. If the
         call is cancelled, or fails with an error after which the lock may have been acquired (`maybe_applied`), the
         client releases it in the background. If that fails, too, the lock expires after its ttl.
         """
-        return acquire_lock(self._inner, self._thread)
+        return acquire_lock(self._inner, self._thread, blocking, timeout)
 
     def renew(self, *, timeout: float | str | None = None) -> None:
         """Extend the lock: its ttl starts again now. Raises LockLost if it had expired."""
@@ -65,11 +76,11 @@ class Lock(Handle):
         own = self._inner._latest
         if not self._inner._leave_block(own):
             return
-        was_held = self._inner._is_held
+        seemed_held = self._inner._is_held or (own.renewal is not None and (not own.renewal.is_inherited))
         try:
             self.release()
         except KvError:
-            if kind is None and was_held:
+            if kind is None and seemed_held:
                 raise
         except BaseException:
             with suppress(KvError):

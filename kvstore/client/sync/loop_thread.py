@@ -405,11 +405,11 @@ class Handle:
         return repr(self._inner).replace("Async", "", 1)
 
 
-def acquire_lock(lock: "AsyncLock", thread: Runner) -> int:
+def acquire_lock(lock: "AsyncLock", thread: Runner, blocking: bool, timeout: float | str | None) -> int:
     """Acquire a lock. Releases it if an exception, such as KeyboardInterrupt, arrives after it was acquired."""
     own = lock._new_acquisition()
     try:
-        return thread.run(lock._acquire(own))
+        return thread.run(lock._acquire(own, blocking, timeout))
     except BaseException:
         thread.post(lambda: lock._abandon(own))
         raise

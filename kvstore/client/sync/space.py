@@ -38,7 +38,9 @@ from kvstore.client.sync.batch import Batch
 from kvstore.client.sync.conflicts import Conflicts
 from kvstore.client.sync.crdt_values import Counter, Flag, Map, Maximum, Minimum, MultiRegister, Register, Set
 from kvstore.client.sync.edits import EditableSpace
+from kvstore.client.sync.election import Election
 from kvstore.client.sync.exclusive_runner import exclusive
+from kvstore.client.sync.lease import Lease
 from kvstore.client.sync.lock import Lock
 from kvstore.client.sync.mirror import Mirror
 from kvstore.client.sync.queue import Queue
@@ -860,17 +862,47 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """
         return Map(self._inner.map(key), self._thread)
 
-    def lock(self, name: Key, ttl: Ttl = 30, *, timeout: float | str | None = None) -> Lock:
+    def lock(
+        self,
+        name: Key,
+        ttl: Ttl = 30,
+        *,
+        timeout: float | str | None = None,
+        renew: bool = False,
+        value: V | None = None,
+    ) -> Lock:
         """Return a lock that has one holder at a time, for at most `ttl` unless it is renewed.
 
             with db.lock("report", ttl="1m", timeout=10) as lock:
                 print(lock.fence)  # higher than that of every earlier holder
 
-        Entering the block waits for other holders until the `timeout`, then it raises LockHeld. The lock is stored
-        under the key `name`, where `get` shows its holder. It needs a keyspace with a leader. See `Lock` for the
-        use of `fence`.
+        Entering the block waits for other holders until the `timeout`, then it raises LockHeld. A timeout of 0 tries
+        once, and `math.inf` waits without a limit. With `renew=True` the client renews the lock until it is released.
+
+        The lock is stored under the key `name`, where `get` shows the `value`, by default a text that names the holder.
+        It needs a keyspace with a leader. See `Lock` for the use of `fence`.
         """
-        return Lock(self._inner.lock(name, ttl, timeout=timeout), self._thread)
+        return Lock(self._inner.lock(name, ttl, timeout=timeout, renew=renew, value=value), self._thread)
+
+    def lease(self, ttl: Ttl = 10) -> Lease[V]:
+        """Return a lease, whose keys expire at most `ttl` after this process has died or lost contact with the cluster.
+
+            with db.lease(ttl=10) as lease:
+                lease.put("services/api/1", b"10.0.0.1:80")
+
+        The client renews it in the background. It needs a keyspace with a leader.
+        """
+        return Lease(self._inner.lease(ttl), self._thread)
+
+    def election(self, name: Key, ttl: Ttl = 10) -> Election[V]:
+        """Return a candidate or observer of an election. A leader that fails is replaced after `ttl`.
+
+            with db.election("scheduler") as election:
+                token = election.campaign(b"10.0.0.1:80")
+
+        The election is stored as JSON under the key `name`. It needs a keyspace with a leader.
+        """
+        return Election(self._inner.election(name, ttl), self._thread)
 
     def queue(self, name: Key, *, visibility: Ttl = 30, attempts: int = 5, backoff: Ttl = 1) -> Queue[V]:
         """Return a job queue that is stored below `name/`. It needs a keyspace with a leader.

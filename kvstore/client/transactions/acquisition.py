@@ -1,10 +1,11 @@
 """One acquisition of a distributed lock (`aio/lock.py`), from the call that waits for it until its release."""
 
 from asyncio import Event, Task, current_task
-from math import inf
 from threading import Thread, current_thread
 from typing import Any
 
+from kvstore.client.recipes.owned_key import OwnedKey
+from kvstore.client.recipes.renewal import Renewal
 from kvstore.client.transactions.lock_turn import LockTurn
 from kvstore.core.versions import Version
 
@@ -21,24 +22,28 @@ def current_caller() -> Caller:
 class Acquisition:
     """Each call of `acquire` has its own, so that its failure or a late response changes no other."""
 
-    def __init__(self, client: int) -> None:
+    def __init__(self, client: int, key: OwnedKey) -> None:
         self.caller = current_caller()
         self.renewer: Caller | None = None
         """The thread or task that has renewed it last."""
         self.client = client
         """The client id. A forked process has another one, and the lock remains its parent's."""
-        self.owner = b""
-        """The value of the lock's key: host, process, and a random number that makes it unique."""
+        self.key = key
         self.fence = 0
         """0 while it waits."""
-        self.version: Version | None = None
-        """The version of the key that it has written last; None once that is known to be gone."""
-        self.expires_at = -inf
+        self.renewal: Renewal | None = None
         self.turn: LockTurn | None = None
         self.ended = Event()
         """Set when it has failed, or its release has begun."""
         self.is_release_unconfirmed = False
         """Whether a release has failed, so that the caller may repeat it."""
+
+    @property
+    def version(self) -> Version | None:
+        """The version of its key; None while it waits, and once it is known to be lost."""
+        if not self.fence or (self.renewal is not None and self.renewal.lost):
+            return None
+        return self.key.version
 
     @property
     def is_held(self) -> bool:
@@ -61,6 +66,11 @@ class Acquisition:
         is_lost = self.fence and self.version is None
         is_running = self.caller.is_alive() if isinstance(self.caller, Thread) else not self.caller.done()
         return not is_lost or (is_running and self.caller is not other.caller)
+
+    def end(self) -> None:
+        self.ended.set()
+        if self.renewal is not None:
+            self.renewal.stop()
 
     def leave_queue(self) -> None:
         if self.turn is not None:

@@ -14,10 +14,10 @@ from kvstore.client.aio.lock import (
     check_mode,
     create_turn,
     held_error,
-    lost_error,
 )
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.deadlines import MACHINE
+from kvstore.client.recipes.owned_key import lost_error
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.v1 import coordination_pb2 as pb

@@ -15,7 +15,7 @@ from tests.support.grid.values import DELETES, READS
 CONDITIONS = Feature("Conditional writes (`if_absent`, `if_version`)", (NEEDS_TRANSACTIONS,))
 TRANSACTIONS = Feature("Transactions", (NEEDS_TRANSACTIONS,))
 TRANSACTION_SCANS = Feature("Scans in transactions", (NEEDS_LEADER,))
-LOCKS = Feature("Locks", (NEEDS_LEADER,))
+LOCKS = Feature("Locks, leases and elections", (NEEDS_LEADER,))
 EDITS = Feature("Atomic edits", (NEEDS_LEADER,))
 EXPIRY_CHANGES = Feature("Changing an expiry", (NEEDS_LEADER,))
 EXACT_COUNTERS = Feature("Counters with bounds or a `ttl`", (NEEDS_LEADER,))
@@ -93,6 +93,26 @@ def a_lock_has_one_holder(cell):
 
     cell.race(hold)
     assert holders in ([0, 0, 1, 1], [1, 1, 0, 0])
+
+
+@LOCKS.scenario("lease")
+def a_lease_keeps_its_keys_until_it_ends(cell):
+    with cell.here.lease(ttl=2) as lease:
+        lease.put("api", 80)
+        assert not lease.wait_lost(2.5)
+        assert cell.there.get("api") == 80
+    assert not cell.there.exists("api")
+
+
+@LOCKS.scenario("election")
+def an_election_has_one_leader(cell):
+    with cell.here.election("boss") as first, cell.there.election("boss") as second:
+        token = first.campaign(1)
+        with pytest.raises(errors.LockHeld):
+            second.campaign(2, timeout=0)
+        first.resign()
+        assert second.campaign(2) > token
+        assert first.leader().value == 2
 
 
 @EDITS.scenario("increment", "append", "swap", "pop", "edit")

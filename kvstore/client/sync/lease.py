@@ -1,0 +1,72 @@
+"""Generated from kvstore/client/recipes/lease.py by tests/conventions/regenerate.py: do not edit."""
+
+from math import inf
+from types import TracebackType
+from typing import Generic, Self, TypeVar
+
+from kvstore.client.keys import Key
+from kvstore.client.recipes.lease import AsyncLease
+from kvstore.client.sync.loop_thread import Handle
+from kvstore.core.errors import KvError
+
+V = TypeVar("V")
+
+
+class Lease(Handle, Generic[V]):
+    """Keys that the client keeps alive in the background. Created by `lease()`.
+
+        with db.lease(ttl=10) as lease:
+            lease.put("services/api/1", b"10.0.0.1:80")
+            lease.wait_lost()
+
+    The keys are deleted at the end of the block, which raises LockLost if the lease was lost and the block itself
+    raises no exception. If the process dies or the client is closed, they expire within the ttl.
+
+    The lease is lost if it is not renewed in time, or if one of its keys is written or deleted in another way than
+    through this object. Its other keys then expire, and it cannot be used again.
+    """
+
+    _inner: AsyncLease[V]
+
+    @property
+    def lost(self) -> bool:
+        """Whether the lease has ended. This is true before its keys expire, and sends no request."""
+        return self._inner.lost
+
+    def wait_lost(self, timeout: float | str = inf) -> bool:
+        """Wait until the lease is lost or revoked. Returns False if the timeout ends first."""
+        return self._thread.run(self._inner.wait_lost(timeout))
+
+    def put(self, key: Key, value: V, *, if_absent: bool = False, timeout: float | str | None = None) -> None:
+        """Write a key and keep it alive, or change the value of one of the lease's keys.
+
+        Raises LockLost, and the errors of `Space.put`. After an error, a new key is not kept alive, and an existing one
+        has its former value from the next renewal on.
+        """
+        self._thread.run(self._inner.put(key, value, if_absent=if_absent, timeout=timeout))
+
+    def delete(self, key: Key, *, timeout: float | str | None = None) -> bool:
+        """Delete one key of the lease, and return whether it was one. After an error it expires within the ttl."""
+        return self._thread.run(self._inner.delete(key, timeout=timeout))
+
+    def revoke(self, *, timeout: float | str | None = None) -> None:
+        """End the lease, also a lost one, and delete its keys. After an error they expire within the ttl."""
+        self._thread.run(self._inner.revoke(timeout=timeout))
+
+    def __enter__(self) -> Self:
+        self._thread.run(self._inner._start(None))
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        if self._inner._is_revoked or self._inner._renewal.is_inherited:
+            return
+        was_lost = self.lost
+        try:
+            self.revoke()
+        except KvError:
+            if kind is None and (not was_lost):
+                raise
+        if kind is None and was_lost:
+            self._inner._check_alive()
