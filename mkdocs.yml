@@ -42,7 +42,7 @@ nav:
       - guides/causal-transactions.md
       - guides/leaderless-transactions.md
       - guides/hash-tags.md
-      - guides/locks.md
+      - guides/coordination.md
       - guides/edits.md
       - guides/watch.md
       - guides/queues.md

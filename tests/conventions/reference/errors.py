@@ -21,7 +21,7 @@ GUIDES = {
     "guides/documents.md": ["DuplicateValue"],
     "guides/edits.md": ["NotANumber", "NumberOutOfRange", "WrongType"],
     "guides/grpc.md#what-a-client-must-do": ["OperationReused"],
-    "guides/locks.md": ["LockHeld", "LockLost"],
+    "guides/coordination.md": ["LockHeld", "LockLost"],
     "guides/offline.md": ["ClonedLeader", "DivergedLeader", "ForgottenLeader", "OutsidePrefix"],
     "guides/python.md#errors-and-retries": ["DeadlineExceeded", "OperationExpired", "OutcomeUnknown"],
     "guides/python.md#reading-and-writing": ["PreconditionFailed"],
