@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import click
 
 from bench.compare import OURS, print_progress
+from bench.harness.cold_disk import can_limit_reads
 from bench.harness.processes import machine_cpu
 from bench.harness.report import ROOT, Row, facts_line, machine_facts, median_round, remarks, row_of
 from bench.harness.store import MeasuredStore
@@ -29,6 +30,7 @@ from bench.load import (
     output_option,
     store_folder,
 )
+from bench.scenarios import cold
 from bench.stores.etcd_peer import EtcdCluster
 from bench.stores.kvstore_cluster import KvstoreCluster, steady_settings
 from bench.stores.valkey_peer import ValkeyServers
@@ -176,8 +178,8 @@ def _ratio(row: Row, peer: Row) -> str:
 
 
 def filled(page: str, sections: Mapping[str, str]) -> str:
-    """Return the page with each measured section replaced."""
-    pattern = re.compile(r"<!-- measured: (.+?) -->.*?<!-- end -->", re.DOTALL)
+    """Return the page with these measured sections replaced."""
+    pattern = re.compile(f"<!-- measured: ({'|'.join(sections)}) -->.*?<!-- end -->", re.DOTALL)
     return pattern.sub(lambda found: f"<!-- measured: {found[1]} -->\n\n{sections[found[1]]}\n\n<!-- end -->", page)
 
 
@@ -185,11 +187,14 @@ def filled(page: str, sections: Mapping[str, str]) -> str:
 @click.option("--seconds", type=click.FloatRange(0.1), default=2.5, show_default=True, help="Each measured window.")
 @click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="The median is shown.")
 @click.option("--keys", type=click.IntRange(100), default=KEY_COUNT_DEFAULT, show_default=True)
+@click.option("--cold/--no-cold", "with_cold", default=can_limit_reads, help="Default: if this user can limit reads.")
 @click.option("--write", is_flag=True, help="Replace the tables in the manual.")
 @folder_option
 @output_option
-def command(seconds: float, rounds: int, keys: int, write: bool, folder: Path | None, output: str) -> None:
-    """Measure every table of the manual, beside etcd and Valkey. A round takes about three minutes."""
+def command(
+    seconds: float, rounds: int, keys: int, with_cold: bool, write: bool, folder: Path | None, output: str
+) -> None:
+    """Measure every table of the manual, beside etcd and Valkey. A round takes about five minutes."""
     common = Measurement(
         op="put", outstanding=WORKERS, seconds=seconds, warmup_s=seconds * WARMUP_SHARE, key_count=keys
     )
@@ -204,10 +209,14 @@ def command(seconds: float, rounds: int, keys: int, write: bool, folder: Path | 
         facts |= {store.name: store.version for store in stores if store.name in PEERS}
         facts |= {"window": f"{seconds:g} s", "rounds": str(rounds)}
         tables = measure_tables(stores, common, rounds)
+        cold_figures = list(cold.measure_all(cold.Plan(rounds=rounds), folder)) if with_cold else []
     sections = {"machine": facts_line(facts)} | {name: as_markdown(rows) for name, rows in tables.items()}
+    if cold_figures:
+        sections["cold"] = cold.as_markdown(cold_figures)
     if write:
         PAGE.write_text(filled(PAGE.read_text(encoding="utf-8"), sections), encoding="utf-8")
     if output == "json":
-        click.echo(json.dumps({"machine": facts} | {name: list(map(asdict, rows)) for name, rows in tables.items()}))
+        figures = {name: list(map(asdict, rows)) for name, rows in tables.items()}
+        click.echo(json.dumps({"machine": facts, **figures, "cold": list(map(asdict, cold_figures))}))
     else:
         click.echo("\n\n".join(f"{name}:\n{text}" for name, text in sections.items()))

@@ -54,6 +54,9 @@ class DataFile(_WithoutJournal[MemoryEngine]):
         self.folder_bytes = engine.folder_bytes
         self.is_full, self.is_exhausted = engine.is_full, engine.is_exhausted
 
+    def last_key(self, start: bytes, end: bytes) -> bytes | None:
+        return next((key for key, _ in self.scan(start, end, reverse=True)), None)
+
     def snapshot(self) -> Snapshot:
         return _Snapshot(self._durable.snapshot(), self._earlier.copy())
 

@@ -131,6 +131,10 @@ class Engine(Reader, Protocol):
         """
         ...
 
+    def last_key(self, start: bytes, end: bytes) -> bytes | None:
+        """Return the last key of a range, without reading its value, which may take many pages."""
+        ...
+
     def snapshot(self) -> Snapshot: ...
 
     def size_bytes(self) -> int:

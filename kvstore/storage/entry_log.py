@@ -18,7 +18,7 @@ from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import INITIAL_HARD_STATE, Entry, HardState
-from kvstore.storage.engine import DiskBatch, Reader
+from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.keys import hard_state_key, log_key, log_range
 
 _TERM = Struct(">Q")
@@ -74,9 +74,10 @@ def load(reader: Reader, group: GroupId, after: Index, count: int | None = None,
     return entries
 
 
-def last(reader: Reader, group: GroupId) -> Index:
+def last(engine: Engine, group: GroupId) -> Index:
     """Return the index of the last entry; 0 if there is none."""
-    return next((_index_of(key) for key, _ in reader.scan(*log_range(group), reverse=True)), Index(0))
+    key = engine.last_key(*log_range(group))
+    return Index(0) if key is None else _index_of(key)
 
 
 def _index_of(key: bytes) -> Index:

@@ -61,6 +61,9 @@ class MemoryEngine:
         self._check_open()
         return self._rows.scan(start, end, reverse)
 
+    def last_key(self, start: bytes, end: bytes) -> bytes | None:
+        return next((key for key, _ in self.scan(start, end, reverse=True)), None)
+
     def snapshot(self) -> "MemorySnapshot":
         """Return a view. This is cheap, but the engine's next write copies all rows while the snapshot is open."""
         self._check_open()

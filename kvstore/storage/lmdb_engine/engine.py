@@ -170,6 +170,9 @@ class LmdbEngine:
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
         return self._shared_view().scan(start, end, reverse)
 
+    def last_key(self, start: bytes, end: bytes) -> bytes | None:
+        return self._shared_view().last_key(start, end)
+
     def snapshot(self) -> LmdbSnapshot:
         """Return a view that does not change. It is closed by `close_old_snapshots` and when the map grows. Raises
         Overloaded.

@@ -221,6 +221,14 @@ class View:
         except lmdb.Error as error:
             raise self.translate_error(error) from error
 
+    def last_key(self, start: bytes, end: bytes) -> bytes | None:
+        try:
+            with self._transaction.cursor() as cursor:
+                is_found = cursor.prev() if cursor.set_range(end) else cursor.last()
+                return cursor.key() if is_found and cursor.key() >= start else None
+        except lmdb.Error as error:
+            raise self.translate_error(error) from error
+
     def close(self, reason: str) -> None:
         self._close_reason = reason
         self._transaction.abort()

@@ -80,7 +80,8 @@ def test_another_keyspace_is_served_meanwhile(scene):
         assert not reading.done()
         assert await reading == DATA
 
-    scene.cluster.sleep(2)  # background readers load the rows, too
+    for disk in scene.disks:
+        disk.delay_us = lambda rows: 500_000 if rows else 50
     with scene.cold():
         scene.cluster.run(main(scene.cluster.async_client()))
 
@@ -90,7 +91,7 @@ def test_scrub_backup_restart_and_rebuild(scene, mode, tmp_path):
     with scene.cold():
         scene.db.backup(tmp_path / "backup")
     for number in range(40):  # so that the logs are cut
-        scene.space.put("other", b"%d" % number)
+        scene.space.put(f"other{number}", b"")
     with scene.cold():
         assert all(each.rows >= len(DATA) for each in scene.db.scrub())
     with scene.cold(settle_s=8):
