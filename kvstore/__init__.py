@@ -20,7 +20,7 @@ Those that do I/O find the differences between operating systems in `kvstore.sys
     7  chaos · bench · cluster                          fault-injection tests · benchmarks · scripts, example clusters
     6  kvstore.cli · kvstore.testing                    command line and shell · test support for applications
     5  kvstore.local · kvstore.gateway                  real nodes on this machine · Redis protocol, HTTP API, page
-       kvstore.deploy                                   installation on real hosts
+       kvstore.deploy · kvstore.benchmark               installation on real hosts · load generator
     4  kvstore.server · kvstore.client · kvstore.sim    node process: asyncio, gRPC · client · simulated cluster
     3  kvstore.node · kvstore.wire · kvstore.tls        a whole node without I/O · encoding of messages · certificates
     2  kvstore.replication.raft · .multileader · .leaderless · kvstore.txn      protocols, independent of each other
