@@ -27,6 +27,8 @@ Way = Resolver | str | None
 
 def is_present(known: Versions, way: Way) -> bool:
     """Return whether a read finds at least one value."""
+    if len(known.siblings) == 1:
+        return known.siblings[0].value is not None
     return not (newest_only(known) if way == LAST_WRITER_WINS else known).is_deleted
 
 

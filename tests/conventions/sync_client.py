@@ -40,6 +40,7 @@ FUNCTIONS = {("AsyncLock", "acquire"): "acquire_lock"}
 DIRECT = {
     "space": {
         "get", "read", "exists", "put", "write", "delete", "erase", "resolve", "_read_for_update", "_write_update",
+        "scan.first_chunk",
     },
     "edits": {
         "edit", "read_stored", "increment", "append", "swap", "pop", "expire", "persist",

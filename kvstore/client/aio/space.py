@@ -858,11 +858,14 @@ class AsyncSpace(AsyncEditableSpace[V]):
 
     async def _iterate(self, scan: ScanCursor, shape: Callable[[PageRow], T]) -> AsyncIterator[T]:
         try:
-            while rows := await scan.chunk():
+            rows = await scan.first_chunk() if scan.may_begin_directly else await scan.chunk()
+            while rows:
                 for row in rows:
                     yield shape(row)
+                rows = [] if scan.has_ended else await scan.chunk()
         finally:
-            scan.close()
+            if not scan.has_ended:  # the synchronous client would wake its event loop
+                scan.close()
 
     # --- transactions -------------------------------------------------------------------------------------------------
 

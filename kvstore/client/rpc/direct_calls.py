@@ -79,7 +79,8 @@ class DirectCalls:
         await self.move_to_loop()
         if missed is not None:
             missed.on_missed()
-        await acquire_capacity(self._runtime, batch.route, batch.count, batch.size, batch.deadline)
+        if batch.counts_towards_limit:
+            await acquire_capacity(self._runtime, batch.route, batch.count, batch.size, batch.deadline)
         self._runtime.dispatcher.enqueue(batch)
 
     async def _attempt(

@@ -97,7 +97,8 @@ class RequestDispatcher:
             batch.fail(closed_error(batch.is_write))
             return
         self.pending[batch] = None
-        self._in_flight_limit.acquire_now(batch.count, batch.size)
+        if batch.counts_towards_limit:
+            self._in_flight_limit.acquire_now(batch.count, batch.size)
         self.wake_by(batch.deadline)
         if connection.direct_channel is not channel:  # the session has ended meanwhile
             if reply is not None and reply.replies:

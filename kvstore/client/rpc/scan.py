@@ -4,6 +4,7 @@ A scan is not a snapshot of the cluster: each page shows its partition at the ti
 
 Most scans are short. So if one Raft group carries all partitions, its leader merges the first page, and only the rest
 of the range is read from each partition. A range within one hash tag is read only from the partition of that tag.
+A synchronous client gets the first page of a scan with a small limit by a direct call, if one request is enough.
 
 After a split of the keyspace, the scan continues in the new partitions after the last key that it has passed.
 
@@ -12,6 +13,7 @@ The history of a key is read in pages, too.
 
 from asyncio import Future
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
@@ -39,6 +41,9 @@ FIRST_PAGES_BYTES: Final = 256 << 10
 """Approximate size in bytes of the first pages of a client together: the link may be slow."""
 PAGE_S: Final = 1.0
 """Pages are sized to arrive within this many seconds."""
+
+Page = tuple[list[PageRow], bytes]
+"""Rows, and the start of the next page; empty if there is none."""
 
 
 def next_page_bytes(size: int, waited_s: float, size_max: int) -> int:
@@ -127,30 +132,61 @@ class ScanCursor:
         self._sizes: dict[GroupId, int] = {}
         """Size in bytes of the next page, by partition."""
 
+    @property
+    def may_begin_directly(self) -> bool:
+        """Whether one page is likely to be enough. The later pages of a session would change it on another thread."""
+        return 0 < self._range.limit <= MERGED_PAGE_ROWS and self.options.session is None
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether no rows follow, and no page is pending."""
+        return self._merger is not None and self._merger.has_ended
+
+    async def first_chunk(self) -> list[PageRow]:
+        """Call `chunk` for the first time. If the scan `may_begin_directly`, this follows `direct_calls.py`."""
+        return await self.chunk()
+
     async def _begin(self) -> list[PageRow]:
-        """Return the rows of a merged page, if there is one, and request what follows from each partition."""
+        """Return the rows of a page for the whole range, if there is one, and request the rest from each partition."""
         route = self.route = await self._find_route(self._deadline())
         self._mode = self.options.read_mode(route.info, route.timeline)
-        groups = self._groups_in_range = route.groups_in(self._range.start, self._range.end)
-        may_merge = self.may_begin_merged and 1 < len(groups) <= MERGED_PARTITIONS_MAX and self._mode == LATEST
-        target = route.common_target(groups) if may_merge and not route.is_causal else None
-        merged = None if target is None else await self._request_merged_page(target)
-        rows, start = merged or ([], self._range.start)
+        self._groups_in_range = route.groups_in(self._range.start, self._range.end)
+        first = await self._read_first_page()
+        rows, start = first or ([], self._range.start)
+        rows = self._existing(rows)
         self._left -= min(len(rows), self._left)
-        has_ended = merged is not None and (not start or (self._range.limit and not self._left))
-        if has_ended or self._merger is not None:  # or it was closed meanwhile
+        if first is not None and (not start or (self._range.limit and not self._left)):
             self.close()
-        else:
+            return rows
+        await self._runtime.direct_calls.move_to_loop()
+        if self._merger is None:  # or it was closed meanwhile
             self._range = replace(self._range, start=start)
             self._merger = self._begin_partitions()
         return rows
 
-    def _request_merged_page(self, target: GroupId) -> "Future[tuple[list[PageRow], bytes] | None]":
+    async def _read_first_page(self) -> Page | None:
+        """Return the first rows of all partitions; None if a single request does not get them."""
+        groups = self._groups_in_range
+        self._first_bytes = min(self._runtime.scan_bytes or FIRST_PAGES_BYTES, FIRST_PAGES_BYTES)
+        if len(groups) == 1 and self._runtime.direct_calls.is_current():
+            with suppress(WrongPartition):  # `_merge` follows the split
+                return await self._read_page(groups[0], self._page(groups[0], self._range.start))
+        may_merge = self.may_begin_merged and 1 < len(groups) <= MERGED_PARTITIONS_MAX and self._mode == LATEST
+        target = self.route.common_target(groups) if may_merge and not self.route.is_causal else None
+        return None if target is None else await self._read_page(target, self._merged_page())
+
+    def _merged_page(self) -> pb.Page:
         what = self._range
         page = pb.Page(start=what.start, end=what.end, keys_only=what.keys_only, level=pb.READ_LEVEL_LINEARIZABLE)
         page.limit = min(what.limit or MERGED_PAGE_ROWS, MERGED_PAGE_ROWS)
-        page.bytes_max, page.spans = MERGED_PAGE_BYTES, True
-        batch = ScanPageCall(self.route, target, self._deadline(), page)
+        page.bytes_max = self._first_bytes if page.limit == what.limit else MERGED_PAGE_BYTES
+        page.spans = True
+        return page
+
+    def _read_page(self, group: GroupId, page: pb.Page) -> Awaitable[Page | None]:
+        batch = ScanPageCall(self.route, group, self._deadline(), page)
+        if self._runtime.direct_calls.is_current():
+            return self._runtime.direct_calls.call(batch)
         future = batch.create_future(self._runtime.loop)
         self._runtime.dispatcher.enqueue(batch)
         return future

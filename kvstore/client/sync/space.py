@@ -700,11 +700,18 @@ class Space(EditableSpace[V], SpaceHandle[V]):
 
     def _iterate(self, scan: ScanCursor, shape: Callable[[PageRow], T]) -> Iterator[T]:
         try:
-            while rows := self._thread.run(scan.chunk()):
+            rows = (
+                self._thread.run_direct(scan.first_chunk())
+                if scan.may_begin_directly
+                else self._thread.run(scan.chunk())
+            )
+            while rows:
                 for row in rows:
                     yield shape(row)
+                rows = [] if scan.has_ended else self._thread.run(scan.chunk())
         finally:
-            self._thread.post(scan.close)
+            if not scan.has_ended:
+                self._thread.post(scan.close)
 
     def transaction(
         self,

@@ -292,6 +292,8 @@ def _differing_keys(records: list[Record], parts: list[tuple[list[Record], bytes
 
 def merged_pages(parts: list[tuple[list[Record], bytes]], *, lww: bool) -> tuple[list[Record], bytes]:
     """Merge the pages of several replicas, up to the key where the first of them ends. Raise Corruption."""
+    if all(part == parts[0] for part in parts[1:]):
+        return parts[0]
     ends = [upto for _, upto in parts if upto]
     end = min(ends) if ends else b""
     known: dict[bytes, list[bytes]] = {}

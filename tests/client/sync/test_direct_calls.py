@@ -104,6 +104,39 @@ def test_single_requests_need_no_event_loop(client, mode):
     assert_nothing_is_pending(client)
 
 
+@pytest.mark.parametrize(("mode", "partitions"), [("leader", 4), *((mode, 1) for mode in MODES)])
+def test_a_short_scan_needs_the_event_loop_only_after_its_first_page(client, monkeypatch, mode, partitions):
+    space = client.keyspace(client.create_keyspace(f"scans-{mode}-{partitions}", mode=mode, partitions=partitions).name)
+    rows = [(b"%03d" % number, bytes(1_000)) for number in range(300)]
+    space.put_many(dict(rows))
+
+    def check(first, limit):
+        assert list(space.scan(start=rows[first][0], limit=limit)) == rows[first : first + limit]
+
+    until_direct(lambda: check(7, 100))
+    until_direct(lambda: check(295, 100))
+    late = in_next_wait(monkeypatch, lambda owned: None)
+    check(0, 3)
+    assert late
+    check(1, 290)
+    for _ in range(5):
+        space.delete(rows.pop(0)[0])
+    assert [list(space.scan(limit=limit)) for limit in (2, 8)] == [rows[:2], rows[:8]]
+    assert_nothing_is_pending(client)
+
+
+def test_a_short_scan_follows_a_split(client, default_client):
+    space = client.keyspace(client.create_keyspace("split-scan", mode="leaderless", partitions=1).name)
+    keys = [b"%02d" % number for number in range(20)]
+    space.put_many(dict.fromkeys(keys, b""))
+    until_direct(lambda: list(space.scan(limit=9)))
+    with ThreadPoolExecutor() as threads:
+        split = threads.submit(default_client.alter_keyspace, "split-scan", partitions=2, timeout=120)
+        while len(space.partitions()) == 1:
+            assert list(space.scan(limit=9, keys_only=True)) == keys[:9]
+            assert not (split.done() and split.exception())
+
+
 def test_conditions_edits_and_transactions_need_no_event_loop(client, db):
     def calls(space):
         version = space.put("key", b"1", if_absent=True)
