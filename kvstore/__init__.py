@@ -50,7 +50,9 @@ from typing import TYPE_CHECKING, Any
 from kvstore import released_paths
 
 if TYPE_CHECKING:
-    from kvstore.client import codecs as codecs
+    from kvstore import codecs as codecs
+    from kvstore import edits as edits
+    from kvstore import errors as errors
     from kvstore.client.aio.client import AsyncClient as AsyncClient
     from kvstore.client.aio.lock import AsyncLock as AsyncLock
     from kvstore.client.aio.session import AsyncSession as AsyncSession
@@ -94,8 +96,7 @@ if TYPE_CHECKING:
     from kvstore.client.sync.session import Session as Session
     from kvstore.client.sync.space import Space as Space
     from kvstore.client.sync.transaction import Transaction as Transaction
-    from kvstore.core import edits as edits
-    from kvstore.core import errors as errors
+    from kvstore.core.errors import KvError as KvError
     from kvstore.core.ids import OperationId as OperationId
     from kvstore.core.merge_functions.functions import merge_function as merge_function
     from kvstore.core.vector_clocks import VectorClock as VectorClock
@@ -130,6 +131,7 @@ _DEFINED_IN = {
     "Job": "kvstore.client.sync.job",
     "JobCounts": "kvstore.client.recipes.queue",
     "KeyspaceInfo": "kvstore.client.records",
+    "KvError": "kvstore.core.errors",
     "Leader": "kvstore.client.recipes.election",
     "Lease": "kvstore.client.sync.lease",
     "Lock": "kvstore.client.sync.lock",
@@ -159,7 +161,7 @@ _DEFINED_IN = {
 }
 _EMBEDDED = {"open": "open_database", "open_async": "open_database_async"}
 """Names of `kvstore.local.embedded`. They are left out of `__all__`: `import *` would replace the built-in `open`."""
-_MODULES = {"codecs": "kvstore.client.codecs", "edits": "kvstore.core.edits", "errors": "kvstore.core.errors"}
+_MODULES = ("codecs", "edits", "errors")
 
 __all__ = ["__version__", *sorted([*_DEFINED_IN, *_MODULES])]
 
@@ -168,7 +170,7 @@ def __getattr__(name: str) -> Any:
     from importlib import import_module
 
     if name in _MODULES:
-        value: Any = import_module(_MODULES[name])
+        value: Any = import_module(f"kvstore.{name}")
     elif name == "__version__":
         value = import_module("kvstore.system.build").version()
     elif name in _EMBEDDED:

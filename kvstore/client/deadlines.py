@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from datetime import timedelta
 from math import inf
 from typing import NamedTuple
 
@@ -14,6 +15,8 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.text_format import seconds_from
 from kvstore.system.clock import seconds_since_boot
 
+Duration = float | str | timedelta
+"""Seconds, text like `500ms`, or a timedelta."""
 SECONDS_MAX = 4e9
 """Longer durations count as this one, 126 years: gRPC takes no longer timeout."""
 
@@ -38,14 +41,16 @@ block_deadline: ContextVar[float] = ContextVar("kvstore_deadline", default=inf)
 """Deadline of all calls in this context, as a time of the monotonic clock."""
 
 
-def seconds_of(duration: float | str, what: str = "timeout") -> float:
-    """Convert a duration to seconds, from a number of seconds or text like `2s`, `500ms`, `1h30m`. Raises
+def seconds_of(duration: Duration, what: str = "timeout") -> float:
+    """Convert a duration to seconds, from a number of seconds, a timedelta, or text like `2s` or `1h30m`. Raises
     InvalidRequest.
 
     >>> seconds_of("250ms"), seconds_of(2)
     (0.25, 2.0)
     """
-    if isinstance(duration, str):
+    if isinstance(duration, timedelta):
+        duration = duration.total_seconds()
+    elif isinstance(duration, str):
         try:
             duration = seconds_from(duration)
         except ValueError:
@@ -62,7 +67,7 @@ def wait_seconds_of(duration: float | str) -> float:
 
 
 @contextmanager
-def timeout(seconds: float | str) -> Iterator[None]:
+def timeout(seconds: Duration) -> Iterator[None]:
     """Limit the total time of all calls in the block to `seconds` (a number, or text like `500ms`).
 
         with kvstore.timeout(2):

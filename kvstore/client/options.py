@@ -11,7 +11,7 @@ from enum import StrEnum
 from operator import index
 from typing import Any, Final, Literal, NamedTuple, SupportsIndex, TypeVar
 
-from kvstore.client.deadlines import clocks, seconds_of
+from kvstore.client.deadlines import Duration, clocks, seconds_of
 from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import version_of
 from kvstore.client.records import WRITE_ACKS, KeyspaceInfo, Record, Written
@@ -75,7 +75,7 @@ ReplicationTopology = Literal["all-to-all", "ring", "star"] | str
 """Types of the options that take a word, so that editors complete it. Released signatures accept any `str`, such as one
 from a configuration, so a type checker finds misspelt words only in members: `Consistency.FOLLOWER`, `Acks.ALL`.
 """
-Ttl = float | str | timedelta
+Ttl = Duration
 """Time to live of a value: seconds, text like `30s` or `7d`, or a timedelta."""
 AsOf = Version | Record[Any] | Written | datetime | timedelta | float | str
 """A time in the past: a version (or its record or text), a datetime, or an age."""
@@ -203,7 +203,7 @@ def ttl_ms_of(ttl: Ttl | None) -> int:
     """
     if ttl is None:
         return 0
-    seconds = seconds_of(ttl.total_seconds() if isinstance(ttl, timedelta) else ttl, "ttl")
+    seconds = seconds_of(ttl, "ttl")
     ttl_ms = max(1, round(min(seconds * 1000, TTL_MS_MAX + 1)))
     if ttl_ms > TTL_MS_MAX:
         raise InvalidRequest(f"ttl is at most ten years, got {ttl}; without one the value never expires")
@@ -317,8 +317,8 @@ class Options:
         *,
         consistency: str | None = None,
         acks: str | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         read: int | str | None = None,
         write: int | str | None = None,
         sloppy: bool | None = None,

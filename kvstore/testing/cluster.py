@@ -8,6 +8,7 @@ from typing import Any, Self, TypeVar, overload
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT
+from kvstore.client.deadlines import Duration
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
@@ -65,7 +66,7 @@ class Cluster(ABC):
         """Create a `kvstore.AsyncClient` in the same way, for use inside `run`."""
 
     @abstractmethod
-    def run(self, work: Coroutine[Any, Any, T], *, patience: float | str = RUN_TIMEOUT_S) -> T:
+    def run(self, work: Coroutine[Any, Any, T], *, patience: Duration = RUN_TIMEOUT_S) -> T:
         """Run a coroutine, in which all of asyncio works: sleep, gather, timeout …
 
             cluster.run(main(cluster.async_client()))
@@ -74,7 +75,7 @@ class Cluster(ABC):
         """
 
     @abstractmethod
-    def sleep(self, seconds: float | str) -> None:
+    def sleep(self, seconds: Duration) -> None:
         """Let this much time pass."""
 
     @property

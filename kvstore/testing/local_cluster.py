@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT
-from kvstore.client.deadlines import seconds_of
+from kvstore.client.deadlines import Duration, seconds_of
 from kvstore.client.options import ReplicationMode
 from kvstore.client.rpc.grpc_transport import WELCOME_TIMEOUT_S, GrpcTransport
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -156,7 +156,7 @@ class LocalCluster(Cluster):
 
         return {"link": partial(_PartitionedTransport, is_cut, round_trip_s)}
 
-    def run(self, work: Coroutine[Any, Any, _T], *, patience: float | str = RUN_TIMEOUT_S) -> _T:
+    def run(self, work: Coroutine[Any, Any, _T], *, patience: Duration = RUN_TIMEOUT_S) -> _T:
         patience_s = seconds_of(patience, "patience")
 
         async def within() -> _T:
@@ -172,7 +172,7 @@ class LocalCluster(Cluster):
             self._runner = asyncio.Runner()
         return self._runner.run(within())
 
-    def sleep(self, seconds: float | str) -> None:
+    def sleep(self, seconds: Duration) -> None:
         time.sleep(seconds_of(seconds, "a time to sleep"))
 
     @property

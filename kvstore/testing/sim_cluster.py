@@ -14,7 +14,7 @@ from typing import Any, Final, Self, TypeVar, get_type_hints
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT, Target, parse_url
-from kvstore.client.deadlines import clocks, seconds_of
+from kvstore.client.deadlines import Duration, clocks, seconds_of
 from kvstore.client.options import ReplicationMode
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
@@ -216,11 +216,11 @@ class SimCluster(Cluster):
         name, side = f"client {len(self._clients) + 1}", NodeId("") if home is None else home.name
         return AsyncSimClient(self._cluster, self._loop, name, side, target, **options)
 
-    def run(self, work: Coroutine[Any, Any, T], *, patience: float | str = RUN_TIMEOUT_S) -> T:
+    def run(self, work: Coroutine[Any, Any, T], *, patience: Duration = RUN_TIMEOUT_S) -> T:
         """Run a coroutine in virtual time. Raises Stuck, at once if all tasks wait for events that cannot happen."""
         return self._loop.run(work, seconds_of(patience, "patience"))
 
-    def sleep(self, seconds: float | str) -> None:
+    def sleep(self, seconds: Duration) -> None:
         self._loop.run(asyncio.sleep(seconds_of(seconds, "a time to sleep")), inf)
 
     @property

@@ -5,6 +5,7 @@ from typing import Any
 
 import msgspec
 
+from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.options import RightName, Ttl, build_message, check_count, ttl_ms_of
 from kvstore.client.rpc.connection_pool import call_admin
@@ -29,25 +30,25 @@ class AsyncAccessAdmin:
     """
 
     def __init__(
-        self, runtime: ClientRuntime, deadline: Callable[[float | str | None], float], authorization: Authorization
+        self, runtime: ClientRuntime, deadline: Callable[[Duration | None], float], authorization: Authorization
     ) -> None:
         self._runtime, self._deadline, self._authorization = runtime, deadline, authorization
 
-    async def whoami(self, *, timeout: float | str | None = None) -> Identity:
+    async def whoami(self, *, timeout: Duration | None = None) -> Identity:
         """Return the user of this client, with roles, grants and limits."""
         reply = await call_admin(self._runtime, pb.WhoAmIRequest(), self._deadline(timeout), repeatable=True)
         return msgspec.json.decode(reply.identity_json, type=Identity)
 
-    async def describe(self, *, timeout: float | str | None = None) -> AccessReport:
+    async def describe(self, *, timeout: Duration | None = None) -> AccessReport:
         """Return all users, roles and tokens; without `admin` on the cluster, only those of this client's user."""
         reply = await call_admin(self._runtime, pb.ListAccessRequest(), self._deadline(timeout), repeatable=True)
         return msgspec.json.decode(reply.access_json, type=AccessReport)
 
-    async def enable(self, *, timeout: float | str | None = None) -> list[str]:
+    async def enable(self, *, timeout: Duration | None = None) -> list[str]:
         """Require a login from all clients. One user needs a password and `admin` on the cluster."""
         return await self._change(timeout, enabled=True)
 
-    async def disable(self, *, timeout: float | str | None = None) -> list[str]:
+    async def disable(self, *, timeout: Duration | None = None) -> list[str]:
         """Give every client all rights. Users and roles are kept."""
         return await self._change(timeout, enabled=False)
 
@@ -59,7 +60,7 @@ class AsyncAccessAdmin:
         roles: Sequence[str] = (),
         operations_per_s: int = 0,
         connections: int = 0,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> list[str]:
         """Add a user. Without a password it logs in with a token or a client certificate.
 
@@ -76,13 +77,13 @@ class AsyncAccessAdmin:
         remove_roles: Sequence[str] = (),
         operations_per_s: int | None = None,
         connections: int | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> list[str]:
         """Change the roles or the limits of a user. Open connections get them at once."""
         user = _user_change(name, None, add_roles, remove_roles, operations_per_s, connections)
         return await self._change(timeout, alter_user=user)
 
-    async def set_password(self, name: str, password: str | None, *, timeout: float | str | None = None) -> list[str]:
+    async def set_password(self, name: str, password: str | None, *, timeout: Duration | None = None) -> list[str]:
         """Replace the password of a user, or remove it. Connections with the old one end; tokens remain valid.
 
         Users may change their own password. This client then continues with the new one.
@@ -94,15 +95,15 @@ class AsyncAccessAdmin:
             self._authorization.on_new_password(name, password)
         return unconfirmed
 
-    async def delete_user(self, name: str, *, timeout: float | str | None = None) -> list[str]:
+    async def delete_user(self, name: str, *, timeout: Duration | None = None) -> list[str]:
         """Delete a user with all tokens, and end all connections of the user."""
         return await self._change(timeout, delete_user=name)
 
-    async def add_role(self, name: str, *, timeout: float | str | None = None) -> list[str]:
+    async def add_role(self, name: str, *, timeout: Duration | None = None) -> list[str]:
         """Add a role without grants."""
         return await self._change(timeout, add_role=name)
 
-    async def delete_role(self, name: str, *, timeout: float | str | None = None) -> list[str]:
+    async def delete_role(self, name: str, *, timeout: Duration | None = None) -> list[str]:
         """Delete a role, and take it from its users."""
         return await self._change(timeout, delete_role=name)
 
@@ -113,7 +114,7 @@ class AsyncAccessAdmin:
         keyspace: str | None,
         prefix: Key = b"",
         *,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> list[str]:
         """Give a role rights for a keyspace, for its keys with a prefix, or with None for the cluster.
 
@@ -129,14 +130,14 @@ class AsyncAccessAdmin:
         keyspace: str | None,
         prefix: Key = b"",
         *,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> list[str]:
         """Take grants from a role, exactly as they were given."""
         change = build_message(pb.RoleChange, name=role, revoke=_grants(rights, keyspace, prefix))
         return await self._change(timeout, alter_role=change)
 
     async def create_token(
-        self, user: str = "", *, ttl: Ttl | None = None, note: str = "", timeout: float | str | None = None
+        self, user: str = "", *, ttl: Ttl | None = None, note: str = "", timeout: Duration | None = None
     ) -> str:
         """Return a new token with the rights of a user; default: this client's. It cannot be read again later.
 
@@ -147,11 +148,11 @@ class AsyncAccessAdmin:
         )
         return str((await call_admin(self._runtime, request, self._deadline(timeout), repeatable=False)).token)
 
-    async def delete_token(self, token: str, *, timeout: float | str | None = None) -> list[str]:
+    async def delete_token(self, token: str, *, timeout: Duration | None = None) -> list[str]:
         """Delete a token, given by its id or as a whole, and end its connections. Users may delete their own."""
         return await self._change(timeout, delete_token=token_id(str(token)) or token)
 
-    async def _change(self, timeout: float | str | None, **action: Any) -> list[str]:
+    async def _change(self, timeout: Duration | None, **action: Any) -> list[str]:
         request = build_message(pb.ChangeAccessRequest, **action)
         return list((await call_admin(self._runtime, request, self._deadline(timeout), repeatable=False)).unconfirmed)
 

@@ -6,6 +6,7 @@ from types import TracebackType
 from typing import NamedTuple, Self, TypeVar
 
 from kvstore.client.aio.view import KeyspaceView, check_size, combined_error
+from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key, Token, WriteCondition, delete_condition_of, is_newer_than, write_condition_of
 from kvstore.client.method_hints import refers_to
 from kvstore.client.options import Options, Ttl, ttl_ms_of
@@ -64,7 +65,7 @@ class AsyncBatch(KeyspaceView[V]):
     keys one by one (by hints, read repair and anti-entropy), so for a while it has only some of them.
     """
 
-    def __init__(self, view: KeyspaceView[V], atomic: bool, options: Options, timeout: float | str | None) -> None:
+    def __init__(self, view: KeyspaceView[V], atomic: bool, options: Options, timeout: Duration | None) -> None:
         super().__init__(view._runtime, view._keyspace, view._prefix, view._codec, options)
         self._atomic, self._send_timeout = atomic, timeout
         self._buffered: dict[bytes, _BufferedWrite] = {}

@@ -17,7 +17,7 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.split_admin import AsyncSplitAdmin
 from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
 from kvstore.client.config import Target, target_of
-from kvstore.client.deadlines import seconds_of
+from kvstore.client.deadlines import Duration, seconds_of
 from kvstore.client.ignored_options import check_acks_apply, report_unmet_settings
 from kvstore.client.options import (
     TIMEOUT_DEFAULT_S,
@@ -108,8 +108,8 @@ class AsyncClient(AsyncSpace[bytes]):
         keyspace: str | None = None,
         consistency: ConsistencyLevel | None = None,
         acks: AcksLevel | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         read: ReplicaCount | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
@@ -154,7 +154,7 @@ class AsyncClient(AsyncSpace[bytes]):
         """Create the runtime. Tests override this to replace the clock and the random numbers."""
         return ClientRuntime(endpoints, link)
 
-    async def connect(self, *, timeout: float | str | None = None) -> Self:
+    async def connect(self, *, timeout: Duration | None = None) -> Self:
         """Connect now. Raises NotConnected (exit code 8) as soon as every endpoint has failed. One that does not
         respond is tried until the timeout. The default timeout is extended while a name server is slow.
         """
@@ -172,7 +172,7 @@ class AsyncClient(AsyncSpace[bytes]):
         await self._runtime.ready(deadline, keeps_trying=False)
         return self
 
-    async def route_to(self, *, node: str = "", zone: str = "", timeout: float | str | None = None) -> None:
+    async def route_to(self, *, node: str = "", zone: str = "", timeout: Duration | None = None) -> None:
         """Choose where the reads and writes of this client and its spaces go; without arguments, anywhere again.
 
             await db.route_to(node="n2")
@@ -241,7 +241,7 @@ class AsyncClient(AsyncSpace[bytes]):
         ttl: Ttl | None = None,
         quota_bytes: int = 0,
         if_absent: bool = False,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> KeyspaceInfo:
         """Create a keyspace and return its settings. 0 and "" mean the cluster's defaults.
 
@@ -339,7 +339,7 @@ class AsyncClient(AsyncSpace[bytes]):
         ttl: Ttl | None = None,
         quota_bytes: int | None = None,
         force: bool = False,
-        timeout: float | str | None = ALTER_TIMEOUT_S,
+        timeout: Duration | None = ALTER_TIMEOUT_S,
     ) -> KeyspaceInfo:
         """Change settings of a keyspace while it is in use, and return all of them. See `create_keyspace`.
 
@@ -407,7 +407,7 @@ class AsyncClient(AsyncSpace[bytes]):
         request: admin_pb2.AlterKeyspaceRequest,
         partitions: int,
         hash_tags: bool | None,
-        timeout: float | str | None,
+        timeout: Duration | None,
     ) -> KeyspaceInfo:
         if others := {field.name for field, _ in request.ListFields()} - {"name", "hash_tags", "force"}:
             raise InvalidRequest(f"change partitions and {format_names(others)} in separate calls; nothing was changed")
@@ -417,7 +417,7 @@ class AsyncClient(AsyncSpace[bytes]):
                 pass
         return self._runtime.cluster_map.route(request.name).info
 
-    async def list_keyspaces(self, *, latest: bool = False, timeout: float | str | None = None) -> list[KeyspaceInfo]:
+    async def list_keyspaces(self, *, latest: bool = False, timeout: Duration | None = None) -> list[KeyspaceInfo]:
         """Return all keyspaces, sorted by name.
 
         A node that has just started or is cut off may have an outdated list. `latest` excludes that, and needs a
@@ -426,13 +426,13 @@ class AsyncClient(AsyncSpace[bytes]):
         await fetch_ring(self._runtime, self._deadline(timeout), latest=latest)
         return self._runtime.cluster_map.keyspaces()
 
-    async def describe_keyspace(self, name: str, *, timeout: float | str | None = None) -> KeyspaceInfo:
+    async def describe_keyspace(self, name: str, *, timeout: Duration | None = None) -> KeyspaceInfo:
         """Return the settings of a keyspace. Raises UnknownKeyspace."""
         deadline = self._deadline(timeout)
         await fetch_ring(self._runtime, deadline)
         return (await find_route(self._runtime, name, deadline)).info
 
-    async def explain(self, name: str, *, timeout: float | str | None = None) -> Explanation:
+    async def explain(self, name: str, *, timeout: Duration | None = None) -> Explanation:
         """Explain in words what the settings of a keyspace guarantee, and how stale its replicas were found. Raises
         UnknownKeyspace.
 
@@ -442,7 +442,7 @@ class AsyncClient(AsyncSpace[bytes]):
         reports = (await self.status(timeout=timeout)).nodes if info.mode == "leaderless" else ()
         return Explanation.of(info, reports)
 
-    async def accept_keyspace(self, name: str, *, timeout: float | str | None = None) -> None:
+    async def accept_keyspace(self, name: str, *, timeout: Duration | None = None) -> None:
         """Keep a keyspace whose restore was interrupted, with the keys that it has. `status` no longer reports it, and
         backups include it again. Its ttl and quota may be missing, because a restore sets them last.
         """
@@ -450,7 +450,7 @@ class AsyncClient(AsyncSpace[bytes]):
         await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True)
 
     async def drop_keyspace(
-        self, name: str, *, if_exists: bool = False, force: bool = False, timeout: float | str | None = None
+        self, name: str, *, if_exists: bool = False, force: bool = False, timeout: Duration | None = None
     ) -> None:
         """Delete a keyspace with all its data. This cannot be undone. Raises UnknownKeyspace unless `if_exists` is
         set. A retry or a delayed request never drops a newer keyspace of that name.
@@ -482,12 +482,12 @@ class AsyncClient(AsyncSpace[bytes]):
         *,
         keyspaces: Sequence[str] = (),
         incremental: bool = False,
-        full_every: float | str = 0,
-        follow: float | str = 0,
+        full_every: Duration = 0,
+        follow: Duration = 0,
         rate: int = 0,
         share: float = 0.05,
         progress: ProgressCallback | None = None,
-        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+        timeout: Duration = MAINTENANCE_TIMEOUT_S,
     ) -> BackupInfo:
         """Copy the `keyspaces` (default: all) as of one instant to a folder or an fsspec URL, while clients write.
 
@@ -516,11 +516,11 @@ class AsyncClient(AsyncSpace[bytes]):
         self,
         target: Location,
         *,
-        every: float | str,
-        keep: float | str,
-        full_every: float | str | None = None,
+        every: Duration,
+        keep: Duration,
+        full_every: Duration | None = None,
         rate: int = 0,
-        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+        timeout: Duration = MAINTENANCE_TIMEOUT_S,
     ) -> "BackupSchedule":
         """Let the nodes back up all keyspaces regularly, and prune the target. This replaces an earlier schedule.
 
@@ -535,7 +535,7 @@ class AsyncClient(AsyncSpace[bytes]):
         settings = settings_of(target, every, keep, full_every, rate)
         return await set_schedule(self._runtime, settings, self._deadline(timeout))
 
-    async def backup_schedule(self, *, timeout: float | str | None = None) -> "BackupSchedule | None":
+    async def backup_schedule(self, *, timeout: Duration | None = None) -> "BackupSchedule | None":
         """Return the backup schedule with its last success and failure; None if the cluster has none.
 
         print(await db.backup_schedule())
@@ -544,7 +544,7 @@ class AsyncClient(AsyncSpace[bytes]):
 
         return await read_schedule(self._runtime, self._deadline(timeout))
 
-    async def remove_backup_schedule(self, *, timeout: float | str | None = None) -> bool:
+    async def remove_backup_schedule(self, *, timeout: Duration | None = None) -> bool:
         """End scheduled backups, also a running one. Returns whether there was a schedule. Its backups remain.
 
         await db.remove_backup_schedule()
@@ -568,7 +568,7 @@ class AsyncClient(AsyncSpace[bytes]):
         drop_first: bool = False,
         users: bool = True,
         progress: ProgressCallback | None = None,
-        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+        timeout: Duration = MAINTENANCE_TIMEOUT_S,
     ) -> RestoreResult:
         """Create the `keyspaces` of a backup (default: all) with their settings and keys.
 
@@ -621,7 +621,7 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         return AsyncAccessAdmin(self._runtime, self._deadline, self._authorization)
 
-    async def status(self, *, whole_cluster: bool = True, timeout: float | str | None = None) -> ClusterStatus:
+    async def status(self, *, whole_cluster: bool = True, timeout: Duration | None = None) -> ClusterStatus:
         """Return the status reports of all nodes; `.healthy` summarizes them.
 
         status = await db.status()
@@ -635,7 +635,7 @@ class AsyncClient(AsyncSpace[bytes]):
         *,
         partition: int | None = None,
         check: bool = False,
-        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+        timeout: Duration = MAINTENANCE_TIMEOUT_S,
     ) -> list[RepairResult]:
         """Compare the replicas of a leaderless keyspace (default: of all of them) and repair the differences.
 
@@ -651,7 +651,7 @@ class AsyncClient(AsyncSpace[bytes]):
         reply = await self._request(request, timeout, repeatable=True)
         return [RepairResult.of(pair) for pair in reply.pairs]
 
-    async def scrub(self, node: str = "", *, timeout: float | str = MAINTENANCE_TIMEOUT_S) -> list[ScrubResult]:
+    async def scrub(self, node: str = "", *, timeout: Duration = MAINTENANCE_TIMEOUT_S) -> list[ScrubResult]:
         """Let a node (default: every node) read and check all rows on its disk. Damaged rows are repaired from other
         nodes.
 
@@ -664,12 +664,12 @@ class AsyncClient(AsyncSpace[bytes]):
         reply = await self._request(request, timeout, repeatable=True)
         return [ScrubResult.of(each) for each in reply.nodes]
 
-    async def nodes(self, *, timeout: float | str | None = None) -> list[NodeInfo]:
+    async def nodes(self, *, timeout: Duration | None = None) -> list[NodeInfo]:
         """Return all nodes of the cluster, running or not, sorted by name, with their zones and addresses."""
         await self._runtime.ready(self._deadline(timeout))
         return sorted(self._runtime.cluster_map.nodes.values(), key=lambda node: node.id)
 
-    async def transfer_leader(self, group: int, to: str = "", *, timeout: float | str | None = None) -> None:
+    async def transfer_leader(self, group: int, to: str = "", *, timeout: Duration | None = None) -> None:
         """Transfer the leadership of a group to a node; by default to the most up-to-date follower.
 
         All partitions that share the Raft group move along, until its preferred leader takes over again.
@@ -678,7 +678,7 @@ class AsyncClient(AsyncSpace[bytes]):
             admin_pb2.TransferLeaderRequest(group=check_count("group", group), to=to), timeout, repeatable=True
         )
 
-    async def hand_over(self, group: int, to: str, *, timeout: float | str | None = None) -> None:
+    async def hand_over(self, group: int, to: str, *, timeout: Duration | None = None) -> None:
         """Move one partition to the Raft group on the same nodes that `to` leads. No data is copied.
 
         `group` is that of `partitions()` or `where()`. Requests for the partition pause for a moment. Under load the
@@ -688,7 +688,7 @@ class AsyncClient(AsyncSpace[bytes]):
         request = admin_pb2.TransferLeaderRequest(group=check_count("group", group), to=to, hand_over=True)
         await self._request(request, MAINTENANCE_TIMEOUT_S if timeout is None else timeout, repeatable=True)
 
-    async def forget_leader(self, name: str, *, timeout: float | str | None = None) -> None:
+    async def forget_leader(self, name: str, *, timeout: Duration | None = None) -> None:
         """Remove an offline leader that will not return. The cluster then keeps no more changes for it.
 
         `name` is its name in `status()`. If it connects again, it is refused with instructions. Raises InvalidRequest
@@ -696,7 +696,7 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         await self._request(admin_pb2.ForgetLeaderRequest(name=name), timeout, repeatable=False)
 
-    async def hold_level(self, held: bool = True, *, timeout: float | str | None = None) -> list[str]:
+    async def hold_level(self, held: bool = True, *, timeout: Duration | None = None) -> list[str]:
         """Hold the format level of the cluster back, so that nodes can go back to an older version; or release it.
 
         Return the nodes that did not answer. A hold at one node is enough; a release needs all of them. `status()` has
@@ -705,7 +705,7 @@ class AsyncClient(AsyncSpace[bytes]):
         request = admin_pb2.HoldLevelRequest(held=held)
         return list((await self._request(request, timeout, repeatable=True)).silent)
 
-    async def _request(self, request: Message, timeout: float | str | None, *, repeatable: bool) -> Any:
+    async def _request(self, request: Message, timeout: Duration | None, *, repeatable: bool) -> Any:
         return await call_admin(self._runtime, request, self._deadline(timeout), repeatable=repeatable)
 
     def __repr__(self) -> str:

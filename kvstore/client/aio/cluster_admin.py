@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvstore.client.deadlines import seconds_of
+from kvstore.client.deadlines import Duration, seconds_of
 from kvstore.client.options import build_message, check_count
 from kvstore.client.results import CompactionResult
 from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring
@@ -39,37 +39,37 @@ class AsyncClusterAdmin:
     refusal, NotYetAvailable until an upgrade is complete, and Unavailable while the metadata group has no majority.
     """
 
-    def __init__(self, runtime: ClientRuntime, deadline: Callable[[float | str | None], float]) -> None:
+    def __init__(self, runtime: ClientRuntime, deadline: Callable[[Duration | None], float]) -> None:
         self._runtime, self._deadline = runtime, deadline
         self._pause_s = POLL_INTERVAL_S
 
-    async def plan(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def plan(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Return the members, the staged and committed changes, and the moves that are running or still to come."""
         return await self._request(timeout)
 
-    async def leave(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def leave(self, node: str, *, timeout: Duration | None = None) -> ClusterPlan:
         """Stage the removal of a node. Its replicas move to other nodes first."""
         return await self._request(timeout, leave=node)
 
-    async def replace(self, node: str, successor: str, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def replace(self, node: str, successor: str, *, timeout: Duration | None = None) -> ClusterPlan:
         """Stage the replacement of a node that is lost for good by one that has joined. The lost one cannot return."""
         return await self._request(timeout, replace=build_message(pb.ReplaceNode, node=node, successor=successor))
 
-    async def set_weight(self, node: str, weight: int, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def set_weight(self, node: str, weight: int, *, timeout: Duration | None = None) -> ClusterPlan:
         """Stage another share of the replicas for a node. The default weight is 100."""
         change = build_message(pb.NodeWeight, node=node, weight=check_count("weight", weight))
         return await self._request(timeout, weight=change)
 
-    async def set_replicas(self, keyspace: str, replicas: int, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def set_replicas(self, keyspace: str, replicas: int, *, timeout: Duration | None = None) -> ClusterPlan:
         """Stage another number of replicas for a keyspace."""
         change = build_message(pb.KeyspaceReplicas, keyspace=keyspace, replicas=check_count("replicas", replicas))
         return await self._request(timeout, replicas=change)
 
-    async def rebalance(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def rebalance(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Stage one round of balancing. It also runs while automatic balancing is off."""
         return await self._request(timeout, rebalance=True)
 
-    async def commit(self, *, force: bool = False, version: int = 0, timeout: float | str | None = None) -> ClusterPlan:
+    async def commit(self, *, force: bool = False, version: int = 0, timeout: Duration | None = None) -> ClusterPlan:
         """Commit the staged changes. This does not wait for the moves; see `wait`.
 
         `force` accepts what `needs_force` of the plan lists. With the `version` of a plan, the commit is refused if
@@ -78,31 +78,31 @@ class AsyncClusterAdmin:
         commit = build_message(pb.CommitPlan, force=force, version=check_count("version", version))
         return await self._request(timeout, commit=commit)
 
-    async def clear(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def clear(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Discard the staged changes."""
         return await self._request(timeout, clear=True)
 
-    async def pause(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def pause(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Begin no further moves until `resume`. Running moves end as usual."""
         return await self._request(timeout, paused=True)
 
-    async def resume(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def resume(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Continue after `pause`."""
         return await self._request(timeout, paused=False)
 
-    async def cancel(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def cancel(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Cancel the committed changes and the running moves. Replicas that have moved stay, and so do dead nodes."""
         return await self._request(timeout, cancel=True)
 
-    async def drain(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def drain(self, node: str, *, timeout: Duration | None = None) -> ClusterPlan:
         """Begin to move all leaderships off a node, and keep them away until `undrain`. Its replicas stay."""
         return await self._request(timeout, drain=node)
 
-    async def undrain(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def undrain(self, node: str, *, timeout: Duration | None = None) -> ClusterPlan:
         """Let a drained node lead again."""
         return await self._request(timeout, undrain=node)
 
-    async def stop_obstacles(self, node: str, *, timeout: float | str | None = None) -> list[str]:
+    async def stop_obstacles(self, node: str, *, timeout: Duration | None = None) -> list[str]:
         """Return the quorums that would be lost if this member stopped now. It may stop if the list is empty."""
         if not node:
             raise InvalidRequest("node: expected the id of a member, got an empty one")
@@ -112,11 +112,11 @@ class AsyncClusterAdmin:
             raise NotYetAvailable("the version of the node that was asked lacks this check: use the status instead")
         return list(reply.stop_check.obstacles)
 
-    async def set_balancing(self, enabled: bool, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def set_balancing(self, enabled: bool, *, timeout: Duration | None = None) -> ClusterPlan:
         """Switch automatic balancing on or off."""
         return await self._request(timeout, balancing=enabled)
 
-    async def move(self, group: int, replicas: Sequence[str], *, timeout: float | str | None = None) -> None:
+    async def move(self, group: int, replicas: Sequence[str], *, timeout: Duration | None = None) -> None:
         """Begin to move a partition to these nodes at once, without a plan. The first is the preferred leader.
 
         `group` is that of `partitions()` or `where()`. In mode `leader`, all partitions of its Raft group move along.
@@ -127,7 +127,7 @@ class AsyncClusterAdmin:
         request = build_message(pb.MoveReplicasRequest, group=check_count("group", group), replicas=replicas)
         await call_admin(self._runtime, request, self._deadline(timeout), repeatable=False)
 
-    async def compact(self, node: str, *, timeout: float | str | None = None) -> CompactionResult:
+    async def compact(self, node: str, *, timeout: Duration | None = None) -> CompactionResult:
         """Let a running node return the unused space of its data file to the file system.
 
         Its writes may stall while it copies the data, so compact one node at a time. Raises StorageFull if the disk has
@@ -138,11 +138,11 @@ class AsyncClusterAdmin:
         request = build_message(pb.CompactRequest, node=node)
         return CompactionResult.of(await call_node(self._runtime, node, request, deadline))
 
-    async def plan_recovery(self, *lost_nodes: str, timeout: float | str | None = None) -> RecoveryPlan:
+    async def plan_recovery(self, *lost_nodes: str, timeout: Duration | None = None) -> RecoveryPlan:
         """Return the partitions that have no quorum without these nodes, and what is left of each. Changes nothing."""
         return await self._recover(lost_nodes, timeout, execute=False)
 
-    async def recover(self, *lost_nodes: str, timeout: float | str | None = None) -> RecoveryPlan:
+    async def recover(self, *lost_nodes: str, timeout: Duration | None = None) -> RecoveryPlan:
         """Declare these nodes dead, and let partitions without a quorum continue with what is left of them.
 
         Acknowledged writes may be lost for good: see `plan_recovery` first. If the result `needs_timeline`, this client
@@ -160,13 +160,13 @@ class AsyncClusterAdmin:
                 await self._runtime.close()
         return plan
 
-    async def _recover(self, lost_nodes: Sequence[str], timeout: float | str | None, *, execute: bool) -> RecoveryPlan:
+    async def _recover(self, lost_nodes: Sequence[str], timeout: Duration | None, *, execute: bool) -> RecoveryPlan:
         request = build_message(pb.RecoverRequest, lost_nodes=lost_nodes, execute=execute)
         deadline = self._deadline(RECOVERY_TIMEOUT_S if timeout is None else timeout)
         reply = await call_admin(self._runtime, request, deadline, repeatable=not execute)
         return msgspec.json.decode(reply.plan_json, type=RecoveryPlan)
 
-    async def acknowledge_loss(self, *, timeout: float | str | None = None) -> list[str]:
+    async def acknowledge_loss(self, *, timeout: Duration | None = None) -> list[str]:
         """End the reports of lost writes in `status()`. The files with these writes stay on the nodes.
 
         Return the nodes that did not answer: they may go on reporting.
@@ -174,7 +174,7 @@ class AsyncClusterAdmin:
         reply = await call_admin(self._runtime, pb.AcknowledgeLossRequest(), self._deadline(timeout), repeatable=True)
         return list(reply.silent)
 
-    async def wait(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    async def wait(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Wait until no split is running, and no move is running or due; without `timeout`, for any time.
 
         Raises ChangeIncomplete at the timeout, with what the moves wait for. They continue.
@@ -186,14 +186,14 @@ class AsyncClusterAdmin:
         await fetch_ring(self._runtime, self._deadline(None), latest=True)
         return plan
 
-    async def progress(self, *, timeout: float | str | None = None) -> AsyncIterator[ClusterPlan]:
+    async def progress(self, *, timeout: Duration | None = None) -> AsyncIterator[ClusterPlan]:
         """Yield the plan up to four times a second, until the caller stops. Raises ChangeIncomplete at the timeout."""
         ends_at, plan = self._end_of(timeout), None
         while True:
             plan = await self._poll(plan, ends_at)
             yield plan
 
-    def _end_of(self, timeout: float | str | None) -> float:
+    def _end_of(self, timeout: Duration | None) -> float:
         return inf if timeout is None else self._runtime.clock() + seconds_of(timeout, "timeout")
 
     async def _poll(self, last: ClusterPlan | None, ends_at: float) -> ClusterPlan:
@@ -215,7 +215,7 @@ class AsyncClusterAdmin:
         self._pause_s = min(POLL_INTERVAL_S_MAX, POLL_PAUSE_FACTOR * (self._runtime.clock() - began))
         return plan
 
-    async def _request(self, timeout: float | str | None, **action: Any) -> ClusterPlan:
+    async def _request(self, timeout: Duration | None, **action: Any) -> ClusterPlan:
         request = build_message(pb.PlanRequest, **action)
         reply = await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True)
         return _PLANS.decode(reply.plan_json)

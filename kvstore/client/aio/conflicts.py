@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from kvstore.client import codecs
 from kvstore.client.aio.view import KeyspaceView, time_limit_of
+from kvstore.client.deadlines import Duration
 from kvstore.client.keys import encode_key_part
 from kvstore.client.options import check_limit
 from kvstore.client.records import Written, expiry_time
@@ -31,16 +32,14 @@ class AsyncConflicts(KeyspaceView[V]):
         super().__init__(space._runtime, space._keyspace, space._prefix, space._codec, space._options)
         self._space = space
 
-    async def show(
-        self, lost: OperationReference | LostValue[V], *, timeout: float | str | None = None
-    ) -> LostValue[V]:
+    async def show(self, lost: OperationReference | LostValue[V], *, timeout: Duration | None = None) -> LostValue[V]:
         """Return a dropped value by its id. Raises NotFound, or Unavailable if a node that may have it did not respond.
 
         print(await db.conflicts.show("3f9a-1c"))
         """
         return self._to_lost_value(await self._find(lost, self._deadline(timeout)))
 
-    async def restore(self, lost: OperationReference | LostValue[V], *, timeout: float | str | None = None) -> Written:
+    async def restore(self, lost: OperationReference | LostValue[V], *, timeout: Duration | None = None) -> Written:
         """Write a dropped value again, in place of all current values of its key. A dropped delete deletes the key.
 
             for lost in await db.conflicts.list("user:"):
@@ -66,7 +65,7 @@ class AsyncConflicts(KeyspaceView[V]):
                 )
             return await keys.space(codec=codecs.stored).write(key, found.loser.value, context=seen, ttl=left)
 
-    async def count(self, prefix: str | bytes = "", *, timeout: float | str | None = None) -> LostCount:
+    async def count(self, prefix: str | bytes = "", *, timeout: Duration | None = None) -> LostCount:
         """Return the number of dropped values by reason, for keys with a prefix. The result also names nodes that
         did not respond.
         """
@@ -75,7 +74,7 @@ class AsyncConflicts(KeyspaceView[V]):
         return LostCount(dict(sorted(reply.reasons.items())), tuple(reply.silent))
 
     async def list(
-        self, prefix: str | bytes = "", *, limit: int | None = 100, timeout: float | str | None = None
+        self, prefix: str | bytes = "", *, limit: int | None = 100, timeout: Duration | None = None
     ) -> LostValues[V]:
         """Return the newest dropped values, for keys with a prefix, at most `limit` (None: all).
 

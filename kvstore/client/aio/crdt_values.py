@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from kvstore.client.aio.view import KeyspaceView, check_size
 from kvstore.client.crdt_rows import describe_bounds, state_of, updated_value, wrong_type_error
+from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.method_hints import takes_no_value
 from kvstore.client.options import Ttl, ttl_ms_of
@@ -53,7 +54,7 @@ EXPIRY_STEP_MS: Final = 1_000
 """Counters expire at whole seconds. A node counts a ttl from the moment at which it logs the write, a little after the
 client has computed it. Rounding removes this delay: otherwise each addition would move the expiry.
 """
-Timeout = float | str | None
+Timeout = Duration | None
 
 
 class CrdtLocation(NamedTuple):

@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from kvstore.client.aio.view import KeyspaceView, check_size
+from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.options import Ttl, expires_ms_of, ttl_ms_of
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
@@ -26,7 +27,7 @@ V = TypeVar("V")
 D = TypeVar("D")
 Data = str | bytes
 """A name, a member or the value of a field. Text is encoded as UTF-8; all are returned as bytes."""
-Timeout = float | str | None
+Timeout = Duration | None
 ExpiryCondition = Literal["persistent", "expiring", "later", "earlier"]
 _CONDITIONS = ("persistent", "expiring", "later", "earlier")
 _EDIT = int(Kind.EDIT)
@@ -91,7 +92,7 @@ class AsyncEditableSpace(KeyspaceView[V]):
         batcher = await self._read_batcher(deadline, self._options)
         if batcher.route.is_causal:
             raise WrongMode(
-                f"hashes, sets of members and read_stored need leader mode, not {batcher.route.info.mode} mode: "
+                f"hashes, sets of members and read_stored work in leader mode, not in {batcher.route.info.mode} mode: "
                 "get(key) returns an imported hash or set as JSON, and the CRDTs map and set work in every mode"
             )
         row: StoredValue | None = await batcher.submit(key, deadline)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from kvstore.client.aio.view import time_limit_of
+from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.parameter_blocks import Array, Layout, Rows, import_numpy
 from kvstore.core import edits, errors
@@ -41,7 +42,7 @@ class AsyncParameters:
         self.bytes_pushed: int = 0
         """Size of the commits and edits that its workers have sent, without retries."""
 
-    async def pull(self, rows: Rows = None, *, timeout: float | str | None = None) -> Array:
+    async def pull(self, rows: Rows = None, *, timeout: Duration | None = None) -> Array:
         """Return rows (default: all) as they are now. Reads only their blocks, each at an instant of its own."""
         positions = self._layout.positions_of(rows)
         keys = {block: b"block/%d" % block for block, _ in self._layout.by_block(positions.ravel())}
@@ -49,11 +50,11 @@ class AsyncParameters:
         self.bytes_pulled += sum(map(len, values.values()))
         return self._layout.gather(positions, {block: values.get(key) for block, key in keys.items()})
 
-    async def iterations(self, *, timeout: float | str | None = None) -> list[int]:
+    async def iterations(self, *, timeout: Duration | None = None) -> list[int]:
         """Return for each worker the number of its pushes that are completely added."""
         return await self._counts("added", timeout)
 
-    async def worker(self, number: int, *, timeout: float | str | None = None) -> "AsyncWorker":
+    async def worker(self, number: int, *, timeout: Duration | None = None) -> "AsyncWorker":
         """Start or restart a worker: complete its last push, and make an earlier holder of the number fail."""
         if type(number) is not int or not 0 <= number < self._layout.workers:
             raise errors.InvalidRequest(f"workers have the numbers 0 to {self._layout.workers - 1}, got {number!r}")
@@ -62,11 +63,11 @@ class AsyncParameters:
             await worker._take_over(timeout)
         return worker
 
-    async def _counts(self, key: str, timeout: float | str | None) -> list[int]:
+    async def _counts(self, key: str, timeout: Duration | None) -> list[int]:
         counts = vector_of(await self._space.get(key, timeout=timeout), "float32", 1).pushes
         return counts + [0] * (self._layout.workers - len(counts))
 
-    async def _wait_for(self, key: str, count: int, timeout: float | str | None) -> int:
+    async def _wait_for(self, key: str, count: int, timeout: Duration | None) -> int:
         """Wait until all workers have reached a count. Return the lowest one."""
         clock, deadline = self._space._runtime.clock, self._space._deadline(timeout)
         began = clock()
@@ -92,13 +93,13 @@ class AsyncWorker:
         self.iteration: int = 0
         """The number of its pushes, also of those before a restart."""
 
-    async def pull(self, rows: Rows = None, *, timeout: float | str | None = None) -> Array:
+    async def pull(self, rows: Rows = None, *, timeout: Duration | None = None) -> Array:
         """Return rows (default: all) with its own pushes, and the first `iteration - delay` of every other worker."""
         with time_limit_of(self._space, timeout):
             await self._wait_for_slowest(timeout)
             return await self._parameters.pull(rows, timeout=timeout)
 
-    async def push(self, amounts: Array, rows: Rows = None, *, timeout: float | str | None = None) -> None:
+    async def push(self, amounts: Array, rows: Rows = None, *, timeout: Duration | None = None) -> None:
         """Add to rows (default: all), and count one iteration. Both happen once, or neither does.
 
         After an error with `maybe_applied`, call `worker` again and continue at its `iteration`. Raises LockLost if
@@ -119,7 +120,7 @@ class AsyncWorker:
             self._parameters.bytes_pushed += len(commit)
             await self._complete(push, changes, version, timeout)
 
-    async def _take_over(self, timeout: float | str | None) -> None:
+    async def _take_over(self, timeout: Duration | None) -> None:
         while True:
             last = await self._space.read(self._key, timeout=timeout)
             commit = msgspec.msgpack.encode((0, {})) if last.value is None else last.value
@@ -134,7 +135,7 @@ class AsyncWorker:
                 return await self._complete(push, changes, version, timeout)
 
     async def _complete(
-        self, push: int, changes: dict[int, edits.AddVector], version: Version, timeout: float | str | None
+        self, push: int, changes: dict[int, edits.AddVector], version: Version, timeout: Duration | None
     ) -> None:
         """Add a committed push. Only then does the worker keep the version, without which no further push commits."""
         space, count = self._space, edits.AddVector("float32", 1, b"", b"", self._number, push)
@@ -152,7 +153,7 @@ class AsyncWorker:
         self._parameters.bytes_pushed += sum(len(edits.encode(edit)) for edit in changes.values())
         self.iteration, self._version = push, version
 
-    async def _wait_for_slowest(self, timeout: float | str | None) -> None:
+    async def _wait_for_slowest(self, timeout: Duration | None) -> None:
         if self._layout.delay is not None and self._slowest < self.iteration - self._layout.delay:
             self._slowest = await self._parameters._wait_for("added", self.iteration - self._layout.delay, timeout)
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial, wraps
 from itertools import count
-from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, Never, ParamSpec, TypeVar, overload
 
 from kvstore.client import codecs
 from kvstore.client.aio.batch import AsyncBatch, unless_unreadable
@@ -36,7 +36,8 @@ from kvstore.client.aio.range_delete import delete_atomically, delete_in_steps
 from kvstore.client.aio.transaction import RETRIES, AsyncTransaction, begin_attempt, retry_delay_s, strategy_after
 from kvstore.client.aio.view import check_codec, check_size, combined_error, current_record_of, time_limit_of
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.codecs import Codec
+from kvstore.client.codecs import Codec, V
+from kvstore.client.deadlines import Duration
 from kvstore.client.key_replicas import CopyComparison, KeyReplicas
 from kvstore.client.keys import (
     Key,
@@ -50,7 +51,7 @@ from kvstore.client.keys import (
     version_of,
     write_condition_of,
 )
-from kvstore.client.method_hints import takes_no_value, with_method_hints
+from kvstore.client.method_hints import takes_no_value, unknown_argument, with_method_hints
 from kvstore.client.options import (
     AcksLevel,
     AsOf,
@@ -101,7 +102,6 @@ if TYPE_CHECKING:
     from kvstore.client.aio.parameters import AsyncParameters
     from kvstore.client.aio.session import AsyncSession
 
-V = TypeVar("V")
 W = TypeVar("W")
 T = TypeVar("T")
 K = TypeVar("K", str, bytes)
@@ -133,7 +133,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
+        **unknown: Never,
     ) -> Version:
         """Write a value and return its version.
 
@@ -162,6 +163,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
         with `outcome(error)`.
         """
+        if unknown:
+            raise unknown_argument("put", unknown)
         data, encoded = self._stored_key(key), self._encode(value)
         deadline = self._deadline(timeout)
         batcher, options = self._default_write_batcher, self._options
@@ -207,7 +210,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> Written:
         """Write a value like `put`, and return its version, operation id and receipt.
 
@@ -241,7 +244,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> bool:
         """Delete a key. Returns whether it existed.
 
@@ -290,7 +293,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> Written:
         """Delete a key like `delete`, and return `.found`, the operation id and the receipt.
 
@@ -327,7 +330,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         ttl: Ttl | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> Version:
         """Replace all siblings of a record by one value, or by one of the siblings. For leaderless keyspaces.
 
@@ -351,7 +354,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
         resolver: ConflictResolution | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> V:
         """Read a value, change it, and write the result. Returns the new value.
 
@@ -457,8 +460,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> V | None: ...
@@ -471,8 +474,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> V | D: ...
@@ -484,8 +487,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> V | D | None:
@@ -538,8 +541,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
     ) -> Record[V]:
         """Read a key and return a record: whether it exists, value, version, time of the write, and receipt.
@@ -561,8 +564,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
     ) -> bool:
         """Return whether a key exists. The value is transferred, too, so this is not cheaper than `get`."""
@@ -576,8 +579,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         limit: int | None = None,
         consistency: ConsistencyLevel | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
     ) -> list[Record[V]]:
         """Return the versions of a key that are still stored, newest first, at most `limit`.
 
@@ -605,8 +608,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> dict[K, V]:
@@ -642,8 +645,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
     ) -> dict[K, Record[V]]:
         """Return a record for each key, whether it exists or not. The records have no receipts.
@@ -664,7 +667,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> dict[K, Version]:
         """Write many keys and return their versions.
 
@@ -712,7 +715,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         end: str | bytes = "",
         everything: bool = False,
         atomic: bool = False,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> int:
         """Delete the keys with a prefix, from `start` to before `end`, or `everything`. Returns their number.
 
@@ -738,7 +741,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> AsyncBatch[V]:
         """Collect writes in a block and send them together at its end. Nothing is sent if the block raises an
         exception.
@@ -766,8 +769,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         keys_only: Literal[False] = False,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> AsyncIterator[tuple[bytes, V]]: ...
@@ -783,8 +786,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         keys_only: Literal[True],
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> AsyncIterator[bytes]: ...
@@ -799,10 +802,11 @@ class AsyncSpace(AsyncEditableSpace[V]):
         keys_only: bool = False,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
+        **unknown: Never,
     ) -> AsyncIterator[tuple[bytes, V]] | AsyncIterator[bytes]:
         """Iterate over keys and values in the order of the keys: those with a prefix, or from `start` to before `end`.
 
@@ -816,6 +820,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         In a leaderless keyspace a key with siblings raises ConflictError, unless there is a `resolver`. `scan_records`
         returns all siblings instead.
         """
+        if unknown:
+            raise unknown_argument("scan", unknown)
         options = self._options.changed(
             consistency=consistency,
             read=read,
@@ -838,8 +844,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         limit: int | None = None,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
     ) -> AsyncIterator[Record[V]]:
         """Iterate like `scan`, but return records with version, siblings and time of the write. They have no
@@ -874,7 +880,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         strategy: TransactionStrategy | None = None,
         level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> "AsyncTransaction[V]":
         """Begin a transaction: several reads and writes that succeed or fail together, by default of any keys.
 
@@ -904,7 +910,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         self,
         strategy: TransactionStrategy | None,
         level: TransactionLevel,
-        timeout: float | str | None,
+        timeout: Duration | None,
         earlier: Precedence,
     ) -> "AsyncTransaction[V]":
         """Begin an attempt of a transaction. It keeps the age of earlier ones, so that it has priority for locks."""
@@ -920,7 +926,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         retries: int = RETRIES,
         strategy: TransactionStrategy | None = None,
         level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> T:
         """Call `work` with a transaction and the arguments, commit, and return its result.
 
@@ -956,7 +962,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         retries: int = RETRIES,
         strategy: TransactionStrategy | None = None,
         level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> "Callable[[Callable[Concatenate[AsyncTransaction[V], P], Awaitable[T]]], Callable[P, Awaitable[T]]]": ...
 
     def transactional(
@@ -966,7 +972,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         retries: int = RETRIES,
         strategy: TransactionStrategy | None = None,
         level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> Any:
         """Decorate a function so that it runs in a transaction, which it gets as its first argument; see
         `run_transaction`.
@@ -1044,7 +1050,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         name: Key,
         ttl: Ttl = 30,
         *,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
         renew: bool = False,
         value: V | None = None,
     ) -> AsyncLock:
@@ -1117,12 +1123,12 @@ class AsyncSpace(AsyncEditableSpace[V]):
         prefix: str | bytes = "",
         since: str | None = None,
         snapshot: bool = False,
-        progress: float | str | None = None,
-        outage: float | str | None = None,
+        progress: Duration | None = None,
+        outage: Duration | None = None,
         group: str | None = None,
         expirations: bool = False,
         undecodable: Undecodable = "raise",
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> AsyncWatch[V]:
         """Watch the changes to one key, to keys with a prefix, or to all keys, from now on or from a cursor.
 
@@ -1225,8 +1231,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         acks: AcksLevel | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         read: ReplicaCount | None = None,
         write: ReplicaCount | None = None,
@@ -1279,7 +1285,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
 
     # --- inspection ---------------------------------------------------------------------------------------------------
 
-    async def info(self, *, timeout: float | str | None = None) -> KeyspaceInfo:
+    async def info(self, *, timeout: Duration | None = None) -> KeyspaceInfo:
         """Return the settings of this keyspace: mode, replicas, limits, default options."""
         return (await self._route(self._deadline(timeout))).info
 
@@ -1290,7 +1296,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         """
         return AsyncConflicts(self)
 
-    async def where(self, key: Key, *, timeout: float | str | None = None) -> KeyLocation:
+    async def where(self, key: Key, *, timeout: Duration | None = None) -> KeyLocation:
         """Return where a key is stored: hash, partition, group, replicas, and the leader if known.
 
         print(await db.where("user:1"))
@@ -1299,7 +1305,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         await self._route(self._deadline(timeout))
         return self._runtime.cluster_map.where(self._keyspace, stored)
 
-    async def replicas(self, key: Key, *, timeout: float | str | None = None) -> KeyReplicas[V]:
+    async def replicas(self, key: Key, *, timeout: Duration | None = None) -> KeyReplicas[V]:
         """Return each replica's own copy of a key, and whether it is current or stale. Nothing is repaired.
 
             for copy in await carts.replicas("42"):
@@ -1317,12 +1323,12 @@ class AsyncSpace(AsyncEditableSpace[V]):
         )
         return comparison.result(stored[len(self._prefix) :], location.partition)
 
-    async def partitions(self, *, timeout: float | str | None = None) -> list[Partition]:
+    async def partitions(self, *, timeout: Duration | None = None) -> list[Partition]:
         """Return the partitions of this keyspace with their replicas, and their leaders if known."""
         await self._route(self._deadline(timeout))
         return self._runtime.cluster_map.partitions(self._keyspace)
 
-    async def why_not_gc(self, key: Key, *, timeout: float | str | None = None) -> WhyNotGc:
+    async def why_not_gc(self, key: Key, *, timeout: Duration | None = None) -> WhyNotGc:
         """Return why the tombstone of a deleted key is still kept, or collect it now if nothing prevents that.
 
             for node, why in (await carts.why_not_gc("42")).objections.items():
@@ -1334,7 +1340,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         return WhyNotGc.of(await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True))
 
     async def outcome(
-        self, operation: OperationReference, *, key: Key | None = None, timeout: float | str | None = None
+        self, operation: OperationReference, *, key: Key | None = None, timeout: Duration | None = None
     ) -> Outcome:
         """Return whether a write has taken effect. This is known for at least 10 minutes; later OperationExpired is
         raised.

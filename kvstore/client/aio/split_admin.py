@@ -12,7 +12,7 @@ import msgspec
 from google.protobuf.message import Message
 
 from kvstore.client.aio.group_leases import consumer_groups
-from kvstore.client.deadlines import block_deadline, seconds_of
+from kvstore.client.deadlines import Duration, block_deadline, seconds_of
 from kvstore.client.options import build_message, check_count
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -40,7 +40,7 @@ class AsyncSplitAdmin:
     complete, and Unavailable while the metadata group has no majority.
     """
 
-    def __init__(self, runtime: ClientRuntime, deadline: Callable[[float | str | None], float]) -> None:
+    def __init__(self, runtime: ClientRuntime, deadline: Callable[[Duration | None], float]) -> None:
         self._runtime = runtime
         self._deadline = deadline
 
@@ -51,7 +51,7 @@ class AsyncSplitAdmin:
         *,
         hash_tags: bool | None = None,
         force: bool = False,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> SplitPlan:
         """Return what `start` would do, and why it would be refused now. Changes nothing.
 
@@ -74,7 +74,7 @@ class AsyncSplitAdmin:
         *,
         hash_tags: bool | None = None,
         force: bool = False,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> SplitProgress | None:
         """Start a split unless the same one is running, and return it; None if the keyspace has that many partitions.
 
@@ -91,7 +91,7 @@ class AsyncSplitAdmin:
         return None
 
     async def follow(
-        self, progress: SplitProgress | None, *, timeout: float | str | None = None
+        self, progress: SplitProgress | None, *, timeout: Duration | None = None
     ) -> AsyncIterator[SplitProgress]:
         """Yield the progress of a split four times a second until its switch; without `timeout`, for any time.
 
@@ -102,11 +102,11 @@ class AsyncSplitAdmin:
             yield progress
             progress = await self._poll(progress, ends_at)
 
-    async def show(self, name: str = "", *, timeout: float | str | None = None) -> SplitView:
+    async def show(self, name: str = "", *, timeout: Duration | None = None) -> SplitView:
         """Return the `running` split of the cluster and the `last` one; with `name`, only those of that keyspace."""
         return await self._request(build_message(pb.ShowSplitRequest, name=name), timeout)
 
-    async def cancel(self, name: str, *, timeout: float | str | None = None) -> bool:
+    async def cancel(self, name: str, *, timeout: Duration | None = None) -> bool:
         """Cancel the split of a keyspace, which then stays as it was.
 
         Returns False if none is running, or if its switch came first. Raises UnknownKeyspace.
@@ -116,7 +116,7 @@ class AsyncSplitAdmin:
         last = (await self._request(pb.CancelSplitRequest(name=name, number=number), timeout)).last
         return last is not None and last.split.number == number and not last.has_switched
 
-    def _end_of(self, timeout: float | str | None) -> float:
+    def _end_of(self, timeout: Duration | None) -> float:
         if timeout is None:
             return block_deadline.get()
         return min(block_deadline.get(), self._runtime.clock() + seconds_of(timeout))
@@ -150,7 +150,7 @@ class AsyncSplitAdmin:
             _check_switched(EndedSplit(known.split, known.name, "the logs of the nodes have the reason"))
         return None
 
-    async def _request(self, request: Message, timeout: float | str | None) -> SplitView:
+    async def _request(self, request: Message, timeout: Duration | None) -> SplitView:
         reply = await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True)
         return _VIEWS.decode(reply.view_json)
 

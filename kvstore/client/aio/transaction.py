@@ -25,7 +25,7 @@ from kvstore.client.aio.edits import AsyncEditableSpace
 from kvstore.client.aio.view import KeyspaceView, check_codec
 from kvstore.client.codecs import Codec, V
 from kvstore.client.crdt_rows import state_of
-from kvstore.client.deadlines import seconds_of
+from kvstore.client.deadlines import Duration, seconds_of
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import Acks, TransactionLevel, TransactionStrategy, Ttl, check_limit, ttl_ms_of
@@ -75,12 +75,12 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         return None if self._runtime.closed else self._runtime.cluster_map.used_routes.get(self._keyspace)
 
     @overload
-    async def get(self, key: Key, default: None = None, *, timeout: float | str | None = None) -> V | None: ...
+    async def get(self, key: Key, default: None = None, *, timeout: Duration | None = None) -> V | None: ...
 
     @overload
-    async def get(self, key: Key, default: D, *, timeout: float | str | None = None) -> V | D: ...
+    async def get(self, key: Key, default: D, *, timeout: Duration | None = None) -> V | D: ...
 
-    async def get(self, key: Key, default: D | None = None, *, timeout: float | str | None = None) -> V | D | None:
+    async def get(self, key: Key, default: D | None = None, *, timeout: Duration | None = None) -> V | D | None:
         """Return the value of a key, or `default` if it does not exist.
 
         A pessimistic transaction waits while another one writes the key; after the `timeout` it raises
@@ -94,15 +94,13 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         return default if row is None else self._decode(stored, row.value)
 
     @overload
-    async def get_for_update(
-        self, key: Key, default: None = None, *, timeout: float | str | None = None
-    ) -> V | None: ...
+    async def get_for_update(self, key: Key, default: None = None, *, timeout: Duration | None = None) -> V | None: ...
 
     @overload
-    async def get_for_update(self, key: Key, default: D, *, timeout: float | str | None = None) -> V | D: ...
+    async def get_for_update(self, key: Key, default: D, *, timeout: Duration | None = None) -> V | D: ...
 
     async def get_for_update(
-        self, key: Key, default: D | None = None, *, timeout: float | str | None = None
+        self, key: Key, default: D | None = None, *, timeout: Duration | None = None
     ) -> V | D | None:
         """Return the value of a key like `get`, and prevent others from changing it until the commit, at any isolation
         level. An optimistic transaction that writes nothing may miss such a change.
@@ -122,7 +120,7 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         """Resolve siblings like a plain read. Raises ConflictError."""
         return next(iter(self._resolved_values(route, key, row, self._options)), default)
 
-    async def get_many(self, keys: Iterable[K], *, timeout: float | str | None = None) -> dict[K, V]:
+    async def get_many(self, keys: Iterable[K], *, timeout: Duration | None = None) -> dict[K, V]:
         """Return the values of the keys that exist. A causal transaction reads them in one request, and the others
         in batches, each within the `timeout`.
         """
@@ -135,7 +133,7 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
             found.update(zip(some, [read.result() for read in reads], strict=True))
         return {key: value for key, value in found.items() if value is not missing}
 
-    async def read(self, key: Key, *, timeout: float | str | None = None) -> Record[V]:
+    async def read(self, key: Key, *, timeout: Duration | None = None) -> Record[V]:
         """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
@@ -144,7 +142,7 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         record = self._record(route, stored, row)
         return replace(record, version=None) if isinstance(row, StoredValue) and not row.stamp else record
 
-    async def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: float | str | None = None) -> None:
+    async def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: Duration | None = None) -> None:
         """Write a value at the commit. Its `ttl` starts then."""
         try:
             stored, deadline = self._stored_key(key), self._deadline(timeout)
@@ -156,7 +154,7 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         ttl_ms = 0 if ttl is None else ttl_ms_of(ttl)
         await self._write(route, Command(0, _PUT, stored, data, 0, 0, b"", ttl_ms), deadline)
 
-    async def delete(self, key: Key, *, timeout: float | str | None = None) -> None:
+    async def delete(self, key: Key, *, timeout: Duration | None = None) -> None:
         """Delete a key at the commit, if it exists."""
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
@@ -335,7 +333,7 @@ class AsyncTransactionCounter:
     def __init__(self, space: AsyncTransactionSpace[Any], key: Key) -> None:
         self._space, self._key = space, key
 
-    async def add(self, amount: int = 1, *, timeout: float | str | None = None) -> None:
+    async def add(self, amount: int = 1, *, timeout: Duration | None = None) -> None:
         """Add an integer, which may be negative, at the commit."""
         space = self._space
         try:
@@ -345,7 +343,7 @@ class AsyncTransactionCounter:
             raise
         await space._attempt.add(await space._route(deadline), stored, amount, deadline)
 
-    async def value(self, *, timeout: float | str | None = None) -> int:
+    async def value(self, *, timeout: Duration | None = None) -> int:
         """Return the sum as seen by the transaction; 0 if the counter does not exist. Raises WrongType if the key is
         no counter.
         """
@@ -402,7 +400,7 @@ class AsyncTransaction(AsyncTransactionSpace[V]):
         """
         return self._attempt.read_write_set.remaining(self._attempt.expires_at - self._runtime.clock())
 
-    async def commit(self, *, timeout: float | str | None = None) -> None:
+    async def commit(self, *, timeout: Duration | None = None) -> None:
         """Write all changes atomically.
 
         Raises TransactionConflict if another client has changed keys that were read (at level `snapshot`: keys to be
@@ -465,7 +463,7 @@ def strategy_after(tries: int, chosen: TransactionStrategy | None) -> Transactio
     return "pessimistic" if chosen is None and tries >= LOCKS_AFTER_CONFLICTS else chosen
 
 
-def duration_of(timeout: float | str | None) -> float:
+def duration_of(timeout: Duration | None) -> float:
     """Return the seconds for which a transaction may stay open. Raises InvalidRequest."""
     seconds = DURATION_S_MAX if timeout is None else seconds_of(timeout)
     if seconds > DURATION_S_MAX:
@@ -477,7 +475,7 @@ def begin_attempt(
     view: KeyspaceView[Any],
     strategy: TransactionStrategy | None,
     level: TransactionLevel,
-    timeout: float | str | None,
+    timeout: Duration | None,
     earlier: Precedence,
     kind: type[Attempt] = Attempt,
 ) -> Attempt:

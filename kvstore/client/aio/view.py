@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from kvstore.client import codecs
 from kvstore.client.codecs import Codec
-from kvstore.client.deadlines import block_deadline, seconds_of
+from kvstore.client.deadlines import Duration, block_deadline, seconds_of
 from kvstore.client.deadlines import timeout as time_limit
 from kvstore.client.keys import Key, encode_key_part, stored_key
 from kvstore.client.options import ConflictResolution, Options, ReplicaCount, check_limit
@@ -57,7 +57,7 @@ class KeyspaceView(Generic[V]):
         self._default_read_batcher: ReadBatcher[Row | None] | None = None
         self._default_write_batcher: WriteBatcher[Version | None] | None = None
 
-    def _deadline(self, timeout: float | str | None) -> float:
+    def _deadline(self, timeout: Duration | None) -> float:
         """Return the deadline of a call that begins now. Raises DeadlineExceeded if that of a surrounding block has
         passed, and RuntimeError in another event loop.
         """
@@ -142,7 +142,7 @@ class KeyspaceView(Generic[V]):
         return row, receipt
 
     async def _read_rows(
-        self, keys: list[K], options: Options, timeout: float | str | None
+        self, keys: list[K], options: Options, timeout: Duration | None
     ) -> tuple[Route, list[bytes], list[Row | None]]:
         """Return the route, the stored keys, and their rows."""
         deadline = self._deadline(timeout)
@@ -268,7 +268,7 @@ class KeyspaceView(Generic[V]):
         return f"<{type(self).__name__} keyspace={self._keyspace!r}{prefix}{codec} {self._runtime!r}>"
 
 
-def time_limit_of(view: KeyspaceView[Any], timeout: float | str | None) -> AbstractContextManager[None]:
+def time_limit_of(view: KeyspaceView[Any], timeout: Duration | None) -> AbstractContextManager[None]:
     """Return a common time limit for several calls of a view; by default the timeout of a single call."""
     return time_limit(view._options.timeout_s if timeout is None else timeout)
 

@@ -21,7 +21,7 @@ from typing import Final, Self, TypeVar, get_args
 
 from kvstore.client import codecs
 from kvstore.client.aio.view import KeyspaceView
-from kvstore.client.deadlines import seconds_of
+from kvstore.client.deadlines import Duration, seconds_of
 from kvstore.client.ignored_options import log, warn_once
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.options import Undecodable
@@ -72,11 +72,11 @@ class AsyncWatch(KeyspaceView[V]):
         *,
         since: str | None,
         snapshot: bool,
-        progress: float | str | None,
-        outage: float | str | None,
+        progress: Duration | None,
+        outage: Duration | None,
         expirations: bool = False,
         undecodable: Undecodable = "raise",
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         super().__init__(view._runtime, view._keyspace, view._prefix, view._codec, view._options)
         if key is not None and prefix:

@@ -15,7 +15,7 @@ from kvstore.client.backup.manifest import FILE_NAME
 from kvstore.client.backup.results import Location
 from kvstore.client.backup.retention import Reason, State, Stored
 from kvstore.client.backup.targets import Target, open_target
-from kvstore.client.deadlines import clocks, seconds_of
+from kvstore.client.deadlines import Duration, clocks, seconds_of
 from kvstore.core.errors import BackupError
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import origin_of
@@ -36,7 +36,7 @@ class PruneResult:
     """Damage that the prune has found; each names a file."""
 
 
-def prune_backups(target: Location, *, keep: float | str, dry_run: bool = False) -> PruneResult:
+def prune_backups(target: Location, *, keep: Duration, dry_run: bool = False) -> PruneResult:
     """Remove the backups that are older than `keep` (seconds, or text like `14d`), and interrupted ones.
 
     The newest intact backup stays whatever its age, and is verified first. So do running backups, and all that a kept

@@ -14,7 +14,7 @@ from kvstore.client.backup.access import read_access
 from kvstore.client.backup.results import Location
 from kvstore.client.backup.schedule_state import KEY, ScheduleState, Settings, decode_state
 from kvstore.client.backup.targets import has_secrets, text_of
-from kvstore.client.deadlines import seconds_of
+from kvstore.client.deadlines import Duration, seconds_of
 from kvstore.client.options import Options
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -57,9 +57,7 @@ class BackupSchedule:
     """The node and the reason of the last of these."""
 
 
-def settings_of(
-    target: Location, every: float | str, keep: float | str, full_every: float | str | None, rate: int
-) -> Settings:
+def settings_of(target: Location, every: Duration, keep: Duration, full_every: Duration | None, rate: int) -> Settings:
     """Check the arguments of `AsyncClient.schedule_backups`. Raises InvalidRequest."""
     every_ms = round(seconds_of(every, "every") * 1000)
     keep_ms = round(seconds_of(keep, "keep") * 1000)

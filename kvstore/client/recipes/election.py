@@ -17,7 +17,7 @@ import msgspec
 from kvstore.client import codecs
 from kvstore.client.aio.lock import AsyncLock, check_mode
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.deadlines import SECONDS_MAX
+from kvstore.client.deadlines import SECONDS_MAX, Duration
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl
 from kvstore.client.results import EventKind
@@ -77,7 +77,7 @@ class AsyncElection(Generic[V]):
         """The fencing token of this candidate's latest leadership; 0 if it has never won."""
         return self._lock.fence
 
-    async def campaign(self, value: V, *, timeout: float | str = inf) -> int:
+    async def campaign(self, value: V, *, timeout: Duration = inf) -> int:
         """Wait until this candidate is the leader, and return its fencing token. Observers see the `value`.
 
         Without a timeout it also waits through outages. Raises LockHeld if another candidate leads until the timeout,
@@ -98,13 +98,13 @@ class AsyncElection(Generic[V]):
         task = self._campaign  # after a fork, it is on another event loop
         return task is not None and not task.done() and task.get_loop() is asyncio.get_running_loop()
 
-    async def _win(self, data: bytes, timeout: float | str) -> int:
+    async def _win(self, data: bytes, timeout: Duration) -> int:
         def announcement(token: int) -> bytes:
             return msgspec.json.encode(_Announcement(token, data.decode("latin-1")))
 
         return await self._lock._acquire(self._lock._new_acquisition(), timeout=timeout, value_for=announcement)
 
-    async def resign(self, *, timeout: float | str | None = None) -> None:
+    async def resign(self, *, timeout: Duration | None = None) -> None:
         """End the leadership or the campaign, if there is one. This candidate does not lead even after an error."""
         if self._campaign is not None and self._is_campaigning():
             self._campaign.cancel()
@@ -112,11 +112,11 @@ class AsyncElection(Generic[V]):
         with suppress(LockLost):
             await self._lock.release(timeout=timeout)
 
-    async def wait_lost(self, timeout: float | str = inf) -> bool:
+    async def wait_lost(self, timeout: Duration = inf) -> bool:
         """Wait until this candidate is not the leader. Returns False if the timeout ends first."""
         return await self._lock.wait_lost(timeout)
 
-    async def leader(self, *, timeout: float | str | None = None) -> Leader[V] | None:
+    async def leader(self, *, timeout: Duration | None = None) -> Leader[V] | None:
         """Return the current leader, or None if there is none."""
         await self._check_mode(timeout)
         return self._leader_in(await self._keys.get(self._name, timeout=timeout))
@@ -146,7 +146,7 @@ class AsyncElection(Generic[V]):
             return known
         return None if event.kind is EventKind.EXPIRE or self._leader_in(event.value) is None else event.value
 
-    async def _check_mode(self, timeout: float | str | None) -> None:
+    async def _check_mode(self, timeout: Duration | None) -> None:
         check_mode((await self._keys._route(self._keys._deadline(timeout))).info)
 
     def _leader_in(self, data: bytes | None) -> Leader[V] | None:

@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Self, TypeVar
 from weakref import WeakValueDictionary
 
-from kvstore.client.deadlines import wait_seconds_of
+from kvstore.client.deadlines import Duration, wait_seconds_of
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl, ttl_ms_of
 from kvstore.client.recipes.owned_key import OwnedKey
@@ -56,11 +56,11 @@ class AsyncLease(Generic[V]):
         """Whether the lease has ended. This is true before its keys expire, and sends no request."""
         return self._renewal.lost
 
-    async def wait_lost(self, timeout: float | str = inf) -> bool:
+    async def wait_lost(self, timeout: Duration = inf) -> bool:
         """Wait until the lease is lost or revoked. Returns False if the timeout ends first."""
         return await self._renewal.wait(wait_seconds_of(timeout))
 
-    async def put(self, key: Key, value: V, *, if_absent: bool = False, timeout: float | str | None = None) -> None:
+    async def put(self, key: Key, value: V, *, if_absent: bool = False, timeout: Duration | None = None) -> None:
         """Write a key and keep it alive, or change the value of one of the lease's keys.
 
         Raises LockLost, and the errors of `Space.put`. After an error, a new key is not kept alive, and an existing one
@@ -80,12 +80,12 @@ class AsyncLease(Generic[V]):
                 raise await self._space._add_current_record(error, key, self._keys._deadline(timeout)) from None
         self._check_alive()
 
-    async def delete(self, key: Key, *, timeout: float | str | None = None) -> bool:
+    async def delete(self, key: Key, *, timeout: Duration | None = None) -> bool:
         """Delete one key of the lease, and return whether it was one. After an error it expires within the ttl."""
         self._check_alive()
         return await self._remove(encode_key(key), timeout)
 
-    async def revoke(self, *, timeout: float | str | None = None) -> None:
+    async def revoke(self, *, timeout: Duration | None = None) -> None:
         """End the lease, also a lost one, and delete its keys. After an error they expire within the ttl."""
         if self._renewal.is_inherited:
             return
@@ -94,7 +94,7 @@ class AsyncLease(Generic[V]):
         self._renewal.fail(LockLost("it was revoked"))
         await complete_all(self._remove(name, timeout) for name in list(self._owned))
 
-    async def _start(self, timeout: float | str | None) -> None:
+    async def _start(self, timeout: Duration | None) -> None:
         self._check_alive()
         info = (await self._keys._route(self._keys._deadline(timeout))).info
         if info.mode != "leader":
@@ -108,7 +108,7 @@ class AsyncLease(Generic[V]):
             raise LockLost(f"the lease has ended, so create another one: {error}", **error.facts)
 
     @asynccontextmanager
-    async def _exclusive(self, name: bytes, timeout: float | str | None) -> AsyncGenerator[float, None]:
+    async def _exclusive(self, name: bytes, timeout: Duration | None) -> AsyncGenerator[float, None]:
         """Wait for the other writes of a key, and yield the rest of the timeout."""
         deadline = self._keys._deadline(timeout)
         mutex = self._mutexes.setdefault(name, asyncio.Lock())
@@ -145,7 +145,7 @@ class AsyncLease(Generic[V]):
             owned.value = former
             raise
 
-    async def _remove(self, name: bytes, timeout: float | str | None) -> bool:
+    async def _remove(self, name: bytes, timeout: Duration | None) -> bool:
         async with self._exclusive(name, timeout) as left_s:
             if name not in self._owned:
                 return False

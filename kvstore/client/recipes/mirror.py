@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Self, TypeVar
 
 from kvstore.client import codecs
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.deadlines import clocks, seconds_of
+from kvstore.client.deadlines import Duration, clocks, seconds_of
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.recipes.mirror_state import Change, MirrorState
 from kvstore.client.records import Record
@@ -92,7 +92,7 @@ class AsyncMirror(Mapping[bytes, V]):
         """Return the present values."""
         return self.copy().values()
 
-    async def changes(self, *, timeout: float | str | None = None) -> AsyncIterator[Change[V]]:
+    async def changes(self, *, timeout: Duration | None = None) -> AsyncIterator[Change[V]]:
         """Return each change since the keys were first loaded, once, until the mirror is closed.
 
         A write of the same value is no change. If hundreds of changes are unread, those of one key are combined. Raises
@@ -101,7 +101,7 @@ class AsyncMirror(Mapping[bytes, V]):
         while (change := await self._next_change(timeout)) is not None:
             yield change
 
-    async def _next_change(self, timeout: float | str | None) -> Change[V] | None:
+    async def _next_change(self, timeout: Duration | None) -> Change[V] | None:
         self._values()
         timeout_s = None if timeout is None else seconds_of(timeout)
         try:

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import TYPE_CHECKING
 
+from kvstore.client.deadlines import Duration
 from kvstore.client.records import Record
 from kvstore.core.errors import (
     DeadlineExceeded,
@@ -24,7 +25,7 @@ from kvstore.core.versions import Version
 if TYPE_CHECKING:
     from kvstore.client.aio.space import AsyncSpace
 
-Timeout = float | str | None
+Timeout = Duration | None
 
 log = logging.getLogger("kvstore.client")
 

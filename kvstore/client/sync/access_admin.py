@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from kvstore.client.aio.access_admin import AsyncAccessAdmin
+from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key
 from kvstore.client.options import RightName, Ttl
 from kvstore.client.sync.loop_thread import Handle
@@ -23,19 +24,19 @@ class AccessAdmin(Handle):
 
     _inner: AsyncAccessAdmin
 
-    def whoami(self, *, timeout: float | str | None = None) -> Identity:
+    def whoami(self, *, timeout: Duration | None = None) -> Identity:
         """Return the user of this client, with roles, grants and limits."""
         return self._thread.run(self._inner.whoami(timeout=timeout))
 
-    def describe(self, *, timeout: float | str | None = None) -> AccessReport:
+    def describe(self, *, timeout: Duration | None = None) -> AccessReport:
         """Return all users, roles and tokens; without `admin` on the cluster, only those of this client's user."""
         return self._thread.run(self._inner.describe(timeout=timeout))
 
-    def enable(self, *, timeout: float | str | None = None) -> list[str]:
+    def enable(self, *, timeout: Duration | None = None) -> list[str]:
         """Require a login from all clients. One user needs a password and `admin` on the cluster."""
         return self._thread.run(self._inner.enable(timeout=timeout))
 
-    def disable(self, *, timeout: float | str | None = None) -> list[str]:
+    def disable(self, *, timeout: Duration | None = None) -> list[str]:
         """Give every client all rights. Users and roles are kept."""
         return self._thread.run(self._inner.disable(timeout=timeout))
 
@@ -47,7 +48,7 @@ class AccessAdmin(Handle):
         roles: Sequence[str] = (),
         operations_per_s: int = 0,
         connections: int = 0,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> list[str]:
         """Add a user. Without a password it logs in with a token or a client certificate.
 
@@ -67,7 +68,7 @@ class AccessAdmin(Handle):
         remove_roles: Sequence[str] = (),
         operations_per_s: int | None = None,
         connections: int | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> list[str]:
         """Change the roles or the limits of a user. Open connections get them at once."""
         return self._thread.run(
@@ -81,22 +82,22 @@ class AccessAdmin(Handle):
             )
         )
 
-    def set_password(self, name: str, password: str | None, *, timeout: float | str | None = None) -> list[str]:
+    def set_password(self, name: str, password: str | None, *, timeout: Duration | None = None) -> list[str]:
         """Replace the password of a user, or remove it. Connections with the old one end; tokens remain valid.
 
         Users may change their own password. This client then continues with the new one.
         """
         return self._thread.run(self._inner.set_password(name, password, timeout=timeout))
 
-    def delete_user(self, name: str, *, timeout: float | str | None = None) -> list[str]:
+    def delete_user(self, name: str, *, timeout: Duration | None = None) -> list[str]:
         """Delete a user with all tokens, and end all connections of the user."""
         return self._thread.run(self._inner.delete_user(name, timeout=timeout))
 
-    def add_role(self, name: str, *, timeout: float | str | None = None) -> list[str]:
+    def add_role(self, name: str, *, timeout: Duration | None = None) -> list[str]:
         """Add a role without grants."""
         return self._thread.run(self._inner.add_role(name, timeout=timeout))
 
-    def delete_role(self, name: str, *, timeout: float | str | None = None) -> list[str]:
+    def delete_role(self, name: str, *, timeout: Duration | None = None) -> list[str]:
         """Delete a role, and take it from its users."""
         return self._thread.run(self._inner.delete_role(name, timeout=timeout))
 
@@ -107,7 +108,7 @@ class AccessAdmin(Handle):
         keyspace: str | None,
         prefix: Key = b"",
         *,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> list[str]:
         """Give a role rights for a keyspace, for its keys with a prefix, or with None for the cluster.
 
@@ -122,13 +123,13 @@ class AccessAdmin(Handle):
         keyspace: str | None,
         prefix: Key = b"",
         *,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> list[str]:
         """Take grants from a role, exactly as they were given."""
         return self._thread.run(self._inner.revoke(role, rights, keyspace, prefix, timeout=timeout))
 
     def create_token(
-        self, user: str = "", *, ttl: Ttl | None = None, note: str = "", timeout: float | str | None = None
+        self, user: str = "", *, ttl: Ttl | None = None, note: str = "", timeout: Duration | None = None
     ) -> str:
         """Return a new token with the rights of a user; default: this client's. It cannot be read again later.
 
@@ -136,6 +137,6 @@ class AccessAdmin(Handle):
         """
         return self._thread.run(self._inner.create_token(user, ttl=ttl, note=note, timeout=timeout))
 
-    def delete_token(self, token: str, *, timeout: float | str | None = None) -> list[str]:
+    def delete_token(self, token: str, *, timeout: Duration | None = None) -> list[str]:
         """Delete a token, given by its id or as a whole, and end its connections. Users may delete their own."""
         return self._thread.run(self._inner.delete_token(token, timeout=timeout))

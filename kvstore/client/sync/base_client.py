@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Self
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
+from kvstore.client.deadlines import Duration
 from kvstore.client.options import (
     AcksLevel,
     AsOf,
@@ -31,14 +32,14 @@ class BaseClient(Space[bytes]):
 
     _inner: AsyncClient
 
-    def connect(self, *, timeout: float | str | None = None) -> Self:
+    def connect(self, *, timeout: Duration | None = None) -> Self:
         """Connect now. Raises NotConnected (exit code 8) as soon as every endpoint has failed. One that does not
         respond is tried until the timeout. The default timeout is extended while a name server is slow.
         """
         self._thread.run(self._inner.connect(timeout=timeout))
         return self
 
-    def route_to(self, *, node: str = "", zone: str = "", timeout: float | str | None = None) -> None:
+    def route_to(self, *, node: str = "", zone: str = "", timeout: Duration | None = None) -> None:
         """Choose where the reads and writes of this client and its spaces go; without arguments, anywhere again.
 
             db.route_to(node="n2")
@@ -79,7 +80,7 @@ class BaseClient(Space[bytes]):
         ttl: Ttl | None = None,
         quota_bytes: int = 0,
         if_absent: bool = False,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> KeyspaceInfo:
         """Create a keyspace and return its settings. 0 and "" mean the cluster's defaults.
 
@@ -156,7 +157,7 @@ class BaseClient(Space[bytes]):
         ttl: Ttl | None = None,
         quota_bytes: int | None = None,
         force: bool = False,
-        timeout: float | str | None = ALTER_TIMEOUT_S,
+        timeout: Duration | None = ALTER_TIMEOUT_S,
     ) -> KeyspaceInfo:
         """Change settings of a keyspace while it is in use, and return all of them. See `create_keyspace`.
 
@@ -205,7 +206,7 @@ class BaseClient(Space[bytes]):
             )
         )
 
-    def list_keyspaces(self, *, latest: bool = False, timeout: float | str | None = None) -> list[KeyspaceInfo]:
+    def list_keyspaces(self, *, latest: bool = False, timeout: Duration | None = None) -> list[KeyspaceInfo]:
         """Return all keyspaces, sorted by name.
 
         A node that has just started or is cut off may have an outdated list. `latest` excludes that, and needs a
@@ -213,11 +214,11 @@ class BaseClient(Space[bytes]):
         """
         return self._thread.run(self._inner.list_keyspaces(latest=latest, timeout=timeout))
 
-    def describe_keyspace(self, name: str, *, timeout: float | str | None = None) -> KeyspaceInfo:
+    def describe_keyspace(self, name: str, *, timeout: Duration | None = None) -> KeyspaceInfo:
         """Return the settings of a keyspace. Raises UnknownKeyspace."""
         return self._thread.run(self._inner.describe_keyspace(name, timeout=timeout))
 
-    def explain(self, name: str, *, timeout: float | str | None = None) -> Explanation:
+    def explain(self, name: str, *, timeout: Duration | None = None) -> Explanation:
         """Explain in words what the settings of a keyspace guarantee, and how stale its replicas were found. Raises
         UnknownKeyspace.
 
@@ -225,14 +226,14 @@ class BaseClient(Space[bytes]):
         """
         return self._thread.run(self._inner.explain(name, timeout=timeout))
 
-    def accept_keyspace(self, name: str, *, timeout: float | str | None = None) -> None:
+    def accept_keyspace(self, name: str, *, timeout: Duration | None = None) -> None:
         """Keep a keyspace whose restore was interrupted, with the keys that it has. `status` no longer reports it, and
         backups include it again. Its ttl and quota may be missing, because a restore sets them last.
         """
         self._thread.run(self._inner.accept_keyspace(name, timeout=timeout))
 
     def drop_keyspace(
-        self, name: str, *, if_exists: bool = False, force: bool = False, timeout: float | str | None = None
+        self, name: str, *, if_exists: bool = False, force: bool = False, timeout: Duration | None = None
     ) -> None:
         """Delete a keyspace with all its data. This cannot be undone. Raises UnknownKeyspace unless `if_exists` is
         set. A retry or a delayed request never drops a newer keyspace of that name.
@@ -249,12 +250,12 @@ class BaseClient(Space[bytes]):
         *,
         keyspaces: Sequence[str] = (),
         incremental: bool = False,
-        full_every: float | str = 0,
-        follow: float | str = 0,
+        full_every: Duration = 0,
+        follow: Duration = 0,
         rate: int = 0,
         share: float = 0.05,
         progress: ProgressCallback | None = None,
-        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+        timeout: Duration = MAINTENANCE_TIMEOUT_S,
     ) -> BackupInfo:
         """Copy the `keyspaces` (default: all) as of one instant to a folder or an fsspec URL, while clients write.
 
@@ -289,11 +290,11 @@ class BaseClient(Space[bytes]):
         self,
         target: Location,
         *,
-        every: float | str,
-        keep: float | str,
-        full_every: float | str | None = None,
+        every: Duration,
+        keep: Duration,
+        full_every: Duration | None = None,
         rate: int = 0,
-        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+        timeout: Duration = MAINTENANCE_TIMEOUT_S,
     ) -> "BackupSchedule":
         """Let the nodes back up all keyspaces regularly, and prune the target. This replaces an earlier schedule.
 
@@ -309,14 +310,14 @@ class BaseClient(Space[bytes]):
             )
         )
 
-    def backup_schedule(self, *, timeout: float | str | None = None) -> "BackupSchedule | None":
+    def backup_schedule(self, *, timeout: Duration | None = None) -> "BackupSchedule | None":
         """Return the backup schedule with its last success and failure; None if the cluster has none.
 
         print(db.backup_schedule())
         """
         return self._thread.run(self._inner.backup_schedule(timeout=timeout))
 
-    def remove_backup_schedule(self, *, timeout: float | str | None = None) -> bool:
+    def remove_backup_schedule(self, *, timeout: Duration | None = None) -> bool:
         """End scheduled backups, also a running one. Returns whether there was a schedule. Its backups remain.
 
         db.remove_backup_schedule()
@@ -336,7 +337,7 @@ class BaseClient(Space[bytes]):
         drop_first: bool = False,
         users: bool = True,
         progress: ProgressCallback | None = None,
-        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+        timeout: Duration = MAINTENANCE_TIMEOUT_S,
     ) -> RestoreResult:
         """Create the `keyspaces` of a backup (default: all) with their settings and keys.
 
@@ -395,7 +396,7 @@ class BaseClient(Space[bytes]):
         """
         return AccessAdmin(self._inner.access, self._thread)
 
-    def status(self, *, whole_cluster: bool = True, timeout: float | str | None = None) -> ClusterStatus:
+    def status(self, *, whole_cluster: bool = True, timeout: Duration | None = None) -> ClusterStatus:
         """Return the status reports of all nodes; `.healthy` summarizes them.
 
         status = db.status()
@@ -409,7 +410,7 @@ class BaseClient(Space[bytes]):
         *,
         partition: int | None = None,
         check: bool = False,
-        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+        timeout: Duration = MAINTENANCE_TIMEOUT_S,
     ) -> list[RepairResult]:
         """Compare the replicas of a leaderless keyspace (default: of all of them) and repair the differences.
 
@@ -421,7 +422,7 @@ class BaseClient(Space[bytes]):
         """
         return self._thread.run(self._inner.repair(keyspace, partition=partition, check=check, timeout=timeout))
 
-    def scrub(self, node: str = "", *, timeout: float | str = MAINTENANCE_TIMEOUT_S) -> list[ScrubResult]:
+    def scrub(self, node: str = "", *, timeout: Duration = MAINTENANCE_TIMEOUT_S) -> list[ScrubResult]:
         """Let a node (default: every node) read and check all rows on its disk. Damaged rows are repaired from other
         nodes.
 
@@ -432,18 +433,18 @@ class BaseClient(Space[bytes]):
         """
         return self._thread.run(self._inner.scrub(node, timeout=timeout))
 
-    def nodes(self, *, timeout: float | str | None = None) -> list[NodeInfo]:
+    def nodes(self, *, timeout: Duration | None = None) -> list[NodeInfo]:
         """Return all nodes of the cluster, running or not, sorted by name, with their zones and addresses."""
         return self._thread.run(self._inner.nodes(timeout=timeout))
 
-    def transfer_leader(self, group: int, to: str = "", *, timeout: float | str | None = None) -> None:
+    def transfer_leader(self, group: int, to: str = "", *, timeout: Duration | None = None) -> None:
         """Transfer the leadership of a group to a node; by default to the most up-to-date follower.
 
         All partitions that share the Raft group move along, until its preferred leader takes over again.
         """
         self._thread.run(self._inner.transfer_leader(group, to, timeout=timeout))
 
-    def hand_over(self, group: int, to: str, *, timeout: float | str | None = None) -> None:
+    def hand_over(self, group: int, to: str, *, timeout: Duration | None = None) -> None:
         """Move one partition to the Raft group on the same nodes that `to` leads. No data is copied.
 
         `group` is that of `partitions()` or `where()`. Requests for the partition pause for a moment. Under load the
@@ -452,7 +453,7 @@ class BaseClient(Space[bytes]):
         """
         self._thread.run(self._inner.hand_over(group, to, timeout=timeout))
 
-    def forget_leader(self, name: str, *, timeout: float | str | None = None) -> None:
+    def forget_leader(self, name: str, *, timeout: Duration | None = None) -> None:
         """Remove an offline leader that will not return. The cluster then keeps no more changes for it.
 
         `name` is its name in `status()`. If it connects again, it is refused with instructions. Raises InvalidRequest
@@ -460,7 +461,7 @@ class BaseClient(Space[bytes]):
         """
         self._thread.run(self._inner.forget_leader(name, timeout=timeout))
 
-    def hold_level(self, held: bool = True, *, timeout: float | str | None = None) -> list[str]:
+    def hold_level(self, held: bool = True, *, timeout: Duration | None = None) -> list[str]:
         """Hold the format level of the cluster back, so that nodes can go back to an older version; or release it.
 
         Return the nodes that did not answer. A hold at one node is enough; a release needs all of them. `status()` has

@@ -6,6 +6,7 @@ from typing import Self
 
 from kvstore.client.aio.client import AsyncClient, create_transport
 from kvstore.client.config import Target, configured_target
+from kvstore.client.deadlines import Duration
 from kvstore.client.options import AcksLevel, ConflictResolution, ConsistencyLevel, ReplicaCount
 from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.base_client import BaseClient
@@ -38,8 +39,8 @@ class Client(BaseClient):
         keyspace: str | None = None,
         consistency: ConsistencyLevel | None = None,
         acks: AcksLevel | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         read: ReplicaCount | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
@@ -105,8 +106,8 @@ def connect(
     keyspace: str | None = None,
     consistency: ConsistencyLevel | None = None,
     acks: AcksLevel | None = None,
-    timeout: float | str | None = None,
-    max_staleness: float | str | None = None,
+    timeout: Duration | None = None,
+    max_staleness: Duration | None = None,
     read: ReplicaCount | None = None,
     write: ReplicaCount | None = None,
     sloppy: bool | None = None,

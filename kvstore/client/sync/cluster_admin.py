@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from kvstore.client.aio.cluster_admin import (
     AsyncClusterAdmin,
 )
+from kvstore.client.deadlines import Duration
 from kvstore.client.results import CompactionResult
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.placement.cluster_plan import ClusterPlan
@@ -26,31 +27,31 @@ class ClusterAdmin(Handle):
 
     _inner: AsyncClusterAdmin
 
-    def plan(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    def plan(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Return the members, the staged and committed changes, and the moves that are running or still to come."""
         return self._thread.run(self._inner.plan(timeout=timeout))
 
-    def leave(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+    def leave(self, node: str, *, timeout: Duration | None = None) -> ClusterPlan:
         """Stage the removal of a node. Its replicas move to other nodes first."""
         return self._thread.run(self._inner.leave(node, timeout=timeout))
 
-    def replace(self, node: str, successor: str, *, timeout: float | str | None = None) -> ClusterPlan:
+    def replace(self, node: str, successor: str, *, timeout: Duration | None = None) -> ClusterPlan:
         """Stage the replacement of a node that is lost for good by one that has joined. The lost one cannot return."""
         return self._thread.run(self._inner.replace(node, successor, timeout=timeout))
 
-    def set_weight(self, node: str, weight: int, *, timeout: float | str | None = None) -> ClusterPlan:
+    def set_weight(self, node: str, weight: int, *, timeout: Duration | None = None) -> ClusterPlan:
         """Stage another share of the replicas for a node. The default weight is 100."""
         return self._thread.run(self._inner.set_weight(node, weight, timeout=timeout))
 
-    def set_replicas(self, keyspace: str, replicas: int, *, timeout: float | str | None = None) -> ClusterPlan:
+    def set_replicas(self, keyspace: str, replicas: int, *, timeout: Duration | None = None) -> ClusterPlan:
         """Stage another number of replicas for a keyspace."""
         return self._thread.run(self._inner.set_replicas(keyspace, replicas, timeout=timeout))
 
-    def rebalance(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    def rebalance(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Stage one round of balancing. It also runs while automatic balancing is off."""
         return self._thread.run(self._inner.rebalance(timeout=timeout))
 
-    def commit(self, *, force: bool = False, version: int = 0, timeout: float | str | None = None) -> ClusterPlan:
+    def commit(self, *, force: bool = False, version: int = 0, timeout: Duration | None = None) -> ClusterPlan:
         """Commit the staged changes. This does not wait for the moves; see `wait`.
 
         `force` accepts what `needs_force` of the plan lists. With the `version` of a plan, the commit is refused if
@@ -58,39 +59,39 @@ class ClusterAdmin(Handle):
         """
         return self._thread.run(self._inner.commit(force=force, version=version, timeout=timeout))
 
-    def clear(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    def clear(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Discard the staged changes."""
         return self._thread.run(self._inner.clear(timeout=timeout))
 
-    def pause(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    def pause(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Begin no further moves until `resume`. Running moves end as usual."""
         return self._thread.run(self._inner.pause(timeout=timeout))
 
-    def resume(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    def resume(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Continue after `pause`."""
         return self._thread.run(self._inner.resume(timeout=timeout))
 
-    def cancel(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    def cancel(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Cancel the committed changes and the running moves. Replicas that have moved stay, and so do dead nodes."""
         return self._thread.run(self._inner.cancel(timeout=timeout))
 
-    def drain(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+    def drain(self, node: str, *, timeout: Duration | None = None) -> ClusterPlan:
         """Begin to move all leaderships off a node, and keep them away until `undrain`. Its replicas stay."""
         return self._thread.run(self._inner.drain(node, timeout=timeout))
 
-    def undrain(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+    def undrain(self, node: str, *, timeout: Duration | None = None) -> ClusterPlan:
         """Let a drained node lead again."""
         return self._thread.run(self._inner.undrain(node, timeout=timeout))
 
-    def stop_obstacles(self, node: str, *, timeout: float | str | None = None) -> list[str]:
+    def stop_obstacles(self, node: str, *, timeout: Duration | None = None) -> list[str]:
         """Return the quorums that would be lost if this member stopped now. It may stop if the list is empty."""
         return self._thread.run(self._inner.stop_obstacles(node, timeout=timeout))
 
-    def set_balancing(self, enabled: bool, *, timeout: float | str | None = None) -> ClusterPlan:
+    def set_balancing(self, enabled: bool, *, timeout: Duration | None = None) -> ClusterPlan:
         """Switch automatic balancing on or off."""
         return self._thread.run(self._inner.set_balancing(enabled, timeout=timeout))
 
-    def move(self, group: int, replicas: Sequence[str], *, timeout: float | str | None = None) -> None:
+    def move(self, group: int, replicas: Sequence[str], *, timeout: Duration | None = None) -> None:
         """Begin to move a partition to these nodes at once, without a plan. The first is the preferred leader.
 
         `group` is that of `partitions()` or `where()`. In mode `leader`, all partitions of its Raft group move along.
@@ -98,7 +99,7 @@ class ClusterAdmin(Handle):
         """
         self._thread.run(self._inner.move(group, replicas, timeout=timeout))
 
-    def compact(self, node: str, *, timeout: float | str | None = None) -> CompactionResult:
+    def compact(self, node: str, *, timeout: Duration | None = None) -> CompactionResult:
         """Let a running node return the unused space of its data file to the file system.
 
         Its writes may stall while it copies the data, so compact one node at a time. Raises StorageFull if the disk has
@@ -106,11 +107,11 @@ class ClusterAdmin(Handle):
         """
         return self._thread.run(self._inner.compact(node, timeout=timeout))
 
-    def plan_recovery(self, *lost_nodes: str, timeout: float | str | None = None) -> RecoveryPlan:
+    def plan_recovery(self, *lost_nodes: str, timeout: Duration | None = None) -> RecoveryPlan:
         """Return the partitions that have no quorum without these nodes, and what is left of each. Changes nothing."""
         return self._thread.run(self._inner.plan_recovery(*lost_nodes, timeout=timeout))
 
-    def recover(self, *lost_nodes: str, timeout: float | str | None = None) -> RecoveryPlan:
+    def recover(self, *lost_nodes: str, timeout: Duration | None = None) -> RecoveryPlan:
         """Declare these nodes dead, and let partitions without a quorum continue with what is left of them.
 
         Acknowledged writes may be lost for good: see `plan_recovery` first. If the result `needs_timeline`, this client
@@ -119,21 +120,21 @@ class ClusterAdmin(Handle):
         """
         return self._thread.run(self._inner.recover(*lost_nodes, timeout=timeout))
 
-    def acknowledge_loss(self, *, timeout: float | str | None = None) -> list[str]:
+    def acknowledge_loss(self, *, timeout: Duration | None = None) -> list[str]:
         """End the reports of lost writes in `status()`. The files with these writes stay on the nodes.
 
         Return the nodes that did not answer: they may go on reporting.
         """
         return self._thread.run(self._inner.acknowledge_loss(timeout=timeout))
 
-    def wait(self, *, timeout: float | str | None = None) -> ClusterPlan:
+    def wait(self, *, timeout: Duration | None = None) -> ClusterPlan:
         """Wait until no split is running, and no move is running or due; without `timeout`, for any time.
 
         Raises ChangeIncomplete at the timeout, with what the moves wait for. They continue.
         """
         return self._thread.run(self._inner.wait(timeout=timeout))
 
-    def progress(self, *, timeout: float | str | None = None) -> Iterator[ClusterPlan]:
+    def progress(self, *, timeout: Duration | None = None) -> Iterator[ClusterPlan]:
         """Yield the plan up to four times a second, until the caller stops. Raises ChangeIncomplete at the timeout."""
         ends_at, plan = (self._inner._end_of(timeout), None)
         while True:

@@ -3,6 +3,7 @@
 from typing import Generic, TypeVar
 
 from kvstore.client.aio.conflicts import AsyncConflicts
+from kvstore.client.deadlines import Duration
 from kvstore.client.records import Written
 from kvstore.client.results import LostCount, LostValue, LostValues
 from kvstore.client.rpc.read_requests import OperationReference
@@ -19,14 +20,14 @@ class Conflicts(Handle, Generic[V]):
 
     _inner: AsyncConflicts[V]
 
-    def show(self, lost: OperationReference | LostValue[V], *, timeout: float | str | None = None) -> LostValue[V]:
+    def show(self, lost: OperationReference | LostValue[V], *, timeout: Duration | None = None) -> LostValue[V]:
         """Return a dropped value by its id. Raises NotFound, or Unavailable if a node that may have it did not respond.
 
         print(db.conflicts.show("3f9a-1c"))
         """
         return self._thread.run(self._inner.show(lost, timeout=timeout))
 
-    def restore(self, lost: OperationReference | LostValue[V], *, timeout: float | str | None = None) -> Written:
+    def restore(self, lost: OperationReference | LostValue[V], *, timeout: Duration | None = None) -> Written:
         """Write a dropped value again, in place of all current values of its key. A dropped delete deletes the key.
 
             for lost in db.conflicts.list("user:"):
@@ -38,14 +39,14 @@ class Conflicts(Handle, Generic[V]):
         """
         return self._thread.run(self._inner.restore(lost, timeout=timeout))
 
-    def count(self, prefix: str | bytes = "", *, timeout: float | str | None = None) -> LostCount:
+    def count(self, prefix: str | bytes = "", *, timeout: Duration | None = None) -> LostCount:
         """Return the number of dropped values by reason, for keys with a prefix. The result also names nodes that
         did not respond.
         """
         return self._thread.run(self._inner.count(prefix, timeout=timeout))
 
     def list(
-        self, prefix: str | bytes = "", *, limit: int | None = 100, timeout: float | str | None = None
+        self, prefix: str | bytes = "", *, limit: int | None = 100, timeout: Duration | None = None
     ) -> LostValues[V]:
         """Return the newest dropped values, for keys with a prefix, at most `limit` (None: all).
 

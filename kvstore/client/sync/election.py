@@ -6,7 +6,7 @@ from math import inf
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
-from kvstore.client.deadlines import SECONDS_MAX
+from kvstore.client.deadlines import SECONDS_MAX, Duration
 from kvstore.client.recipes.election import PROGRESS_S, AsyncElection, Leader
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.core.errors import KvError
@@ -38,7 +38,7 @@ class Election(Handle, Generic[V]):
         """The fencing token of this candidate's latest leadership; 0 if it has never won."""
         return self._inner.token
 
-    def campaign(self, value: V, *, timeout: float | str = inf) -> int:
+    def campaign(self, value: V, *, timeout: Duration = inf) -> int:
         """Wait until this candidate is the leader, and return its fencing token. Observers see the `value`.
 
         Without a timeout it also waits through outages. Raises LockHeld if another candidate leads until the timeout,
@@ -46,15 +46,15 @@ class Election(Handle, Generic[V]):
         """
         return self._thread.run(self._inner.campaign(value, timeout=timeout))
 
-    def resign(self, *, timeout: float | str | None = None) -> None:
+    def resign(self, *, timeout: Duration | None = None) -> None:
         """End the leadership or the campaign, if there is one. This candidate does not lead even after an error."""
         self._thread.run(self._inner.resign(timeout=timeout))
 
-    def wait_lost(self, timeout: float | str = inf) -> bool:
+    def wait_lost(self, timeout: Duration = inf) -> bool:
         """Wait until this candidate is not the leader. Returns False if the timeout ends first."""
         return self._thread.run(self._inner.wait_lost(timeout))
 
-    def leader(self, *, timeout: float | str | None = None) -> Leader[V] | None:
+    def leader(self, *, timeout: Duration | None = None) -> Leader[V] | None:
         """Return the current leader, or None if there is none."""
         return self._thread.run(self._inner.leader(timeout=timeout))
 

@@ -4,6 +4,7 @@ from math import inf
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
+from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key
 from kvstore.client.recipes.lease import AsyncLease
 from kvstore.client.sync.loop_thread import Handle
@@ -33,11 +34,11 @@ class Lease(Handle, Generic[V]):
         """Whether the lease has ended. This is true before its keys expire, and sends no request."""
         return self._inner.lost
 
-    def wait_lost(self, timeout: float | str = inf) -> bool:
+    def wait_lost(self, timeout: Duration = inf) -> bool:
         """Wait until the lease is lost or revoked. Returns False if the timeout ends first."""
         return self._thread.run(self._inner.wait_lost(timeout))
 
-    def put(self, key: Key, value: V, *, if_absent: bool = False, timeout: float | str | None = None) -> None:
+    def put(self, key: Key, value: V, *, if_absent: bool = False, timeout: Duration | None = None) -> None:
         """Write a key and keep it alive, or change the value of one of the lease's keys.
 
         Raises LockLost, and the errors of `Space.put`. After an error, a new key is not kept alive, and an existing one
@@ -45,11 +46,11 @@ class Lease(Handle, Generic[V]):
         """
         self._thread.run(self._inner.put(key, value, if_absent=if_absent, timeout=timeout))
 
-    def delete(self, key: Key, *, timeout: float | str | None = None) -> bool:
+    def delete(self, key: Key, *, timeout: Duration | None = None) -> bool:
         """Delete one key of the lease, and return whether it was one. After an error it expires within the ttl."""
         return self._thread.run(self._inner.delete(key, timeout=timeout))
 
-    def revoke(self, *, timeout: float | str | None = None) -> None:
+    def revoke(self, *, timeout: Duration | None = None) -> None:
         """End the lease, also a lost one, and delete its keys. After an error they expire within the ttl."""
         self._thread.run(self._inner.revoke(timeout=timeout))
 

@@ -14,6 +14,7 @@ from threading import Lock, Thread, current_thread, get_ident
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 from weakref import WeakSet, finalize
 
+from kvstore.client.deadlines import Duration
 from kvstore.client.green_threads import (
     GreenLoopThread,
     QueuelessExecutor,
@@ -405,7 +406,7 @@ class Handle:
         return repr(self._inner).replace("Async", "", 1)
 
 
-def acquire_lock(lock: "AsyncLock", thread: Runner, blocking: bool, timeout: float | str | None) -> int:
+def acquire_lock(lock: "AsyncLock", thread: Runner, blocking: bool, timeout: Duration | None) -> int:
     """Acquire a lock. Releases it if an exception, such as KeyboardInterrupt, arrives after it was acquired."""
     own = lock._new_acquisition()
     try:

@@ -4,6 +4,7 @@ from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from types import TracebackType
 from typing import Self, TypeVar
 
+from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key
 from kvstore.client.recipes.mirror import AsyncMirror
 from kvstore.client.recipes.mirror_state import Change
@@ -63,7 +64,7 @@ class Mirror(Handle, Mapping[bytes, V]):
         """Return the present values."""
         return self._inner.values()
 
-    def changes(self, *, timeout: float | str | None = None) -> Iterator[Change[V]]:
+    def changes(self, *, timeout: Duration | None = None) -> Iterator[Change[V]]:
         """Return each change since the keys were first loaded, once, until the mirror is closed.
 
         A write of the same value is no change. If hundreds of changes are unread, those of one key are combined. Raises

@@ -1,6 +1,7 @@
 """Generated from kvstore/client/aio/parameters.py by tests/conventions/regenerate.py: do not edit."""
 
 from kvstore.client.aio.parameters import AsyncParameters, AsyncWorker
+from kvstore.client.deadlines import Duration
 from kvstore.client.parameter_blocks import Array, Rows
 from kvstore.client.sync.loop_thread import Handle
 
@@ -20,15 +21,15 @@ class Parameters(Handle):
         """Size of the commits and edits that its workers have sent, without retries."""
         return self._inner.bytes_pushed
 
-    def pull(self, rows: Rows = None, *, timeout: float | str | None = None) -> Array:
+    def pull(self, rows: Rows = None, *, timeout: Duration | None = None) -> Array:
         """Return rows (default: all) as they are now. Reads only their blocks, each at an instant of its own."""
         return self._thread.run(self._inner.pull(rows, timeout=timeout))
 
-    def iterations(self, *, timeout: float | str | None = None) -> list[int]:
+    def iterations(self, *, timeout: Duration | None = None) -> list[int]:
         """Return for each worker the number of its pushes that are completely added."""
         return self._thread.run(self._inner.iterations(timeout=timeout))
 
-    def worker(self, number: int, *, timeout: float | str | None = None) -> "Worker":
+    def worker(self, number: int, *, timeout: Duration | None = None) -> "Worker":
         """Start or restart a worker: complete its last push, and make an earlier holder of the number fail."""
         return Worker(self._thread.run(self._inner.worker(number, timeout=timeout)), self._thread)
 
@@ -46,11 +47,11 @@ class Worker(Handle):
         """The number of its pushes, also of those before a restart."""
         return self._inner.iteration
 
-    def pull(self, rows: Rows = None, *, timeout: float | str | None = None) -> Array:
+    def pull(self, rows: Rows = None, *, timeout: Duration | None = None) -> Array:
         """Return rows (default: all) with its own pushes, and the first `iteration - delay` of every other worker."""
         return self._thread.run(self._inner.pull(rows, timeout=timeout))
 
-    def push(self, amounts: Array, rows: Rows = None, *, timeout: float | str | None = None) -> None:
+    def push(self, amounts: Array, rows: Rows = None, *, timeout: Duration | None = None) -> None:
         """Add to rows (default: all), and count one iteration. Both happen once, or neither does.
 
         After an error with `maybe_applied`, call `worker` again and continue at its `iteration`. Raises LockLost if

@@ -4,20 +4,21 @@ from asyncio import sleep
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import wraps
 from itertools import count
-from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, Never, ParamSpec, TypeVar, overload
 
 from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import RETRIES, retry_delay_s, strategy_after
 from kvstore.client.aio.view import current_record_of, time_limit_of
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.codecs import Codec
+from kvstore.client.codecs import Codec, V
+from kvstore.client.deadlines import Duration
 from kvstore.client.key_replicas import KeyReplicas
 from kvstore.client.keys import (
     Key,
     Token,
 )
-from kvstore.client.method_hints import takes_no_value, with_method_hints
+from kvstore.client.method_hints import takes_no_value, unknown_argument, with_method_hints
 from kvstore.client.options import (
     AcksLevel,
     AsOf,
@@ -59,7 +60,6 @@ from kvstore.placement.ring import KeyLocation
 if TYPE_CHECKING:
     from kvstore.client.sync.parameters import Parameters
     from kvstore.client.sync.session import Session
-V = TypeVar("V")
 W = TypeVar("W")
 T = TypeVar("T")
 K = TypeVar("K", str, bytes)
@@ -90,7 +90,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
+        **unknown: Never,
     ) -> Version:
         """Write a value and return its version.
 
@@ -132,6 +133,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                 write=write,
                 sloppy=sloppy,
                 timeout=timeout,
+                **unknown,
             )
         )
 
@@ -148,7 +150,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> Written:
         """Write a value like `put`, and return its version, operation id and receipt.
 
@@ -181,7 +183,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> bool:
         """Delete a key. Returns whether it existed.
 
@@ -215,7 +217,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> Written:
         """Delete a key like `delete`, and return `.found`, the operation id and the receipt.
 
@@ -242,7 +244,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         ttl: Ttl | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> Version:
         """Replace all siblings of a record by one value, or by one of the siblings. For leaderless keyspaces.
 
@@ -267,7 +269,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
         resolver: ConflictResolution | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> V:
         """Read a value, change it, and write the result. Returns the new value.
 
@@ -325,8 +327,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> V | None: ...
@@ -339,8 +341,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> V | D: ...
@@ -352,8 +354,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> V | D | None:
@@ -407,8 +409,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
     ) -> Record[V]:
         """Read a key and return a record: whether it exists, value, version, time of the write, and receipt.
@@ -431,8 +433,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
     ) -> bool:
         """Return whether a key exists. The value is transferred, too, so this is not cheaper than `get`."""
@@ -448,8 +450,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         limit: int | None = None,
         consistency: ConsistencyLevel | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
     ) -> list[Record[V]]:
         """Return the versions of a key that are still stored, newest first, at most `limit`.
 
@@ -471,8 +473,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> dict[K, V]:
@@ -502,8 +504,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
     ) -> dict[K, Record[V]]:
         """Return a record for each key, whether it exists or not. The records have no receipts.
@@ -529,7 +531,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> dict[K, Version]:
         """Write many keys and return their versions.
 
@@ -554,7 +556,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         end: str | bytes = "",
         everything: bool = False,
         atomic: bool = False,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> int:
         """Delete the keys with a prefix, from `start` to before `end`, or `everything`. Returns their number.
 
@@ -580,7 +582,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         acks: AcksLevel | None = None,
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> Batch[V]:
         """Collect writes in a block and send them together at its end. Nothing is sent if the block raises an
         exception.
@@ -608,8 +610,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         keys_only: Literal[False] = False,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> Iterator[tuple[bytes, V]]: ...
@@ -625,8 +627,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         keys_only: Literal[True],
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
     ) -> Iterator[bytes]: ...
@@ -641,10 +643,11 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         keys_only: bool = False,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
+        **unknown: Never,
     ) -> Iterator[tuple[bytes, V]] | Iterator[bytes]:
         """Iterate over keys and values in the order of the keys: those with a prefix, or from `start` to before `end`.
 
@@ -658,6 +661,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         In a leaderless keyspace a key with siblings raises ConflictError, unless there is a `resolver`. `scan_records`
         returns all siblings instead.
         """
+        if unknown:
+            raise unknown_argument("scan", unknown)
         options = self._inner._options.changed(
             consistency=consistency,
             read=read,
@@ -680,8 +685,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         limit: int | None = None,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
     ) -> Iterator[Record[V]]:
         """Iterate like `scan`, but return records with version, siblings and time of the write. They have no
@@ -718,7 +723,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         strategy: TransactionStrategy | None = None,
         level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> "Transaction[V]":
         """Begin a transaction: several reads and writes that succeed or fail together, by default of any keys.
 
@@ -753,7 +758,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         retries: int = RETRIES,
         strategy: TransactionStrategy | None = None,
         level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> T:
         """Call `work` with a transaction and the arguments, commit, and return its result.
 
@@ -789,7 +794,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         retries: int = RETRIES,
         strategy: TransactionStrategy | None = None,
         level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> "Callable[[Callable[Concatenate[Transaction[V], P], T]], Callable[P, T]]": ...
 
     def transactional(
@@ -799,7 +804,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         retries: int = RETRIES,
         strategy: TransactionStrategy | None = None,
         level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> Any:
         """Decorate a function so that it runs in a transaction, which it gets as its first argument; see
         `run_transaction`.
@@ -870,13 +875,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         return Map(self._inner.map(key), self._thread)
 
     def lock(
-        self,
-        name: Key,
-        ttl: Ttl = 30,
-        *,
-        timeout: float | str | None = None,
-        renew: bool = False,
-        value: V | None = None,
+        self, name: Key, ttl: Ttl = 30, *, timeout: Duration | None = None, renew: bool = False, value: V | None = None
     ) -> Lock:
         """Return a lock that has one holder at a time, for at most `ttl` unless it is renewed.
 
@@ -952,12 +951,12 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         prefix: str | bytes = "",
         since: str | None = None,
         snapshot: bool = False,
-        progress: float | str | None = None,
-        outage: float | str | None = None,
+        progress: Duration | None = None,
+        outage: Duration | None = None,
         group: str | None = None,
         expirations: bool = False,
         undecodable: Undecodable = "raise",
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> Watch[V]:
         """Watch the changes to one key, to keys with a prefix, or to all keys, from now on or from a cursor.
 
@@ -1063,8 +1062,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         *,
         consistency: ConsistencyLevel | None = None,
         acks: AcksLevel | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
         as_of: AsOf | None = None,
         read: ReplicaCount | None = None,
         write: ReplicaCount | None = None,
@@ -1112,7 +1111,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
 
         return exclusive(Session, self._inner.session(token), self._thread)
 
-    def info(self, *, timeout: float | str | None = None) -> KeyspaceInfo:
+    def info(self, *, timeout: Duration | None = None) -> KeyspaceInfo:
         """Return the settings of this keyspace: mode, replicas, limits, default options."""
         return self._thread.run(self._inner.info(timeout=timeout))
 
@@ -1123,14 +1122,14 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """
         return Conflicts(self._inner.conflicts, self._thread)
 
-    def where(self, key: Key, *, timeout: float | str | None = None) -> KeyLocation:
+    def where(self, key: Key, *, timeout: Duration | None = None) -> KeyLocation:
         """Return where a key is stored: hash, partition, group, replicas, and the leader if known.
 
         print(db.where("user:1"))
         """
         return self._thread.run(self._inner.where(key, timeout=timeout))
 
-    def replicas(self, key: Key, *, timeout: float | str | None = None) -> KeyReplicas[V]:
+    def replicas(self, key: Key, *, timeout: Duration | None = None) -> KeyReplicas[V]:
         """Return each replica's own copy of a key, and whether it is current or stale. Nothing is repaired.
 
             for copy in carts.replicas("42"):
@@ -1140,11 +1139,11 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """
         return self._thread.run(self._inner.replicas(key, timeout=timeout))
 
-    def partitions(self, *, timeout: float | str | None = None) -> list[Partition]:
+    def partitions(self, *, timeout: Duration | None = None) -> list[Partition]:
         """Return the partitions of this keyspace with their replicas, and their leaders if known."""
         return self._thread.run(self._inner.partitions(timeout=timeout))
 
-    def why_not_gc(self, key: Key, *, timeout: float | str | None = None) -> WhyNotGc:
+    def why_not_gc(self, key: Key, *, timeout: Duration | None = None) -> WhyNotGc:
         """Return why the tombstone of a deleted key is still kept, or collect it now if nothing prevents that.
 
             for node, why in (carts.why_not_gc("42")).objections.items():
@@ -1155,7 +1154,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         return self._thread.run(self._inner.why_not_gc(key, timeout=timeout))
 
     def outcome(
-        self, operation: OperationReference, *, key: Key | None = None, timeout: float | str | None = None
+        self, operation: OperationReference, *, key: Key | None = None, timeout: Duration | None = None
     ) -> Outcome:
         """Return whether a write has taken effect. This is known for at least 10 minutes; later OperationExpired is
         raised.

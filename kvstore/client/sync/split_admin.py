@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from kvstore.client.aio.split_admin import (
     AsyncSplitAdmin,
 )
+from kvstore.client.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.placement.split import SplitPlan, SplitProgress, SplitView
 
@@ -30,7 +31,7 @@ class SplitAdmin(Handle):
         *,
         hash_tags: bool | None = None,
         force: bool = False,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> SplitPlan:
         """Return what `start` would do, and why it would be refused now. Changes nothing.
 
@@ -45,7 +46,7 @@ class SplitAdmin(Handle):
         *,
         hash_tags: bool | None = None,
         force: bool = False,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
     ) -> SplitProgress | None:
         """Start a split unless the same one is running, and return it; None if the keyspace has that many partitions.
 
@@ -53,7 +54,7 @@ class SplitAdmin(Handle):
         """
         return self._thread.run(self._inner.start(name, partitions, hash_tags=hash_tags, force=force, timeout=timeout))
 
-    def follow(self, progress: SplitProgress | None, *, timeout: float | str | None = None) -> Iterator[SplitProgress]:
+    def follow(self, progress: SplitProgress | None, *, timeout: Duration | None = None) -> Iterator[SplitProgress]:
         """Yield the progress of a split four times a second until its switch; without `timeout`, for any time.
 
         Raises SplitCancelled with the reason, or ChangeIncomplete at the timeout. Then the split continues.
@@ -63,11 +64,11 @@ class SplitAdmin(Handle):
             yield progress
             progress = self._thread.run(self._inner._poll(progress, ends_at))
 
-    def show(self, name: str = "", *, timeout: float | str | None = None) -> SplitView:
+    def show(self, name: str = "", *, timeout: Duration | None = None) -> SplitView:
         """Return the `running` split of the cluster and the `last` one; with `name`, only those of that keyspace."""
         return self._thread.run(self._inner.show(name, timeout=timeout))
 
-    def cancel(self, name: str, *, timeout: float | str | None = None) -> bool:
+    def cancel(self, name: str, *, timeout: Duration | None = None) -> bool:
         """Cancel the split of a keyspace, which then stays as it was.
 
         Returns False if none is running, or if its switch came first. Raises UnknownKeyspace.

@@ -11,6 +11,7 @@ from kvstore.client.aio.transaction import (
     AsyncTransactionSpace,
 )
 from kvstore.client.codecs import Codec, V
+from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key
 from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import Ttl
@@ -41,12 +42,12 @@ class TransactionSpace(EditableSpace[V]):
     _inner: AsyncTransactionSpace[V]
 
     @overload
-    def get(self, key: Key, default: None = None, *, timeout: float | str | None = None) -> V | None: ...
+    def get(self, key: Key, default: None = None, *, timeout: Duration | None = None) -> V | None: ...
 
     @overload
-    def get(self, key: Key, default: D, *, timeout: float | str | None = None) -> V | D: ...
+    def get(self, key: Key, default: D, *, timeout: Duration | None = None) -> V | D: ...
 
-    def get(self, key: Key, default: D | None = None, *, timeout: float | str | None = None) -> V | D | None:
+    def get(self, key: Key, default: D | None = None, *, timeout: Duration | None = None) -> V | D | None:
         """Return the value of a key, or `default` if it does not exist.
 
         A pessimistic transaction waits while another one writes the key; after the `timeout` it raises
@@ -55,12 +56,12 @@ class TransactionSpace(EditableSpace[V]):
         return self._thread.run_direct(self._inner.get(key, default, timeout=timeout))
 
     @overload
-    def get_for_update(self, key: Key, default: None = None, *, timeout: float | str | None = None) -> V | None: ...
+    def get_for_update(self, key: Key, default: None = None, *, timeout: Duration | None = None) -> V | None: ...
 
     @overload
-    def get_for_update(self, key: Key, default: D, *, timeout: float | str | None = None) -> V | D: ...
+    def get_for_update(self, key: Key, default: D, *, timeout: Duration | None = None) -> V | D: ...
 
-    def get_for_update(self, key: Key, default: D | None = None, *, timeout: float | str | None = None) -> V | D | None:
+    def get_for_update(self, key: Key, default: D | None = None, *, timeout: Duration | None = None) -> V | D | None:
         """Return the value of a key like `get`, and prevent others from changing it until the commit, at any isolation
         level. An optimistic transaction that writes nothing may miss such a change.
 
@@ -69,21 +70,21 @@ class TransactionSpace(EditableSpace[V]):
         """
         return self._thread.run_direct(self._inner.get_for_update(key, default, timeout=timeout))
 
-    def get_many(self, keys: Iterable[K], *, timeout: float | str | None = None) -> dict[K, V]:
+    def get_many(self, keys: Iterable[K], *, timeout: Duration | None = None) -> dict[K, V]:
         """Return the values of the keys that exist. A causal transaction reads them in one request, and the others
         in batches, each within the `timeout`.
         """
         return self._thread.run(self._inner.get_many(list(keys), timeout=timeout))
 
-    def read(self, key: Key, *, timeout: float | str | None = None) -> Record[V]:
+    def read(self, key: Key, *, timeout: Duration | None = None) -> Record[V]:
         """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
         return self._thread.run_direct(self._inner.read(key, timeout=timeout))
 
-    def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: float | str | None = None) -> None:
+    def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: Duration | None = None) -> None:
         """Write a value at the commit. Its `ttl` starts then."""
         self._thread.run_direct(self._inner.put(key, value, ttl=ttl, timeout=timeout))
 
-    def delete(self, key: Key, *, timeout: float | str | None = None) -> None:
+    def delete(self, key: Key, *, timeout: Duration | None = None) -> None:
         """Delete a key at the commit, if it exists."""
         self._thread.run_direct(self._inner.delete(key, timeout=timeout))
 
@@ -196,11 +197,11 @@ class TransactionCounter(Handle):
 
     _inner: AsyncTransactionCounter
 
-    def add(self, amount: int = 1, *, timeout: float | str | None = None) -> None:
+    def add(self, amount: int = 1, *, timeout: Duration | None = None) -> None:
         """Add an integer, which may be negative, at the commit."""
         self._thread.run_direct(self._inner.add(amount, timeout=timeout))
 
-    def value(self, *, timeout: float | str | None = None) -> int:
+    def value(self, *, timeout: Duration | None = None) -> int:
         """Return the sum as seen by the transaction; 0 if the counter does not exist. Raises WrongType if the key is
         no counter.
         """
@@ -253,7 +254,7 @@ class Transaction(TransactionSpace[V]):
         """
         return self._inner.remaining()
 
-    def commit(self, *, timeout: float | str | None = None) -> None:
+    def commit(self, *, timeout: Duration | None = None) -> None:
         """Write all changes atomically.
 
         Raises TransactionConflict if another client has changed keys that were read (at level `snapshot`: keys to be

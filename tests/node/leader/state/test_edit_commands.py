@@ -6,6 +6,7 @@ import pytest
 
 from kvstore.core import edits
 from kvstore.core.commands import Command, CommandBatch, EntryPayload, Kind, encode
+from kvstore.core.crdt.updates import Type, Update, Verb, encode_keeping_expiry
 from kvstore.core.errors import InvalidRequest, OperationExpired
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import OUTCOME_WINDOW_MS, VALUE_BYTES_DEFAULT
@@ -80,6 +81,32 @@ def test_each_edit_applies_once_and_retries_get_its_reply_whatever_crashes(histo
             if state.rows.is_consistent:
                 assert {key: row[1] for key in KEYS if (row := state.rows.read(key))} == values, f"seed {seed}"
             reached = max(reached, entry.index)
+            for _ in range(rng.choice([0, 0, 0, 4])):
+                replica.continue_flush(rng.randint(1, 2))
+            if rng.random() < 0.04:
+                replica.crash(survives=rng.random() < 0.5)
+
+
+@pytest.mark.parametrize("history", [(0, 0), (3, 60)])
+def test_crdt_updates_leave_the_same_expiry_whatever_crashes(history):
+    updates = [Update(Type.SET, verb, (element,)) for verb in (Verb.ADD, Verb.REMOVE) for element in "xy"]
+    writes = [(Kind.UPDATE, encode_keeping_expiry(each, level)) for each in updates for level in (3, 4, 4)]
+    writes += [(Kind.EDIT, edits.encode(edits.Expire(ttl_ms=ms))) for ms in (10, 30, 60, 90)]
+    for seed in range(10):
+        rng = Random(seed)
+        steady = Replica(history)
+        log = []
+        for index in range(1, 81):
+            kind, value = rng.choice(writes)
+            batch = CommandBatch(1, 0, False, [Command(index, kind, rng.choice(KEYS), value)])
+            steady.apply(entry := entry_of(index, START + 5 * index, batch))
+            log.append((entry, list(map(steady.state.rows.read, KEYS))))
+        replica = Replica(history)
+        while replica.state.applied.index < len(log):
+            entry, rows = log[replica.state.applied.index]
+            replica.apply(entry)
+            if replica.state.rows.is_consistent:
+                assert list(map(replica.state.rows.read, KEYS)) == rows, f"seed {seed}, entry {entry.index}"
             for _ in range(rng.choice([0, 0, 0, 4])):
                 replica.continue_flush(rng.randint(1, 2))
             if rng.random() < 0.04:
