@@ -61,8 +61,10 @@ def seconds_of(duration: Duration, what: str = "timeout") -> float:
     return float(min(duration, SECONDS_MAX))
 
 
-def wait_seconds_of(duration: float | str) -> float:
+def wait_seconds_of(duration: Duration) -> float:
     """Like `seconds_of`, for a wait that may also be 0 or infinite."""
+    if isinstance(duration, timedelta):
+        duration = duration.total_seconds()
     return float(duration) if duration in (0, inf) else seconds_of(duration)
 
 
