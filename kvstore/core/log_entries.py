@@ -60,6 +60,11 @@ class Entry(NamedTuple):
     payload: bytes
 
 
+AreEntriesLoaded = Callable[[NodeId, int, int, int], bool]
+"""Returns whether a peer's next entries can be read without waiting for the disk: those after an index, up to a number
+and a size. If not, they are being loaded.
+"""
+
 LOG_START = LogPosition(Term(0), Index(0))
 INITIAL_HARD_STATE = HardState(Term(0), None)
 

@@ -9,6 +9,7 @@ The hard state of a group, its term and vote, is one row:
     row b(group) := record(term:8 voted:1 node)      voted: 1 if there is a vote, then the node's name in UTF-8
 """
 
+from collections import defaultdict
 from collections.abc import Iterable
 from math import inf
 from struct import Struct
@@ -17,9 +18,10 @@ from struct import error as StructError
 from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, NodeId, Term
-from kvstore.core.log_entries import INITIAL_HARD_STATE, Entry, HardState
+from kvstore.core.log_entries import INITIAL_HARD_STATE, AreEntriesLoaded, Entry, HardState
 from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.keys import hard_state_key, log_key, log_range
+from kvstore.storage.prefetch import Span
 
 _TERM = Struct(">Q")
 _INDEX_BYTES = 8
@@ -72,6 +74,21 @@ def load(reader: Reader, group: GroupId, after: Index, count: int | None = None,
         if (bytes_max := bytes_max - len(row)) <= 0:
             break
     return entries
+
+
+class _PeerReader:
+    """Stands for one peer at the prefetcher."""
+
+
+def load_check(engine: Engine, group: GroupId) -> AreEntriesLoaded:
+    """Return the function by which a log asks the prefetcher before it reads old entries for a peer."""
+    readers: defaultdict[NodeId, _PeerReader] = defaultdict(_PeerReader)
+
+    def are_loaded(peer: NodeId, after: int, count: int, bytes_max: int) -> bool:
+        entries = Span(log_key(group, Index(after + 1)), log_range(group)[1], count, bytes_max)
+        return engine.prefetcher.is_loaded(readers[peer], [entries], is_background=False)
+
+    return are_loaded
 
 
 def last(engine: Engine, group: GroupId) -> Index:

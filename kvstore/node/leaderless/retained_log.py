@@ -19,7 +19,7 @@ from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import Entry
 from kvstore.node.feeds.reader_hold import HELD_FACTOR, ReaderHold
 from kvstore.storage import entry_log
-from kvstore.storage.engine import Reader
+from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import LogSegment
 from kvstore.storage.keys import log_key
 
@@ -35,7 +35,7 @@ class RetainedLog:
     """The entries after `begins` up to `last`."""
 
     def __init__(
-        self, engine: Reader, group: GroupId, row: tuple[LogSegment, ...], *, log_id: int, last: int, bytes_max: int
+        self, engine: Engine, group: GroupId, row: tuple[LogSegment, ...], *, log_id: int, last: int, bytes_max: int
     ) -> None:
         """The engine must have all entries up to `last`. Later ones get `log_id`."""
         self._engine = engine

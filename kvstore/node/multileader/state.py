@@ -13,13 +13,11 @@ from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.causal.state import CausalState
 from kvstore.replication.merkle import Tree
 from kvstore.replication.multileader.conflict_policies import Policy
-from kvstore.replication.multileader.log import EMPTY_STEP, Log, Numbered, decode_step, replay
+from kvstore.replication.multileader.log import EMPTY_STEP, READ_BYTES_MAX, Log, Numbered, decode_step, replay
 from kvstore.replication.multileader.state_transfer import TREE_BITS
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Engine
 
-READ_BYTES_MAX = 1 << 20
-"""Readers of the log ask for many entries, and use only those that fit into a message."""
 RECORDS_PER_COUNT = 1_000
 """Records that are counted at once, which takes some two milliseconds."""
 
@@ -82,4 +80,6 @@ def open_log(engine: Engine, partition: GroupId, starts_after: Index, state: Mul
     last = entries[-1] if entries else None
     begins = Index(starts_after + 1) if starts_after else Index(0)
     step = decode_step(last.payload) if last is not None else EMPTY_STEP
-    return Log(begins, state.applied.index, step, read, last_stored)
+    log = Log(begins, state.applied.index, step, read, last_stored)
+    log.are_loaded = entry_log.load_check(engine, partition)
+    return log

@@ -306,6 +306,7 @@ class ReplicaFactory:
             configuration=group_metadata.configuration,
             read_entries=partial(entry_log.load, self._engine, group),
         )
+        raft.log.are_loaded = entry_log.load_check(self._engine, group)
         if group_metadata.joined:
             raft.down.update(node for node in self._liveness.peers if self._liveness.is_down(node))
         return raft, group_metadata

@@ -16,10 +16,13 @@ import msgspec
 
 from kvstore.core.causality import Context, Sibling, decode
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import Index
+from kvstore.core.ids import Index, NodeId
+from kvstore.core.log_entries import AreEntriesLoaded
 from kvstore.replication.multileader.change_sets import LoggedCommit, Record, RecordTable, decode_commit
 from kvstore.replication.multileader.conflict_policies import Policy, encode_record
 
+READ_BYTES_MAX = 1 << 20
+"""Readers of the log ask for many entries, and use only those that fit into a message."""
 TAIL_BYTES: Final = 1 << 20
 """Bytes at the end of the log that are kept in memory: nearly everything that is sent is there."""
 ENTRY_OVERHEAD_BYTES: Final = 700
@@ -103,6 +106,7 @@ class Log:
         self._read, self._last_stored, self._tail_bytes_max = read, last_stored, tail_bytes
         self._stored, self._next_check_at = last, step.position
         """The last entry known to be readable from disk, and the position from which on to check again."""
+        self.are_loaded: AreEntriesLoaded = lambda *_: True
         self._tail: deque[Numbered] = deque()
         self._tail_position = step.position
         """That of the entry before the tail."""
@@ -168,6 +172,11 @@ class Log:
     def bytes_kept(self) -> int:
         """The size of the log."""
         return self.step.position - self._start_position
+
+    def can_read(self, peer: NodeId, index: Index, count: int) -> bool:
+        """Return whether `after` would not wait for the disk."""
+        is_in_tail = bool(self._tail) and self._tail[0][0] <= index + 1
+        return is_in_tail or self.are_loaded(peer, index, count, READ_BYTES_MAX)
 
     def after(self, index: Index, count: int) -> list[Numbered]:
         """Return up to `count` entries after this one; fewer if they are large and on disk. Raise Corruption."""

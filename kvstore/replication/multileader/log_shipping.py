@@ -293,6 +293,10 @@ class Link:
         commits: list[tuple[int, bytes]] = []
         size, turn_ends = 0, self._position + _STEPS_PER_TURN
         while self._position < upto and self._sent_id - self._answered_id < settings.messages_max:
+            if not log.can_read(self.peer, self._position, _STEPS_PER_READ):
+                self.has_more = True
+                self._send_commits(replica, commits, out)
+                return
             try:
                 steps = log.after(self._position, min(_STEPS_PER_READ, upto - self._position))
             except Corruption:

@@ -479,7 +479,7 @@ class MultileaderReplica:
         """Set the next wake-up: every `retry_ms` while a leader lacks something or work is open."""
         has_work = len(self.tree_build) or (self.state_transfer is not None and self.state_transfer.needs_step)
         if not self._applies_left or has_work or any(link.has_more for link in self.links.values()):
-            self.wake_at = Millis(now.monotonic + 2) if has_work and self.table.is_cold else now.monotonic
+            self.wake_at = Millis(now.monotonic + 2) if self.table.is_cold else now.monotonic
             return
         busy = self.writes.has_timeouts or len(self.row_repair) or self.state_transfer is not None
         if busy or any(link.needs_ticks(self) for link in self.links.values()):

@@ -92,6 +92,8 @@ def send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, prog
 
 def _send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, progress: Progress, out: Effects) -> None:
     log, settings = replica.log, replica.settings
+    if log.start.index < progress.next <= log.evicted and not _can_read_evicted(replica, progress):
+        return  # until the follower's next reply
     if progress.state is ProgressState.STREAM:
         last = deferral.last_to_send(replica, leadership, progress)
         while (
@@ -109,6 +111,18 @@ def _send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, pro
             return
         progress.probed_at = now
         _send(replica, now, leadership, progress, out)
+
+
+def _can_read_evicted(replica: "RaftReplica", progress: Progress) -> bool:
+    """Return whether the entries that a follower may get now are in memory."""
+    settings = replica.settings
+    if progress.state is ProgressState.STREAM:
+        size = settings.inflight_bytes_max - progress.window_bytes
+    else:
+        size = int(progress.state is ProgressState.PROBE and progress.probed_at is None)
+    after = progress.next - 1
+    count = replica.log.evicted - after
+    return size > 0 and replica.log.are_loaded(progress.peer, after, count, size + settings.append_bytes_max)
 
 
 def _send(

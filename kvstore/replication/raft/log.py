@@ -17,7 +17,7 @@ from zlib import crc32
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.core.log_entries import AreEntriesLoaded, Entry, LogPosition
 from kvstore.replication.raft.messages import Landmark
 
 BATCH_ENTRIES_MAX = 1024
@@ -46,6 +46,7 @@ class Log:
         "_evicted",
         "_pending_writes",
         "_read",
+        "are_loaded",
         "damaged_upto",
         "entries",
         "evicted",
@@ -59,6 +60,7 @@ class Log:
         """Entries come from the disk, so all of them are persisted. Without `read`, none is evicted."""
         self.start = self.last = start
         self.evicted, self._read = start.index, read
+        self.are_loaded: AreEntriesLoaded = lambda *_: True
         self._evicted: list[tuple[Term, int]] = []
         """Term and payload size of the entries between `start` and `evicted`."""
         self.entries: list[Entry] = []

@@ -9,6 +9,7 @@ import pytest
 from chaos.simulation.run import SimulationRun, config_of
 from kvstore.core.errors import Overloaded
 from kvstore.placement.keyspaces import MODES
+from kvstore.storage.keys import LOG, VALUE
 from kvstore.testing import SimCluster
 from tests.support.node.cold_disks import use_cold_disks
 
@@ -103,6 +104,26 @@ def test_scrub_backup_restart_and_rebuild(scene, mode, tmp_path):
             cluster.kill("n1")
             cluster.start("n1")
     assert not any(node["problems"] for node in scene.db.status().nodes)
+
+
+@pytest.mark.parametrize("mode", ["leader", "multileader"])
+def test_a_peer_catches_up_from_the_log(mode, monkeypatch):
+    disks = use_cold_disks(monkeypatch, lambda rows: 50 + ROW_US * rows)
+    with SimCluster(settings=SETTINGS | {"raft": {"log_entries_max": 256}}) as cluster:
+        scene = Scene(cluster, disks, mode)
+        cluster.kill("n3")
+        for key in DATA:
+            scene.space.put(key, bytes(60_000))
+        cluster.sleep(1)
+        for name in "n1", "n2":
+            disks[name].evict([LOG])
+        evicted = sum(len(disk.evicted) for disk in scene.disks)
+        cluster.start("n3")
+        cluster.sleep(4)
+        assert sum(len(disk.evicted) for disk in scene.disks) < evicted - 50
+        assert all(count < 20 for disk in scene.disks for count in disk.faults.values())  # binary searches
+        flushed = disks["n3"].machine.disk.engine.scan(VALUE, VALUE + b"\xff")
+        assert sum(len(row) > 60_000 for _, row in flushed) == len(DATA)
 
 
 def test_removal_of_expired_values(scene, mode):

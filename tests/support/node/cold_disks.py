@@ -19,9 +19,9 @@ class ColdDisk(Prefetcher):
         self.faults = Counter()
         """Evicted rows that were read without a load, by the number of the step."""
 
-    def evict(self):
+    def evict(self, tables=(VALUE, HISTORY)):
         scan = self.machine.disk.engine.scan
-        self.evicted = {key for table in (VALUE, HISTORY) for key, _ in scan(table, table + b"\xff")}
+        self.evicted = {key for table in tables for key, _ in scan(table, table + b"\xff")}
 
     def load(self, rows, *, is_background=False):
         rows = list(rows)
