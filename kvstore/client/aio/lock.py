@@ -134,7 +134,7 @@ class AsyncLock:
         if not self._renews:
             raise InvalidRequest("wait_lost needs a lock with renew=True; `remaining` shows when this one expires")
         renewal = self._latest.renewal
-        return renewal is None or await renewal.wait(wait_seconds_of(timeout))
+        return renewal is None or self.lost or await renewal.wait(wait_seconds_of(timeout))
 
     @property
     def _is_held(self) -> bool:
