@@ -37,7 +37,7 @@ def copy_keyspace(context: Context, parsed: Parsed) -> CliResult:
         if (cluster := parsed.text("to")) not in (None, context.settings.cluster):
             there = stack.enter_context(closing(context.connect(replace(context.settings, cluster=cluster))))
         target = _open(context, there, str(parsed.word("target")))
-        writer = CopyWriter(source, target, parsed.text("resolve"))
+        writer = CopyWriter(target, parsed.text("resolve"))
         _check_target(context, there, source, target)
         copier = stack.enter_context(closing(Copier(source, target, writer, follows=follows)))
         try:
@@ -67,7 +67,9 @@ def _open(context: Context, connection: Connection, name: str) -> "Space[bytes]"
     except UnknownKeyspace as error:
         remedy = "both keyspaces must exist: `kvstore keyspace create NAME --mode MODE` creates a target"
         raise CommandRefused(f"there is no keyspace {name} in {connection.address}", remedy) from error
-    if info.is_leaderless:
+    if info.mode == "multileader":
+        return space.with_options(write="all")
+    if info.mode == "leaderless":
         return space.with_options(read="all", write="all")
     return space.with_options(consistency="linearizable")
 
@@ -140,7 +142,7 @@ COMMANDS = (
         about=(
             "Values and expiries are copied, and keys that only TARGET has are deleted. So a TARGET with keys needs a\n"
             "confirmation. A repeated copy writes only the keys that differ. The copy stops at a value that TARGET\n"
-            "cannot hold. Keyspaces without a single leader need all their replicas.\n"
+            "cannot hold. A leaderless SOURCE, and a TARGET without a single leader, need all their replicas.\n"
             "With --follow it outlasts outages and prints its lag. Ctrl-C ends it with exit code 0 if it has caught up."
         ),
     ),

@@ -2,15 +2,17 @@
 
 A *pass* scans both keyspaces side by side, so it also finds the keys that only the target has. A watch, which begins
 before the pass, names the keys that change. If it loses events, another watch and another pass begin. Neither supplies
-values: the writer reads them anew, so an old page or a repeated event cannot undo a later write.
+values: each batch is read anew, so an old page or a repeated event cannot undo a later write.
 """
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 from heapq import merge
-from itertools import groupby
+from itertools import groupby, islice
 from operator import attrgetter
 from typing import Final
 
+from kvstore.cli.copying.read_position import ReadPosition
 from kvstore.cli.copying.writer import CopyWriter
 from kvstore.cli.verbs.import_keys import BATCH_BYTES, BATCH_KEYS
 from kvstore.client.deadlines import clocks
@@ -18,6 +20,7 @@ from kvstore.client.records import Record
 from kvstore.client.results import EventKind
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.watch import Watch
+from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import FeedCompacted, KvError
 
 BATCH_KEYS_MIN: Final = 32
@@ -37,7 +40,9 @@ class Copier:
         self._writer = writer
         self._follows = follows
         self._clocks = clocks.get()
+        self._resources = ExitStack()
         self._watch: Watch[bytes] | None = None
+        self._position: ReadPosition | None = None
         self._scans: Iterator[list[Record[bytes]]] | None = None
         self._next_key: bytes | None = b""
         """Where the pass continues; None after its end."""
@@ -59,9 +64,9 @@ class Copier:
         return not (self._follows or self.is_in_pass or self._batch)
 
     @property
-    def _is_batch_full(self) -> bool:
+    def _batch_keys_max(self) -> int:
         """The size of a value that an event replaces is unknown, so each key counts as the largest so far."""
-        return len(self._batch) >= min(BATCH_KEYS, max(BATCH_KEYS_MIN, 8 * BATCH_BYTES // self._largest_bytes))
+        return min(BATCH_KEYS, max(BATCH_KEYS_MIN, 8 * BATCH_BYTES // self._largest_bytes))
 
     def step(self) -> None:
         """Copy one batch. Changes come first, so that the watch does not fall behind during a pass."""
@@ -72,9 +77,7 @@ class Copier:
                 self._gather_differences(self._next_key)
                 self._on_activity()
             if self._batch:
-                self._writer.copy(self._batch)
-                self._batch.clear()
-                self._on_activity()
+                self._copy_batch()
             elif self._clocks.monotonic() - self._quiet_since >= QUIET_S:
                 self._confirm_quiet()
         except FeedCompacted:
@@ -86,6 +89,16 @@ class Copier:
             self._on_activity()
             raise
 
+    def _current_source(self) -> Space[bytes]:
+        return self._source if self._position is None else self._source.session(self._position.token)
+
+    def _copy_batch(self) -> None:
+        keys = list(islice(self._batch, self._batch_keys_max))
+        self._writer.copy(self._current_source().read_many(keys))
+        for key in keys:
+            del self._batch[key]
+        self._on_activity()
+
     def _on_activity(self) -> None:
         self._quiet_since = self._clocks.monotonic()
         self.has_caught_up = False
@@ -94,14 +107,22 @@ class Copier:
         """A source that does not answer is quiet, too. So each partition is read, and then the watch once more."""
         list(self._source.scan(limit=1, keys_only=True))
         self._quiet_since = self._clocks.monotonic()
-        self.has_caught_up = True
+        if self._position is not None:
+            self._batch |= dict.fromkeys(self._position.pop_uncovered())
+        self.has_caught_up = not self._batch
         self._gather_changes()
 
+    def _begin_watch(self) -> Watch[bytes]:
+        is_multileader = self._source.info().mode == "multileader"
+        watch = self._resources.enter_context(self._source.watch(progress=IDLE_S))
+        self._position = ReadPosition(Cursor.parse(watch.cursor)) if is_multileader else None
+        return watch
+
     def _gather_changes(self) -> None:
-        self._watch = self._watch or self._source.watch(progress=IDLE_S)
+        self._watch = self._watch or self._begin_watch()
         until = self._clocks.monotonic() + GATHER_S
         self.lag_s = 0.0
-        while not self._is_batch_full and self._clocks.monotonic() < until:
+        while len(self._batch) < self._batch_keys_max and self._clocks.monotonic() < until:
             event = next(self._watch)
             if event.kind == EventKind.PROGRESS:
                 return
@@ -110,13 +131,13 @@ class Copier:
             if event.version is not None and event.version.wall:
                 self.lag_s = max(self.lag_s, self._clocks.wall() - event.version.wall / 1_000)
             if event.key:
-                self._batch[event.key] = None
+                self._batch |= dict.fromkeys([event.key] if self._position is None else self._position.advance(event))
                 self._largest_bytes = max(self._largest_bytes, len(event.value or b""))
 
     def _gather_differences(self, start: bytes) -> None:
         self._scans = self._scans or self._scan_both(start)
         until = self._clocks.monotonic() + GATHER_S
-        while not self._is_batch_full and self._clocks.monotonic() < until:
+        while len(self._batch) < self._batch_keys_max and self._clocks.monotonic() < until:
             records = next(self._scans, None)
             if records is None:
                 self._next_key = None
@@ -131,13 +152,14 @@ class Copier:
     def _scan_both(self, start: bytes) -> Iterator[list[Record[bytes]]]:
         """Yield the records of each key: that of one keyspace, or those of the source and the target."""
         key_of = attrgetter("key")
-        both = merge(self._source.scan_records(start=start), self._target.scan_records(start=start), key=key_of)
+        both = merge(
+            self._current_source().scan_records(start=start), self._target.scan_records(start=start), key=key_of
+        )
         for _, records in groupby(both, key_of):
             yield list(records)
 
     def close(self) -> None:
-        if self._watch is not None:
-            self._watch.close()
+        self._resources.close()
         self._watch = None
         self._scans = None
         self._on_activity()

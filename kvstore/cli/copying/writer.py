@@ -1,6 +1,5 @@
-"""Gives keys of the target the present state that they have in the source. Each call can be repeated."""
+"""Gives keys of the target the state that they have in the source. Each call can be repeated."""
 
-from collections.abc import Collection
 from itertools import zip_longest
 
 from kvstore.cli.context import CommandRefused
@@ -18,10 +17,9 @@ from kvstore.core.typed_values import to_plain_value, type_of
 
 
 class CopyWriter:
-    """Both spaces have the codec `stored`. `resolver` is `lww`, the name of a merge function, or None."""
+    """The target has the codec `stored`. `resolver` is `lww`, the name of a merge function, or None."""
 
-    def __init__(self, source: Space[bytes], target: Space[bytes], resolver: str | None) -> None:
-        self._source = source
+    def __init__(self, target: Space[bytes], resolver: str | None) -> None:
         self._target = target
         self._info = target.info()
         self._takes_newest = resolver == LAST_WRITER_WINS
@@ -44,11 +42,10 @@ class CopyWriter:
             return (*crdt.decode(value).types, to_plain_value(value))
         return value
 
-    def copy(self, keys: Collection[bytes]) -> None:
+    def copy(self, sources: dict[bytes, Record[bytes]]) -> None:
         """Raises KvError, or CommandRefused if the target cannot hold a value."""
-        sources = self._source.read_many(keys)
-        targets = self._target.read_many(keys)
-        changed = {key: self._pairs_of(sources[key]) for key in keys if not self.is_equal(sources[key], targets[key])}
+        targets = self._target.read_many(sources)
+        changed = {key: self._pairs_of(each) for key, each in sources.items() if not self.is_equal(each, targets[key])}
         gone = [key for key, pairs in changed.items() if not pairs]
         self._delete(gone)
         self.deleted += len(gone)

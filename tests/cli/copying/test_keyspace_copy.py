@@ -1,6 +1,6 @@
 """`keyspace copy` makes the target equal to the source, between all modes."""
 
-from itertools import count, permutations
+from itertools import count, pairwise, permutations
 
 import pytest
 
@@ -8,8 +8,10 @@ import kvstore
 from kvstore.cli.connection import connect
 from kvstore.cli.copying import copier
 from kvstore.cli.copying.copier import Copier
+from kvstore.cli.copying.read_position import ReadPosition
 from kvstore.cli.copying.writer import CopyWriter
 from kvstore.client.sync.watch import Watch
+from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import FeedCompacted, KvError
 from kvstore.testing import SimCluster
 from tests.support.cli.fake_client import CommandLine
@@ -63,6 +65,31 @@ def test_crdts_never_add_up_and_can_be_updated_afterwards(db, modes):
     assert "wrote 0, deleted 0" in copy(db, source, target, "--yes").text
     target.counter("hits").add(1)
     assert target.counter("hits").value() == 16
+
+
+def test_keys_pass_through_all_modes_with_three_replicas():
+    with SimCluster(3) as cluster:
+        db = cluster.client()
+        spaces = [create(db, mode) for mode in (*MODES, "leader")]
+        spaces[0].put("a", b"1")
+        for source, target in pairwise(spaces):
+            assert "wrote 1" in copy(db, source, target).text
+
+
+def test_a_leader_that_lacks_the_changes_of_the_watch_is_not_read():
+    with SimCluster(3, mode="multileader", partitions=1) as cluster:
+        here = cluster.client(near="n1")
+        there = cluster.client(near="n2")
+        here.put("a", b"1")
+        cluster.sleep(1)
+        cluster.partition(["n1"])
+        with here.watch() as events:
+            position = ReadPosition(Cursor.parse(events.cursor))
+            here.put_many({"b": b"1", "c": b"1"})
+            assert [position.advance(next(events)) for _ in range(2)] == [[], [b"b", b"c"]]
+        assert there.get("b") is None
+        with pytest.raises(KvError):
+            there.session(position.token).get("b", timeout=2)
 
 
 def test_siblings_are_kept_resolved_or_refused(db):
@@ -138,7 +165,7 @@ def test_it_follows_through_a_pass_an_outage_and_a_gap(mode, monkeypatch):
         source = create(cluster.client(), mode)
         target = create(cluster.client())
         source.put_many(dict.fromkeys("abcdef", b"old"))
-        following = Copier(source, target, CopyWriter(source, target, None), follows=True)
+        following = Copier(source, target, CopyWriter(target, None), follows=True)
         following.step()
         source["a"] = source["e"] = b"new"
         del source["f"]

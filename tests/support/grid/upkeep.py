@@ -17,7 +17,7 @@ BACKUPS = Feature("Backups")
 SPLITS = Feature(
     "More partitions",
     (
-        Refusal(WITH_LEADER, "export", instead=READS),
+        Refusal(WITH_LEADER, "keyspace copy", instead=READS),
         Refusal(kinds_with("offline"), "cluster forget", InvalidRequest, elsewhere=Kind("multileader", "siblings")),
     ),
 )

@@ -22,7 +22,7 @@ from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.split import Split, SplitPlan
 
-_COPY_INSTEAD = "export the keys and import them into a new keyspace"
+_COPY_INSTEAD = "`kvstore keyspace copy` fills a new keyspace"
 
 
 def plan_split(
