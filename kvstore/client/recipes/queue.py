@@ -112,20 +112,22 @@ class AsyncQueue(Generic[V]):
         return job
 
     async def _take_due(self) -> AsyncJob[V] | None:
-        """Take a job; None if none is due."""
+        """Take a job; None if none is due. Each is tried once, because a dead worker's transaction may lock it."""
+        tried: set[Entry] = set()
         if not self._candidates or self._clock() > self._scanned_at + SCAN_VALID_S:
-            await self._scan(is_contended=False)
+            await self._scan(tried, is_contended=False)
         while self._candidates:
             entry = self._candidates.popleft()
             with suppress(TransactionConflict):
                 if taken := await self._store.claim(entry):
                     return AsyncJob(self._store, self._space._codec, *taken)
-            await self._scan(is_contended=entry.attempts < self._store.attempts)
+            tried.add(entry)
+            await self._scan(tried, is_contended=entry.attempts < self._store.attempts)
         return None
 
-    async def _scan(self, is_contended: bool) -> None:
+    async def _scan(self, tried: set[Entry], is_contended: bool) -> None:
         now = await self._store.now()
-        due = [entry for entry in await self._store.first_entries(SCAN_KEYS) if entry.due <= now]
+        due = [entry for entry in await self._store.first_entries(SCAN_KEYS) if entry.due <= now and entry not in tried]
         first = self._space._runtime.rng.randrange(len(due)) if due and is_contended else 0
         self._candidates = deque(due[first:])
         self._scanned_at = self._clock()

@@ -112,6 +112,20 @@ def test_the_transaction_of_a_late_worker_fails(db, level):
         late.finish(tx=tx)
 
 
+def test_a_job_that_a_dead_worker_has_locked_blocks_no_other(cluster, db):
+    queue = db.queue("q", visibility=1)
+    queue.put("locked")
+    tx = db.transaction(strategy="pessimistic", timeout=8)
+    queue.take().finish(tx=tx)
+    cluster.sleep(2)
+    queue.put("free")
+    began = cluster.now
+    assert drain(queue) == ["free"]
+    assert cluster.now - began < 1
+    cluster.sleep(6)
+    assert queue.take(timeout=3).value == "locked"
+
+
 def test_a_worker_keeps_its_job_after_an_extension_without_a_response(db, monkeypatch):
     queue = db.queue("q", visibility=1)
     queue.put(1)
