@@ -20,7 +20,7 @@ from chaos.workloads.registry import kind_for
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from chaos.workloads.workload import PARTITIONS as USUAL_PARTITIONS
 from kvstore.sim.catalog import FAULTS, NETWORK_FAULTS, PARTITIONS, Choice, parse_choices
-from kvstore.sim.faults import MemberFault, MoveReplicas, SplitKeyspace
+from kvstore.sim.faults import ClockDrift, ClockJump, MemberFault, MoveReplicas, SplitKeyspace
 
 SEARCH_TIMEOUT_S: Final = 60.0
 """Limit in real time, for all searches of a run together."""
@@ -161,6 +161,12 @@ class RunPlan:
     def _has_short_feeds(self) -> bool:
         return self._has("move") or self.splits or self._has("small-limits")
 
+    @property
+    def _has_clock_faults(self) -> bool:
+        if self.schedule is not None:
+            return any(isinstance(each.fault, ClockJump | ClockDrift) for each in self.schedule.faults)
+        return any(name.startswith("clock-") for choice in self.choices for name in choice)
+
     def workload_on(self, testbed: Testbed) -> Workload:
         replicas = min(REPLICAS_MAX, len(testbed.nodes))
         config = WorkloadConfig(
@@ -172,6 +178,7 @@ class RunPlan:
             has_short_logs=self._has("small-limits"),
             has_older_nodes=bool(self.previous),
             partitions=1 if self.splits else USUAL_PARTITIONS,
+            has_clock_faults=self._has_clock_faults,
         )
         return kind_for(self.workload, self.mode)(config)
 

@@ -9,6 +9,9 @@ from chaos.workloads.edits import Edits
 from chaos.workloads.leaderless_transactions import Checkouts, LeaderlessAppends
 from chaos.workloads.lock import Locks
 from chaos.workloads.merge_function import Lists
+from chaos.workloads.recipes.election import Elections
+from chaos.workloads.recipes.mirror import Mirrors
+from chaos.workloads.recipes.queue import Queues
 from chaos.workloads.register import Registers
 from chaos.workloads.session import Sessions
 from chaos.workloads.transactions import Appends, Bank
@@ -18,7 +21,8 @@ from chaos.workloads.workload import MODES, Workload, WorkloadConfig
 
 WORKLOADS: tuple[type[Workload], ...] = (
     Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, SloppyPuts,
-    Deletes, Edits, AtomicPairs, ConsumerGroups, CausalTransactions, LeaderlessAppends, Checkouts,
+    Deletes, Edits, AtomicPairs, ConsumerGroups, CausalTransactions, LeaderlessAppends, Checkouts, Queues, Mirrors,
+    Elections,
 )  # fmt: skip
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 

@@ -81,6 +81,8 @@ class WorkloadConfig:
     """Whether some nodes run an earlier revision, which may not fetch the version that a write replaces."""
     partitions: int = PARTITIONS
     """With how many partitions the workload creates its keyspace."""
+    has_clock_faults: bool = False
+    """Whether the clocks of nodes may jump or drift, so that values expire early."""
 
     @property
     def read_quorum(self) -> int:

@@ -17,7 +17,7 @@ from tests.support.chaos.one_node import OneNode
 
 LINES = 400
 FEW_LINES = 40
-"""For locks, whose clients mostly sleep."""
+"""For workloads whose clients mostly sleep."""
 
 
 @pytest.mark.parametrize("name, mode", [(kind.name, mode) for kind in WORKLOADS for mode in kind.modes])
@@ -27,7 +27,7 @@ async def test_a_correct_store_is_valid(name: str, mode: str, tmp_path: Path, mo
     testbed, enough, lines = OneNode(tmp_path), asyncio.Event(), count()
 
     def on_line(line: str) -> None:
-        if next(lines) > (FEW_LINES if name == "lock" else LINES):
+        if next(lines) > (FEW_LINES if name in ("lock", "queue", "election", "mirror") else LINES):
             enough.set()
 
     run = Run(testbed, workload_for(name, WorkloadConfig(mode, 1, Random(1))), 1, on_line)

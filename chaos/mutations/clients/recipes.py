@@ -1,0 +1,78 @@
+"""Rules of queues, elections and mirrors, which the checks of their workloads detect."""
+
+from collections.abc import Callable
+from typing import Any
+
+from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.client.recipes import renewal
+from kvstore.client.recipes.election import AsyncElection
+from kvstore.client.recipes.job import AsyncJob
+from kvstore.client.recipes.job_store import STAMPS_PER_S, Entry, JobStore
+from kvstore.client.recipes.mirror_state import MirrorState
+
+Method = Callable[..., Any]
+
+
+async def _remove_unread(self: AsyncJob[Any], tx: Any) -> None:
+    await tx.delete(self._keys[-1])
+
+
+async def _claim_without_transaction(self: JobStore, entry: Entry) -> tuple[Entry, bytes] | None:
+    data = await self.keys.get(entry.key)
+    if data is None:
+        return None
+    taken = Entry(await self.now() + self.visibility, entry.id, entry.attempts + 1, is_running=True)
+    await self.keys.put(taken.key, data)
+    await self.keys.delete(entry.key)
+    return taken, data
+
+
+def _expiring_with_visibility(claim: Method) -> Method:
+    async def broken(self: JobStore, entry: Entry) -> Any:
+        if taken := await claim(self, entry):
+            await self.keys.expire(taken[0].key, 0.9 * self.visibility / STAMPS_PER_S)
+        return taken
+
+    return broken
+
+
+def _joining_the_leader(campaign: Method) -> Method:
+    async def broken(self: AsyncElection[Any], value: Any, **options: Any) -> Any:
+        leader = await self.leader()
+        return await campaign(self, value, **options) if leader is None else leader.token
+
+    return broken
+
+
+RULES = (
+    Rule(
+        "finishing-reads-the-job",
+        "A transaction that finishes a job fails if another worker has taken it.",
+        replace_with(AsyncJob, "_remove", _remove_unread),
+    ),
+    Rule(
+        "jobs-are-taken-atomically",
+        "A worker reads and renames the key of a job in one transaction.",
+        replace_with(JobStore, "claim", _claim_without_transaction),
+    ),
+    Rule(
+        "taken-jobs-stay-stored",
+        "The key of a job outlasts the worker that has taken it.",
+        wrap_with(JobStore, "claim", _expiring_with_visibility),
+    ),
+    Rule(
+        "candidates-win-their-own-token",
+        "A candidate does not mistake the key of another leader for its own.",
+        wrap_with(AsyncElection, "campaign", _joining_the_leader),
+    ),
+    Rule(
+        "leaders-stop-before-expiry",
+        "A leader that cannot renew stops leading before its key expires.",
+        replace_with(renewal, "TRUSTED_SHARE", 2.0),
+    ),
+    Rule(
+        "mirrors-drop-expired-keys",
+        "A mirror removes a key that has expired, although its watch has no event for that.",
+        replace_with(MirrorState, "pop_due", lambda self, wall, limit: []),
+    ),
+)

@@ -1,0 +1,1 @@
+"""Workloads for the recipes of the client: elections, mirrors and queues."""
