@@ -16,7 +16,7 @@ import click
 from bench.compare import OURS, print_progress
 from bench.harness.cold_disk import can_limit_reads
 from bench.harness.processes import machine_cpu
-from bench.harness.report import ROOT, Row, facts_line, machine_facts, median_round, remarks, row_of
+from bench.harness.report import ROOT, Row, error_remarks, facts_line, machine_facts, median_round, row_of
 from bench.harness.store import MeasuredStore
 from bench.harness.workers import WORKER_OPS, connect_workers, measure_workers
 from bench.harness.workload import KEY_COUNT_DEFAULT
@@ -162,7 +162,8 @@ def as_markdown(rows: Sequence[Row]) -> str:
             f"{row.node_cpu_us_per_op:,.0f}",
         ]
         lines.append(f"| {' | '.join(cells)} |")
-    return "\n\n".join(["\n".join(lines), *remarks(rows)])
+    noise = f"Other processes took at most {max(row.other_cpu_share for row in rows) * 100:.0f} % of the machine."
+    return "\n\n".join(["\n".join(lines), noise, *error_remarks(rows)])
 
 
 def _rate(ops_per_s: float) -> str:
@@ -209,12 +210,15 @@ def command(
         facts |= {store.name: store.version for store in stores if store.name in PEERS}
         facts |= {"window": f"{seconds:g} s", "rounds": str(rounds)}
         tables = measure_tables(stores, common, rounds)
-        cold_figures = list(cold.measure_all(cold.Plan(rounds=rounds), folder)) if with_cold else []
-    sections = {"machine": facts_line(facts)} | {name: as_markdown(rows) for name, rows in tables.items()}
-    if cold_figures:
-        sections["cold"] = cold.as_markdown(cold_figures)
-    if write:
-        PAGE.write_text(filled(PAGE.read_text(encoding="utf-8"), sections), encoding="utf-8")
+        sections = {"machine": facts_line(facts)} | {name: as_markdown(rows) for name, rows in tables.items()}
+        cold_figures = []
+        try:
+            if with_cold:
+                cold_figures = list(cold.measure_all(cold.Plan(rounds=rounds), folder))
+                sections["cold"] = cold.as_markdown(cold_figures)
+        finally:  # a failure of that scenario does not discard the other tables
+            if write:
+                PAGE.write_text(filled(PAGE.read_text(encoding="utf-8"), sections), encoding="utf-8")
     if output == "json":
         figures = {name: list(map(asdict, rows)) for name, rows in tables.items()}
         click.echo(json.dumps({"machine": facts, **figures, "cold": list(map(asdict, cold_figures))}))

@@ -159,13 +159,17 @@ def _cells(row: Row, lags: bool, ratios: bool) -> list[str]:
     return cells
 
 
-def remarks(rows: Sequence[Row]) -> list[str]:
-    """Return remarks for the reader of the table: errors, and measurements disturbed by other processes."""
-    lines = [
+def error_remarks(rows: Sequence[Row]) -> list[str]:
+    return [
         f"{row.store} {row.op} {row.outstanding}: {row.errors} errors, the first: {row.first_error}"
         for row in rows
         if row.errors
     ]
+
+
+def remarks(rows: Sequence[Row]) -> list[str]:
+    """Return remarks for the reader of the table: errors, and measurements disturbed by other processes."""
+    lines = error_remarks(rows)
     noisy = [row for row in rows if row.other_cpu_share > OTHER_CPU_SHARE_NOISY]
     lines += [
         f"{row.store} {row.op} {row.outstanding}: other processes took {row.other_cpu_share:.0%} of the machine"

@@ -43,8 +43,8 @@ class Connection:
     tls: "TlsFiles | None" = None
     login: "CallMetadata" = field(default=(), repr=False)
     """The credentials, as headers for the HTTP ports of the nodes."""
-    new_client: "Callable[[], Client] | None" = field(default=None, repr=False)
-    """Connects again with the same credentials, also in another process; None for an embedded database."""
+    new_client: "Callable[..., Client] | None" = field(default=None, repr=False)
+    """`connect` with the same arguments, also for another process; None for an embedded database."""
     resources: ExitStack = field(default_factory=ExitStack)
     """What is closed after the client."""
     _destination: tuple[str | None, str | None] = (None, None)

@@ -25,7 +25,13 @@ def bench(context: Context, parsed: Parsed) -> CliResult:
         records=_count(parsed, "records", RECORDS_MAX),
         seconds=seconds,
     )
-    return run_benchmark(context, plan, [name.upper() for name in parsed.words("workloads") or WORKLOADS])
+    return run_benchmark(context, plan, [_workload(word) for word in parsed.words("workloads") or WORKLOADS])
+
+
+def _workload(word: str) -> str:
+    if word.lower() not in WORKLOADS:
+        raise CommandRefused(f"there is no workload '{word}'", "name some of a to f: kvstore bench a c")
+    return word.upper()
 
 
 def _count(parsed: Parsed, name: str, maximum: int) -> int:
@@ -64,7 +70,7 @@ COMMANDS = (
             ),
             Option("workers", kind=ArgumentType.NUMBER, default=16, help="processes, each with one call at a time"),
             Option("records", kind=ArgumentType.NUMBER, default=100_000, help="records of 1 kB that are loaded first"),
-            Option("duration", kind=ArgumentType.DURATION, default="10s", help="the measured time of each workload"),
+            Option("duration", kind=ArgumentType.DURATION, default=10, help="the measured time of each workload"),
         ),
         examples=(
             Example("bench"),

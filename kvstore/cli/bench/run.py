@@ -24,7 +24,8 @@ from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, PermissionDenied
 
 WARMUP_SHARE = 0.2
-REMOVAL_TIMEOUT_S = 30.0
+TIMEOUT_S = 30.0
+"""Longer than usual: all workers log in at the same time, and the load makes the cluster slow."""
 STOP_SIGNALS = [each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP")]
 
 
@@ -61,8 +62,8 @@ def run_benchmark(context: Context, plan: Plan, workloads: Sequence[str]) -> Cli
 
 
 @contextmanager
-def _open_keyspace(new_client: Callable[[], Client], settings: GlobalOptions) -> Iterator[StoreClient]:
-    with closing(Connection(new_client())) as connection:
+def _open_keyspace(new_client: Callable[..., Client], settings: GlobalOptions) -> Iterator[StoreClient]:
+    with closing(Connection(new_client(timeout=TIMEOUT_S))) as connection:
         yield connection.view(settings)
 
 
@@ -97,7 +98,7 @@ class TemporaryKeyspace:
 
     def __exit__(self, *_: object) -> None:
         try:
-            self._context.client.drop_keyspace(self.name, if_exists=True, force=True, timeout=REMOVAL_TIMEOUT_S)
+            self._context.client.drop_keyspace(self.name, if_exists=True, force=True, timeout=TIMEOUT_S)
         except (KvError, KeyboardInterrupt) as error:
             self.is_left = True
             self._context.terminal.print_note(f"the keyspace may still exist: {str(error) or 'interrupted'}")
