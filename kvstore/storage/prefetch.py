@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-UNCHECKED_BYTES_MAX: Final = 8 << 10
+UNCHECKED_BYTES_MAX: Final = 16 << 10
 """Of the requests and messages of a warm node, one is sampled whenever this many bytes of them have arrived."""
 KEY_BYTES: Final = 64
 """What a key counts towards that, if the size of its request is not known."""

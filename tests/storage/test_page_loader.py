@@ -62,7 +62,7 @@ def disk(tmp_path, monkeypatch):
 
 def test_warm_rows_cost_a_sample_and_no_thread(disk):
     assert disk.loader.load([Keys.under(b"warm", COLD.keys)]) is None
-    assert len(disk.read) == 16
+    assert len(disk.read) == 4
     assert not disk.loader._threads
 
 

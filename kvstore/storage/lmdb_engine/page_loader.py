@@ -39,7 +39,7 @@ PAUSE_S_MAX: Final = 0.05
 """The pause after a turn that yields, as a multiple of its duration, and its limit."""
 SECOND_PASS_S: Final = 0.25
 """A load that took longer is read once more, because its first pages may have been evicted again."""
-SAMPLE_STRIDE: Final = 32
+SAMPLE_STRIDE: Final = 128
 """A sample has one row in this many."""
 SPAN_ROWS: Final = 256
 """What a span counts at most in the size of a load."""
