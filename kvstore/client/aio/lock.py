@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from kvstore.client.codecs import Structured
-from kvstore.client.deadlines import block_deadline, wait_seconds_of
+from kvstore.client.deadlines import Duration, block_deadline, wait_seconds_of
 from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl, ttl_ms_of
@@ -91,7 +91,7 @@ class AsyncLock:
         view: "AsyncSpace[Any]",
         name: Key,
         ttl: Ttl,
-        timeout: float | str | None,
+        timeout: Duration | None,
         *,
         renew: bool = False,
         value: Any = None,
@@ -129,7 +129,7 @@ class AsyncLock:
         expires_at = own.key.requested_at + self._ttl_s if own.renewal is None else own.renewal.expires_at
         return max(expires_at - self._clock(), 0) if self._is_held else 0
 
-    async def wait_lost(self, timeout: float | str = inf) -> bool:
+    async def wait_lost(self, timeout: Duration = inf) -> bool:
         """Wait until a lock with `renew=True` is lost or released. Returns False if the timeout ends first."""
         if not self._renews:
             raise InvalidRequest("wait_lost needs a lock with renew=True; `remaining` shows when this one expires")
@@ -141,7 +141,7 @@ class AsyncLock:
         """Whether this process has acquired the lock and not released it."""
         return self._latest.is_held and self._latest.client == self._runtime.operation_ids.client
 
-    async def acquire(self, blocking: bool = True, timeout: float | str | None = None) -> int:
+    async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> int:
         """Wait for the lock and return its `fence`. With `blocking=False`, return 0 if it has another holder.
 
         `timeout` replaces that of `lock()`: 0 tries once, and `math.inf` waits without a limit, also through outages.
@@ -170,7 +170,7 @@ class AsyncLock:
         self,
         own: Acquisition,
         blocking: bool = True,
-        timeout: float | str | None = None,
+        timeout: Duration | None = None,
         value_for: Callable[[int], bytes] | None = None,
     ) -> int:
         """`value_for` returns a value that depends on the fence. It replaces the first one before this returns."""
@@ -193,7 +193,7 @@ class AsyncLock:
                 raise
         return own.fence
 
-    def _wait_seconds(self, blocking: bool, timeout: float | str | None) -> float:
+    def _wait_seconds(self, blocking: bool, timeout: Duration | None) -> float:
         if blocking not in (True, False) or (not blocking and timeout is not None):
             raise InvalidRequest("acquire takes either blocking=False or timeout=SECONDS")
         if not blocking:
@@ -283,17 +283,17 @@ class AsyncLock:
             bound_s = min(2 * bound_s, POLL_DELAY_S_MAX)
         return bound_s
 
-    async def renew(self, *, timeout: float | str | None = None) -> None:
+    async def renew(self, *, timeout: Duration | None = None) -> None:
         """Extend the lock: its ttl starts again now. Raises LockLost if it had expired."""
         await self._renew(current_caller(), timeout)
 
-    async def _renew(self, caller: Caller, timeout: float | str | None) -> None:
+    async def _renew(self, caller: Caller, timeout: Duration | None) -> None:
         own = self._latest
         self._check_held(own)
         own.renewer = caller
         await own.key.renew(timeout)
 
-    async def release(self, *, timeout: float | str | None = None) -> None:
+    async def release(self, *, timeout: Duration | None = None) -> None:
         """Release the lock, even if this call is cancelled. Raises LockLost if it had expired.
 
         After any other error the lock is no longer held, and can be acquired again. The client goes on releasing it in
@@ -310,7 +310,7 @@ class AsyncLock:
         self._runtime.await_on_close(giving_back)
         await shield(giving_back)
 
-    async def _release(self, own: Acquisition, timeout: float | str | None) -> None:
+    async def _release(self, own: Acquisition, timeout: Duration | None) -> None:
         try:
             await own.key.delete(timeout)
         except LockLost:

@@ -6,6 +6,7 @@ from types import TracebackType
 from typing import Self
 
 from kvstore.client.aio.lock import AsyncLock
+from kvstore.client.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle, acquire_lock
 from kvstore.client.transactions.acquisition import current_caller
 from kvstore.core.errors import KvError
@@ -38,11 +39,11 @@ class Lock(Handle):
         """The seconds for which the lock stays held without a further renewal; 0 if it is lost."""
         return self._inner.remaining
 
-    def wait_lost(self, timeout: float | str = inf) -> bool:
+    def wait_lost(self, timeout: Duration = inf) -> bool:
         """Wait until a lock with `renew=True` is lost or released. Returns False if the timeout ends first."""
         return self._thread.run(self._inner.wait_lost(timeout))
 
-    def acquire(self, blocking: bool = True, timeout: float | str | None = None) -> int:
+    def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> int:
         """Wait for the lock and return its `fence`. With `blocking=False`, return 0 if it has another holder.
 
         `timeout` replaces that of `lock()`: 0 tries once, and `math.inf` waits without a limit, also through outages.
@@ -53,11 +54,11 @@ class Lock(Handle):
         """
         return acquire_lock(self._inner, self._thread, blocking, timeout)
 
-    def renew(self, *, timeout: float | str | None = None) -> None:
+    def renew(self, *, timeout: Duration | None = None) -> None:
         """Extend the lock: its ttl starts again now. Raises LockLost if it had expired."""
         self._thread.run(self._inner._renew(current_caller(), timeout))
 
-    def release(self, *, timeout: float | str | None = None) -> None:
+    def release(self, *, timeout: Duration | None = None) -> None:
         """Release the lock, even if this call is cancelled. Raises LockLost if it had expired.
 
         After any other error the lock is no longer held, and can be acquired again. The client goes on releasing it in
