@@ -15,6 +15,7 @@ from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, begin_attempt
+from kvstore.client.deadlines import Duration
 from kvstore.client.options import Options, TransactionLevel, TransactionStrategy
 from kvstore.client.rpc.batching import LATEST
 from kvstore.client.rpc.in_flight_limit import acquire_capacity
@@ -188,7 +189,7 @@ class Database(AsyncSpace[bytes]):
         self,
         strategy: TransactionStrategy | None,
         level: TransactionLevel,
-        timeout: float | str | None,
+        timeout: Duration | None,
         earlier: Precedence,
     ) -> AsyncTransaction[bytes]:
         return _CachingTransaction(self, begin_attempt(self, strategy, level, timeout, earlier, LeasedAttempt))
