@@ -303,6 +303,8 @@ class Node:
     def _next_step_at(self, now: Millis) -> Millis:
         if self.feeds.backlog.deferred or self.reads.page_backlog.deferred or self.peer_frames.commit_backlog.deferred:
             return now
+        if self.disk_waits.waiting and self.disk_waits.needs_step:
+            return now
         wake_at = min(
             self._timers_at, self.flush_scheduler.wake_at, self.replicas.gathering.wake_at, self.scrubber.wake_at
         )

@@ -5,7 +5,7 @@ except within a *lane*: the writes of one client to one key, and the commits of 
 
 The disk may be slower than the arrivals. A request that has waited for `WAIT_MS_MAX`, or finds too many waiting, is
 answered with Overloaded. Such a message is dropped, and its sender repeats it. The next attempt finds the pages that
-were loaded until then.
+were loaded until then. Repetitions of a message that still waits are dropped, too: they would all be served at once.
 """
 
 from collections.abc import Collection, Hashable, Iterator
@@ -25,8 +25,8 @@ from kvstore.node.requests.cluster_requests import BackupPageRequest
 from kvstore.node.requests.messages import Failure, Request, WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
-from kvstore.replication.leaderless.messages import ListLeaves
-from kvstore.replication.multileader.messages import Commits
+from kvstore.replication.leaderless.messages import Fetch, FetchPage, ListLeaves, Store
+from kvstore.replication.multileader.messages import Commits, FetchState
 from kvstore.storage.prefetch import Load, Prefetcher
 
 T = TypeVar("T")
@@ -34,6 +34,8 @@ T = TypeVar("T")
 WAIT_MS_MAX: Final = 3_000
 WAITING_MAX: Final = 2_048
 """The limit for requests, and that for messages."""
+STEP_BYTES_MAX: Final = 256 << 10
+"""The size of the requests that one step resumes, and that of the messages. The last one may exceed it."""
 _OVERLOADED: Final = Failure.of(
     Overloaded("nothing was done: the node waits for its disk; send fewer keys at once", retry_after_ms=50)
 )
@@ -48,6 +50,7 @@ class HeldRequest(NamedTuple):
 @dataclass(slots=True, eq=False)
 class _Waiter(Generic[T]):
     work: T
+    size: int
     since: Millis
     load: Load | None
     lanes: Collection[Hashable]
@@ -63,22 +66,33 @@ class _WaitingLine(Generic[T]):
     def __init__(self) -> None:
         self.waiters: dict[_Waiter[T], None] = {}
         self._last_in_lane: dict[Hashable, _Waiter[T]] = {}
+        self.needs_step = False
 
-    def holds(self, now: Millis, work: T, load: Load | None, lanes: Collection[Hashable]) -> bool:
+    def has_lane(self, lane: Hashable) -> bool:
+        return lane in self._last_in_lane
+
+    def holds(self, now: Millis, work: T, size: int, load: Load | None, lanes: Collection[Hashable]) -> bool:
         """Keep work if it has a load, or is not the first in its lanes. Return whether it was kept."""
         ahead = {self._last_in_lane[lane] for lane in lanes if lane in self._last_in_lane}
         if load is None and not ahead:
             return False
-        waiter = _Waiter(work, now, load, lanes, ahead)
+        waiter = _Waiter(work, size, now, load, lanes, ahead)
         self.waiters[waiter] = None
         self._last_in_lane.update(dict.fromkeys(lanes, waiter))
         return True
 
     def pop_ended(self, now: Millis) -> Iterator[tuple[_Waiter[T], bool]]:
         """Yield the waiters that can run, with True, and those that are given up, with False."""
+        self.needs_step = False
+        size = 0
         for place, waiter in enumerate(list(self.waiters)):
             can_run = waiter.is_loaded and self.waiters.keys().isdisjoint(waiter.ahead)
-            if can_run or now - waiter.since >= WAIT_MS_MAX or place >= WAITING_MAX:
+            is_given_up = now - waiter.since >= WAIT_MS_MAX or place >= WAITING_MAX
+            if can_run and size >= STEP_BYTES_MAX:
+                can_run = False
+                self.needs_step = True
+            if can_run or is_given_up:
+                size += waiter.size if can_run else 0
                 self._remove(waiter)
                 yield waiter, can_run
 
@@ -104,6 +118,11 @@ class DiskWaits:
         self.waiting = 0
         """The number of requests and messages."""
 
+    @property
+    def needs_step(self) -> bool:
+        """Whether more work is loaded than the last step has resumed."""
+        return self._requests.needs_step or self._frames.needs_step
+
     def holds_request(self, now: Millis, handle: int, request: Request, forwarded: bool) -> bool:
         size = request_size(request)
         if not (size and (self.waiting or self._prefetcher.is_worth_checking(size))):
@@ -116,21 +135,28 @@ class DiskWaits:
             )
             if type(request) is WriteRequest and (load is not None or self.waiting):
                 lanes = _lanes_of(request)
-        is_held = self._requests.holds(now, HeldRequest(handle, request, forwarded), load, lanes)
+        is_held = self._requests.holds(now, HeldRequest(handle, request, forwarded), size, load, lanes)
         self.waiting += is_held
         return is_held
 
     def holds_message(self, now: Millis, frame: FrameArrived, partition: GroupId, message: PeerMessage) -> bool:
         """The message is one of `READING_MESSAGES`."""
-        if not (self.waiting or self._prefetcher.is_worth_checking(message_size(message))):
+        size = message_size(message)
+        if not (self.waiting or self._prefetcher.is_worth_checking(size)):
             return False
+        lanes: list[Hashable] = [(partition, frame.sender)] if type(message) is Commits else []
+        if isinstance(message, Fetch | Store | FetchPage | ListLeaves | FetchState):
+            lanes = [(partition, frame.sender, type(message), message.id)]
+            if self._frames.has_lane(lanes[0]):
+                return True
         load = None
         with suppress(KvError), before_any_change:
             load = self._prefetcher.load(
                 self._needed.of_message(partition, message), is_background=type(message) is ListLeaves
             )
-        lanes = [(partition, frame.sender)] if type(message) is Commits else []
-        is_held = self._frames.holds(now, msgspec.structs.replace(frame, messages=[(partition, message)]), load, lanes)
+        is_held = self._frames.holds(
+            now, msgspec.structs.replace(frame, messages=[(partition, message)]), size, load, lanes
+        )
         self.waiting += is_held
         return is_held
 

@@ -87,7 +87,7 @@ class LmdbEngine:
         """If so, batches must be written with `commit`, which deletes them."""
         self._view = View(environment, self)
         self._get = self._view.get
-        self.prefetcher = PageLoader(lambda: self._environment.begin(buffers=True))
+        self.prefetcher = PageLoader(lambda: self._environment.begin(buffers=True), self.reading_lock)
 
     @classmethod
     def open(

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from heapq import heappop, heappush
-from threading import Condition, Thread
+from threading import Condition, Lock, Thread
 from time import monotonic, sleep
 from typing import Final
 
@@ -39,6 +39,7 @@ PAUSE_S_MAX: Final = 0.05
 """The pause after a turn that yields, as a multiple of its duration, and its limit."""
 SECOND_PASS_S: Final = 0.25
 """A load that took longer is read once more, because its first pages may have been evicted again."""
+STEP_WAIT_S_MAX: Final = 0.002
 SAMPLE_STRIDE: Final = 128
 """A sample has one row in this many."""
 SPAN_ROWS: Final = 256
@@ -90,10 +91,11 @@ class _SharedQueue:
 class PageLoader(Prefetcher):
     """`load` and `update` belong to the thread of the event loop. It stays warm until `on_done` is set."""
 
-    def __init__(self, begin: Callable[[], "lmdb.Transaction[memoryview]"]) -> None:
-        """`begin` returns a new read transaction that does not copy values."""
+    def __init__(self, begin: Callable[[], "lmdb.Transaction[memoryview]"], step_lock: Lock) -> None:
+        """`begin` returns a new read transaction that does not copy values. `step_lock` is held during steps."""
         super().__init__()
         self._begin = begin
+        self._step_lock = step_lock
         self.on_done: Callable[[], None] | None = None
         """Called on a loading thread when a load is done."""
         self.faults = 0
@@ -229,7 +231,14 @@ class PageLoader(Prefetcher):
     def _take_turn(self, load: _QueuedLoad, faults_max: int) -> int:
         """Read rows of a load. Return the number of faults."""
         before = major_faults()
-        self._read(load.items, lambda: self._pauses > 0 or load.is_cancelled or major_faults() - before >= faults_max)
+
+        def must_stop() -> bool:
+            # A step gives up the interpreter lock at each of its reads, and would queue behind all threads for it.
+            if self._step_lock.locked() and self._step_lock.acquire(timeout=STEP_WAIT_S_MAX):
+                self._step_lock.release()
+            return self._pauses > 0 or load.is_cancelled or major_faults() - before >= faults_max
+
+        self._read(load.items, must_stop)
         return major_faults() - before
 
     def _end_turn(self, load: _QueuedLoad, queue: _SharedQueue | None, faults: int) -> bool:

@@ -1,6 +1,7 @@
 """No step reads many rows that are not in memory, and the work that waits for them delays no other work."""
 
 import asyncio
+from collections import Counter
 from contextlib import contextmanager
 from random import Random
 
@@ -9,6 +10,8 @@ import pytest
 from chaos.simulation.run import SimulationRun, config_of
 from kvstore.core.errors import Overloaded
 from kvstore.placement.keyspaces import MODES
+from kvstore.replication.leaderless.messages import Fetch
+from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.storage.keys import LOG, VALUE
 from kvstore.testing import SimCluster
 from tests.support.node.cold_disks import use_cold_disks
@@ -85,6 +88,24 @@ def test_another_keyspace_is_served_meanwhile(scene):
         disk.delay_us = lambda rows: 500_000 if rows else 50
     with scene.cold():
         scene.cluster.run(main(scene.cluster.async_client()))
+
+
+@pytest.mark.parametrize("mode", ["leaderless"])
+def test_repetitions_of_a_waiting_fetch_are_not_served(scene, monkeypatch):
+    served = Counter()
+    on_fetch = LeaderlessReplica._on_fetch
+
+    def count(replica, *arguments):
+        fetch = next(each for each in arguments if isinstance(each, Fetch))
+        served[id(replica), fetch.id] += 1
+        on_fetch(replica, *arguments)
+
+    monkeypatch.setattr(LeaderlessReplica, "_on_fetch", count)
+    for disk in scene.disks:
+        disk.delay_us = lambda rows: 930_000 if rows else 50
+    with scene.cold(settle_s=2):
+        assert scene.space.get_many(DATA) == DATA
+    assert max(served.values()) <= 2
 
 
 def test_scrub_backup_restart_and_rebuild(scene, mode, tmp_path):
