@@ -58,7 +58,8 @@ class Reader:
         async with watch:
             self.at_beginning = on_begun()
             async for event in watch:
-                self.events.append(event)
+                if event.kind != EventKind.PROGRESS:  # the end of an empty snapshot
+                    self.events.append(event)
 
     async def stop(self):
         """Return the keys of the events. Raises the error that has ended the watch."""
