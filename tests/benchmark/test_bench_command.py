@@ -86,7 +86,7 @@ def test_a_signal_ends_the_workers_and_removes_the_keyspace(bench, send, number)
 @pytest.mark.parametrize(
     ("line", "status", "message"),
     [
-        ("--mode leaderless --write 5", 1, "a worker failed: InvalidRequest"),
+        ("--mode leaderless --write 5", 1, "a worker failed: ConsistencyNotSupported"),
         ("--workers 0", 2, "--workers"),
         ("g", 2, "'g'"),
     ],

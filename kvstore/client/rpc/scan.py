@@ -139,8 +139,9 @@ class ScanCursor:
 
     @property
     def has_ended(self) -> bool:
-        """Whether no rows follow, and no page is pending."""
-        return self._merger is not None and self._merger.has_ended
+        """Whether no rows follow, and no page is pending. False in a forked process, where `chunk` raises."""
+        is_forked = self._client != self._runtime.operation_ids.client
+        return self._merger is not None and self._merger.has_ended and not is_forked
 
     async def first_chunk(self) -> list[PageRow]:
         """Call `chunk` for the first time. If the scan `may_begin_directly`, this follows `direct_calls.py`."""
