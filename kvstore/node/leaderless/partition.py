@@ -120,7 +120,8 @@ class LeaderlessPartition(CausalPartition):
         recovering = group_metadata.voter_status == VoterStatus.RECOVERING
         members = self._members_in(ring, is_current=not recovering)
         self.state: LeaderlessState = LeaderlessState(self._engine, group_metadata.data_id, lww=settings.lww)
-        self.tree = StateTree(self.state, bits_for(len(self.keyspace.partitions)))
+        partitions = len(self.keyspace.partitions)
+        self.tree = StateTree(self.state, bits_for(partitions))
         summary = self._load_summary()
         self._resume_tree(summary)
         for entry in entry_log.load(self._engine, partition_id, self.state.applied.index):
@@ -137,7 +138,7 @@ class LeaderlessPartition(CausalPartition):
             actor=draw_node_actor(rng, self._me),
             rng=rng,
             recovering=recovering,
-            anti_entropy=AntiEntropyDriver(self.tree, rng, limits.exchanges, limits.throttle),
+            anti_entropy=AntiEntropyDriver(self.tree, rng, limits.exchanges, limits.throttle, partitions),
             fallback_nodes=members.fallback_nodes,
             slowness=self._liveness.slowness,
             hedging=limits.hedging,

@@ -21,8 +21,9 @@ from kvstore.replication.merkle import Tree
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
-RECORDS_PER_STEP: Final = 200
-"""Records added to the tree in one step: about 0.5 ms."""
+RECORDS_PER_STEP: Final = 1_000
+"""Records that the partitions of a keyspace together add to their trees in one step: about 3 ms."""
+RECORDS_PER_PARTITION_MIN: Final = 200
 BUILD_INTERVAL_MS: Final = 10
 CATCH_UP_TICKET: Final = -(1 << 62)
 """Marks the exchanges of a catch-up. No client request has this handle."""
@@ -113,8 +114,11 @@ class PendingRepair:
 class AntiEntropyDriver:
     """Anti-entropy of one replica."""
 
-    def __init__(self, counted: CountedTree, rng: Random, settings: ExchangeSettings, throttle: Throttle) -> None:
-        """`throttle` may be shared by all replicas of a node."""
+    def __init__(
+        self, counted: CountedTree, rng: Random, settings: ExchangeSettings, throttle: Throttle, partitions: int = 1
+    ) -> None:
+        """`throttle` may be shared by all replicas of a node. `partitions` are those of the keyspace."""
+        self._records_per_step = max(RECORDS_PER_PARTITION_MIN, RECORDS_PER_STEP // partitions)
         self._counted, self._rng, self._settings, self._throttle = counted, rng, settings, throttle
         self._scheduler: ExchangeScheduler | None = None
         self._repairs: dict[int, PendingRepair] = {}
@@ -141,7 +145,7 @@ class AntiEntropyDriver:
     def tick(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Add more records to the tree, and continue the exchange."""
         if not self._counted.is_complete:
-            self._counted.count(RECORDS_PER_STEP)
+            self._counted.count(self._records_per_step)
         self._apply_effects(replica, now, self._ensure_scheduler(replica, now).on_time_passed(now), out)
         for handle in [handle for handle, each in self._repairs.items() if each.deadline <= now.monotonic]:
             self._answer(handle, now.monotonic, out)
