@@ -18,7 +18,6 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, final_reads, read_back
 from kvstore.client.recipes.election import AsyncElection
-from kvstore.client.rpc.long_polls import POLL_S_MAX
 
 ONE_PER_TOKEN: Final = "no token has two leaders"
 TOKENS_GROW: Final = "tokens grow"
@@ -28,8 +27,7 @@ NAME: Final = "leader"
 TTL_S: Final = 1.0
 TERM_S_MAX: Final = 2.0
 CAMPAIGN_S_MAX: Final = 3.0
-CATCH_UP_S: Final = POLL_S_MAX + 10
-"""If a fault drops a response but keeps its connection open, a watch continues when that long poll is overdue."""
+CATCH_UP_S: Final = 30.0
 POLL_S: Final = 0.05
 
 

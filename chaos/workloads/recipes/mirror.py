@@ -19,7 +19,6 @@ from chaos.history import Operation
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import Workload, WorkloadConfig, check_readable, final_reads, read_back
-from kvstore.client.rpc.long_polls import POLL_S_MAX
 
 Content = tuple[tuple[str, str], ...]
 EQUAL: Final = "every mirror ends equal to its keyspace"
@@ -28,8 +27,7 @@ KEYS_IN_USE: Final = 4
 WRITES_PER_KEY: Final = 3
 TTLS_S: Final = (None, None, 0.3, 1.0)
 LIFE_S_MEAN: Final = 10.0
-CATCH_UP_S: Final = POLL_S_MAX + 10
-"""If a fault drops a response but keeps its connection open, a watch continues when that long poll is overdue."""
+CATCH_UP_S: Final = 30.0
 POLL_S: Final = 0.25
 
 

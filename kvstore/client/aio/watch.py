@@ -97,6 +97,7 @@ class AsyncWatch(KeyspaceView[V]):
         self._timeout_s = inf if timeout is None else seconds_of(timeout)
         self._progress_s = inf if progress is None else seconds_of(progress)
         self._outage_s = OUTAGE_TIMEOUT_S if outage is None else seconds_of(outage)
+        self._has_short_polls = False
         self._polls: LongPolls | None = None
         self._client = self._runtime.operation_ids.client
         """The client id with which the polls were created. A forked process creates new ones."""
@@ -138,6 +139,11 @@ class AsyncWatch(KeyspaceView[V]):
         return self._polls is not None and self._polls.is_cut_off(LAGGING_S)
 
     # --- start --------------------------------------------------------------------------------------------------------
+
+    def _with_short_polls(self) -> Self:
+        """Make more requests while idle, to recover sooner from a lost response. Call it before the watch begins."""
+        self._has_short_polls = True
+        return self
 
     @property
     def _begins_at_present(self) -> bool:
@@ -224,6 +230,7 @@ class AsyncWatch(KeyspaceView[V]):
             is_key=self._is_key,
             outage_s=self._outage_s,
             expirations=self._expirations,
+            are_short=self._has_short_polls,
         )
 
     async def _current_cursor(self, polls: LongPolls, scanned: bytes | None) -> Cursor:

@@ -124,7 +124,9 @@ class AsyncElection(Generic[V]):
     async def observe(self) -> AsyncIterator[Leader[V] | None]:
         """Yield the current leader and then each change, with None while there is none. It waits through outages."""
         await self._check_mode(None)
-        events = self._keys.watch(self._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX)
+        events = self._keys.watch(
+            self._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX
+        )._with_short_polls()
         try:
             known = await self._next_state(events, None)
             yield self._leader_in(known)

@@ -116,7 +116,7 @@ class AsyncMirror(Mapping[bytes, V]):
     # --- following ----------------------------------------------------------------------------------------------------
 
     def _new_watch(self) -> AsyncWatch[bytes]:
-        return self._space.watch(prefix=self._prefix, snapshot=True)
+        return self._space.watch(prefix=self._prefix, snapshot=True)._with_short_polls()
 
     async def _load(self) -> None:
         """Begin another watch, and read it to the end of its snapshot."""

@@ -135,7 +135,7 @@ class AsyncQueue(Generic[V]):
     async def _wait_until_due(self, deadline: float) -> None:
         """Wait until a job may be due. The watch begins before the scan, so one of the two finds each job."""
         with suppress(FeedCompacted):
-            async with self._store.keys.watch(prefix=DUE) as events:
+            async with self._store.keys.watch(prefix=DUE)._with_short_polls() as events:
                 entries = await self._store.first_entries(1)
                 offset_s = await self._store.now() / STAMPS_PER_S - self._clock()
                 while True:

@@ -27,6 +27,8 @@ from kvstore.v1 import kv_pb2 as pb
 
 POLL_S_MAX: Final = 60.0
 """Seconds for which a node may hold a request until there are changes."""
+SHORT_POLL_S: Final = 10.0
+"""The same for the watches of recipes. A watch notices a lost response only when its poll is overdue."""
 RETRY_WINDOW_S: Final = 2.0
 """A failed request that was sent again less than this many seconds ago has not found a node yet."""
 TRANSFER_S_MAX: Final = 5.0
@@ -53,6 +55,7 @@ class LongPolls:
         is_key: bool,
         outage_s: float,
         expirations: bool = False,
+        are_short: bool = False,
     ) -> None:
         """Raises NotYetAvailable."""
         # An older node would ignore the option.
@@ -60,6 +63,7 @@ class LongPolls:
             require_level(Feature.EXPIRY_EVENTS, runtime.cluster_map.level)
         self._runtime, self._route = runtime, route
         self._prefix, self._is_key, self._expirations = prefix, is_key, expirations
+        self._poll_s = SHORT_POLL_S if are_short else POLL_S_MAX
         self._sources = Sources(outage_s)
         for group in groups:
             for source in self.sources_of(group):
@@ -208,7 +212,7 @@ class LongPolls:
             self._follow_replicas(cursor.positions)
         for source in self._without_request() if self._unread < UNREAD_BYTES_MAX else ():
             position = self._sources.position_for(source, cursor.positions, self._runtime.clock())
-            wait_s = POLL_S_MAX if self._sources.on_request(source, position, self._runtime.clock()) else 0.0
+            wait_s = self._poll_s if self._sources.on_request(source, position, self._runtime.clock()) else 0.0
             self._pending[source] = future = self._send_request(source, position, wait_s)
             future.add_done_callback(partial(self._on_response, source))
 
