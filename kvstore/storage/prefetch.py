@@ -86,4 +86,5 @@ class Prefetcher:
 
     def forget(self, reader: object) -> None:
         """Handle that a reader will ask for other rows than it did last."""
-        self._loads.pop(reader, None)
+        if (load := self._loads.pop(reader, None)) is not None:
+            load.is_cancelled = True

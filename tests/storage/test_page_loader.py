@@ -96,3 +96,33 @@ def test_loads_survive_invalid_keys_growth_and_compaction(disk):
     for load in [*loads, disk.loader.load([Keys.under(b"", [b"after"])])]:
         disk.wait(load)
     assert b"after" in disk.read
+
+
+def test_no_sample_is_read_while_the_map_moves(disk):
+    with disk.loader.paused():
+        assert disk.loader.load([Keys.under(b"warm", COLD.keys)]) is None
+    assert not disk.read
+
+
+def test_the_map_does_not_move_while_a_sample_is_read(disk, monkeypatch):
+    def pause():
+        with disk.loader.paused():
+            disk.read.append("moved")
+
+    def read(transaction, key):
+        mover.start()
+        mover.join(0.05)
+        disk.read.append(key)
+
+    mover = threading.Thread(target=pause)
+    monkeypatch.setattr(disk, "_get", read)
+    disk.loader.load([Keys.under(b"warm", [b""])])
+    mover.join()
+    assert disk.read == [b"warm", "moved"]
+
+
+def test_a_forgotten_load_is_cancelled(disk):
+    assert not disk.loader.is_loaded(disk, [COLD])
+    load = disk.loader._loads[disk]
+    disk.loader.forget(disk)
+    assert load.is_cancelled

@@ -165,7 +165,7 @@ class PageLoader(Prefetcher):
             thread.join()
 
     def _read_sample(self, rows: list[Keys | Span]) -> None:
-        """Read a few of the rows, until the first fault."""
+        """Read a few of the rows, until the first fault. It counts as a turn: outside a step, the map may move."""
         sample: deque[bytes | Span] = deque()
         skipped = 0
         for each in rows:
@@ -177,7 +177,17 @@ class PageLoader(Prefetcher):
             if skipped < len(each.keys):
                 sample.extend(each.to_row_keys(each.keys[skipped::SAMPLE_STRIDE]))
             skipped = (skipped - len(each.keys)) % SAMPLE_STRIDE
-        self._read(sample, lambda: major_faults() != self.loop_faults)
+        with self._changed:
+            if self._pauses:
+                return
+            self._turns += 1
+        try:
+            self._read(sample, lambda: major_faults() != self.loop_faults)
+        finally:
+            with self._changed:
+                self._turns -= 1
+                if self._pauses:
+                    self._changed.notify_all()
 
     def _start_threads(self) -> None:
         with suppress(RuntimeError):  # the process may start no more threads
