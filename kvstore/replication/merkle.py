@@ -22,7 +22,7 @@ Replicas of one cluster trust each other, and a client that did this would only 
 *What the tree cannot detect.* It is updated by writes and does not read rows. A row that was damaged on disk after it
 was counted is not detected here, but when it is read, by its checksum. A change that was applied twice, or with a wrong
 old digest, leaves its nodes wrong permanently: exchanges then find leaves that differ although every key is equal. They
-count these (`ExchangeResult.phantom`). A start after a crash builds the tree anew.
+count these (`ExchangeResult.phantom`), and the next start builds the tree anew.
 """
 
 import sys

@@ -163,7 +163,9 @@ class LeaderlessPartition(CausalPartition):
             self.tree.resume(summary.tree)
 
     def _save_tree(self) -> SavedTree | None:
-        return self.tree.save()
+        """A tree that differs from a peer's although their records are equal may be wrong, and is not kept."""
+        anti_entropy = self.replica.anti_entropy
+        return None if anti_entropy is not None and anti_entropy.counts.phantom else self.tree.save()
 
     @property
     def related_nodes(self) -> tuple[NodeId, ...]:

@@ -6,7 +6,7 @@ from kvstore.core.causality import decode
 from kvstore.node.causal.state import CausalState
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import Stopping
-from kvstore.node.requests.messages import CreateKeyspaceRequest, DropKeyspaceRequest
+from kvstore.node.requests.messages import CreateKeyspaceRequest, DropKeyspaceRequest, RepairRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.merkle import Tree
 from kvstore.storage.engine import DiskBatch
@@ -124,6 +124,16 @@ def test_tombstones_from_before_and_during_the_stop_are_collected(mode, is_late)
     assert not decode(cluster.partition().state.record(b"k1")).values
     cluster.run(62_000 if mode == "leaderless" else 5_000)
     assert cluster.partition().state.record(b"k1") == b""
+
+
+def test_a_tree_that_an_exchange_has_found_wrong_is_not_kept():
+    cluster = Restarts()
+    cluster.partition().tree.tree.change(1, 0, 1)
+    cluster.answer(cluster.node, RepairRequest(cluster.group(), cluster.node, [cluster.peer]))
+    cluster.begin_stop()
+    cluster.start_again()
+    cluster.run(100)
+    assert cluster.has_right_tree()
 
 
 def test_the_summary_is_deleted_with_its_keyspace():
