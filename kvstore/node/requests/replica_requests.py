@@ -10,16 +10,9 @@ from kvstore.node.members.disaster_recovery import inventory_of
 from kvstore.node.members.identity import Identity
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.admin_router import AdminRouter
-from kvstore.node.requests.cluster_requests import (
-    InventoryRequest,
-)
+from kvstore.node.requests.cluster_requests import InventoryRequest
 from kvstore.node.requests.key_copies import read_key_copy
-from kvstore.node.requests.messages import (
-    KeyCopyRequest,
-    RepairRequest,
-    ScrubRequest,
-    WhyNotGcRequest,
-)
+from kvstore.node.requests.messages import KeyCopyRequest, RepairRequest, ScrubRequest, WhyNotGcRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.scrubber import Scrubber

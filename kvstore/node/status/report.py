@@ -11,9 +11,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.status.document import BackupStatus, NodeStatus, OfflineLeaderStatus
 from kvstore.node.status.future_stamps import future_stamp_warnings
 from kvstore.node.status.leader_zone import leader_zone_warnings
-from kvstore.node.status.members import (
-    staged_keyspaces_warnings,
-)
+from kvstore.node.status.members import staged_keyspaces_warnings
 from kvstore.node.status.offline_leaders import SyncProblem, offline_leader_warnings, offline_leaders_status
 from kvstore.node.status.sections import Fields
 

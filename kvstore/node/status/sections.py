@@ -16,11 +16,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.status.document import MergeFunctionStatus, PeerStatus
 from kvstore.node.status.health import Health
-from kvstore.node.status.members import (
-    members_status,
-    moves_status,
-    partitions_lacking_replicas,
-)
+from kvstore.node.status.members import members_status, moves_status, partitions_lacking_replicas
 from kvstore.node.status.readiness import Readiness
 from kvstore.node.status.replicas import list_replicas
 from kvstore.node.status.splits import SplitObserver
