@@ -4,6 +4,7 @@ import pytest
 
 from kvstore import codecs
 from kvstore.client.deadlines import clocks
+from kvstore.client.rpc.connection import NodeConnection
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, UnknownKeyspace
 from kvstore.testing import SimCluster
 
@@ -32,6 +33,23 @@ def test_it_begins_complete_and_reports_only_real_changes(cluster):
         del db["a"]
         assert unread(mirror) == [("put", b"a", 1, 2), ("delete", b"a", 2, None)]
     assert list(mirror.changes()) == [] and mirror.is_cut_off
+
+
+def test_it_soon_recovers_from_a_lost_response(cluster, monkeypatch):
+    on_reply = NodeConnection.on_reply
+
+    def lose_the_change(connection, reply):
+        if b"new value" not in reply.SerializeToString():
+            on_reply(connection, reply)
+
+    db = cluster.client()
+    with db.mirror() as mirror:
+        assert unread(mirror) == []
+        with monkeypatch.context() as patch:
+            patch.setattr(NodeConnection, "on_reply", lose_the_change)
+            db.put("a", b"new value")
+            assert unread(mirror) == []
+        assert next(mirror.changes(timeout=25)).value == b"new value"
 
 
 def test_a_key_stays_until_it_expires_even_if_the_local_clock_is_ahead(cluster):
