@@ -213,8 +213,7 @@ class CausalAttempt(Attempt):
         )
         for command, result in zip(commands, self.results, strict=True):
             if result.status == _WRITTEN:
-                if self._mode.session is not None:
-                    self._record_in_session(self._route, command.key, decode_context(result.context))
+                self._record_in_session(self._route, command.key, decode_context(result.context))
             elif result.status == Status.CONFLICT:
                 raise conflict_error(checks[result.stamp][0])
             elif result.status != Status.NOT_EXECUTED:
@@ -273,7 +272,7 @@ def _stay_together(route: Route, one: bytes, other: bytes) -> bool:
     """With hash tags, sharing a partition is not enough: a split would break the program."""
     if route.info.hash_tags:
         return hashed_part(one) == hashed_part(other)
-    return len(route.groups) == 1 or route.partition_of(one) == route.partition_of(other)
+    return route.partition_of(one) == route.partition_of(other)
 
 
 def _scope_error(route: Route, one: bytes, other: bytes) -> KvError:
