@@ -63,7 +63,7 @@ class Election(Handle, Generic[V]):
         self._thread.run(self._inner._check_mode(None))
         events = self._inner._keys.watch(
             self._inner._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX
-        )
+        )._with_short_polls()
         try:
             known = self._thread.run(self._inner._next_state(events, None))
             yield self._inner._leader_in(known)
