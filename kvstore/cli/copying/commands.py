@@ -1,7 +1,10 @@
 """The command `keyspace copy`: its checks, its progress and its result."""
 
+import signal
+import threading
 import time
-from contextlib import ExitStack, closing
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -41,10 +44,10 @@ def copy_keyspace(context: Context, parsed: Parsed) -> CliResult:
         _check_target(context, there, source, target)
         copier = stack.enter_context(closing(Copier(source, target, writer, follows=follows)))
         try:
-            _run(context, copier, writer, retries=follows)
+            with _deferred_interrupt(copier) as interrupt:
+                _run(context, copier, writer, interrupt, retries=follows)
         except KeyboardInterrupt:
-            if not copier.has_caught_up:
-                raise CommandRefused(f"interrupted; {INCOMPLETE}", RUN_AGAIN, INTERRUPTED) from None
+            raise CommandRefused(f"interrupted; {INCOMPLETE}", RUN_AGAIN, INTERRUPTED) from None
         except CommandRefused as error:
             raise CommandRefused(f"{INCOMPLETE}: {error}", error.remedy, error.exit_code) from error
         except KvError as error:
@@ -67,6 +70,9 @@ def _open(context: Context, connection: Connection, name: str) -> "Space[bytes]"
     except UnknownKeyspace as error:
         remedy = "both keyspaces must exist: `kvstore keyspace create NAME --mode MODE` creates a target"
         raise CommandRefused(f"there is no keyspace {name} in {connection.address}", remedy) from error
+    if info.is_incomplete:
+        remedy = f"wait for the restore, repeat it, or run `kvstore keyspace accept {name}`"
+        raise CommandRefused(f"the restore of keyspace {name} has not ended", remedy)
     if info.mode == "multileader":
         return space.with_options(write="all")
     if info.mode == "leaderless":
@@ -90,11 +96,33 @@ def _identity(connection: Connection) -> tuple[str, int]:
     return report["cluster"], report["timeline"]
 
 
-def _run(context: Context, copier: "Copier", writer: "CopyWriter", *, retries: bool) -> None:
+@contextmanager
+def _deferred_interrupt(copier: "Copier") -> Iterator[threading.Event]:
+    """Let Ctrl-C only set the event if the copy has caught up. An exception could drop a change of the watch."""
+    interrupt = threading.Event()
+
+    def on_interrupt(*_: object) -> None:
+        if interrupt.is_set() or not copier.has_caught_up:
+            raise KeyboardInterrupt
+        interrupt.set()
+
+    with ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread():
+            stack.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, on_interrupt))
+        yield interrupt
+
+
+def _run(
+    context: Context, copier: "Copier", writer: "CopyWriter", interrupt: threading.Event, *, retries: bool
+) -> None:
     """Step the copier, and print its state at intervals while that changes."""
     printed = ""
     printed_at = time.monotonic()
     while not copier.is_done:
+        if interrupt.is_set():
+            copier.finish()
+            interrupt.clear()
+            context.note("checking for last changes; another Ctrl-C leaves the copy incomplete")
         try:
             copier.step()
             line = f"{_counts(copier, writer)}; {_state(copier)}"

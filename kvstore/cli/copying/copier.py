@@ -12,6 +12,7 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Final
 
+from kvstore.cli.context import CommandRefused
 from kvstore.cli.copying.read_position import ReadPosition
 from kvstore.cli.copying.writer import CopyWriter
 from kvstore.cli.verbs.import_keys import BATCH_BYTES, BATCH_KEYS
@@ -37,8 +38,10 @@ class Copier:
     def __init__(self, source: Space[bytes], target: Space[bytes], writer: CopyWriter, *, follows: bool) -> None:
         self._source = source
         self._target = target
+        self._keyspace_ids = (source.info().id, target.info().id)
         self._writer = writer
         self._follows = follows
+        self._is_finishing = False
         self._clocks = clocks.get()
         self._resources = ExitStack()
         self._watch: Watch[bytes] | None = None
@@ -61,12 +64,19 @@ class Copier:
 
     @property
     def is_done(self) -> bool:
+        if self._is_finishing:
+            return self.has_caught_up
         return not (self._follows or self.is_in_pass or self._batch)
 
     @property
     def _batch_keys_max(self) -> int:
         """The size of a value that an event replaces is unknown, so each key counts as the largest so far."""
         return min(BATCH_KEYS, max(BATCH_KEYS_MIN, 8 * BATCH_BYTES // self._largest_bytes))
+
+    def finish(self) -> None:
+        """End after catching up once more, because the latest writes may not have reached the watch."""
+        self._is_finishing = True
+        self._on_activity()
 
     def step(self) -> None:
         """Copy one batch. Changes come first, so that the watch does not fall behind during a pass."""
@@ -80,6 +90,7 @@ class Copier:
                 self._copy_batch()
             elif self._clocks.monotonic() - self._quiet_since >= QUIET_S:
                 self._confirm_quiet()
+            self._check_keyspaces()
         except FeedCompacted:
             self.close()
             self._next_key = b""
@@ -89,12 +100,21 @@ class Copier:
             self._on_activity()
             raise
 
+    def _check_keyspaces(self) -> None:
+        """The client follows a name to a new keyspace, for which the keys compared so far prove nothing."""
+        for space, keyspace_id in zip((self._source, self._target), self._keyspace_ids, strict=True):
+            info = space.info()
+            if info.id != keyspace_id:
+                raise CommandRefused(f"keyspace {info.name} was replaced", "check its keys, then run the copy again")
+
     def _current_source(self) -> Space[bytes]:
         return self._source if self._position is None else self._source.session(self._position.token)
 
     def _copy_batch(self) -> None:
         keys = list(islice(self._batch, self._batch_keys_max))
-        self._writer.copy(self._current_source().read_many(keys))
+        records = self._current_source().read_many(keys)
+        self._check_keyspaces()
+        self._writer.copy(records)
         for key in keys:
             del self._batch[key]
         self._on_activity()
@@ -105,7 +125,8 @@ class Copier:
 
     def _confirm_quiet(self) -> None:
         """A source that does not answer is quiet, too. So each partition is read, and then the watch once more."""
-        list(self._source.scan(limit=1, keys_only=True))
+        for space in (self._source, self._target):
+            list(space.scan(limit=1, keys_only=True))
         self._quiet_since = self._clocks.monotonic()
         if self._position is not None:
             self._batch |= dict.fromkeys(self._position.pop_uncovered())

@@ -1,5 +1,6 @@
 """Gives keys of the target the state that they have in the source. Each call can be repeated."""
 
+from datetime import datetime
 from itertools import zip_longest
 
 from kvstore.cli.context import CommandRefused
@@ -65,14 +66,12 @@ class CopyWriter:
 
     def _pairs_of(self, record: Record[bytes]) -> list[Pair]:
         """Return the values that the target must get. Siblings with equal values count as one."""
-        expiries = {each.value: each.expires for each in record.siblings}
+        expiries = _last_expiries(record)
         if len(expiries) > 1 and self._takes_newest:
             expiries = {record.siblings[-1].value: record.siblings[-1].expires}
         elif len(expiries) > 1 and self._merge is not None:
             expiries = {self._merge(record): record.expires}
-        elif len(expiries) == 1:
-            expiries = dict.fromkeys(expiries, record.expires)
-        elif expiries and (not self._info.is_leaderless or self._info.conflicts.startswith(("lww", "crdt"))):
+        elif len(expiries) > 1 and (not self._info.is_leaderless or self._info.conflicts.startswith(("lww", "crdt"))):
             raise CommandRefused(
                 f"{quoted(record.key)} has {len(expiries)} siblings, but keyspace {self._info.name} keeps one value",
                 "--resolve lww takes the newest, and --resolve NAME applies a function of `merge list`",
@@ -125,3 +124,12 @@ class CopyWriter:
             case _:
                 return False
         return True
+
+
+def _last_expiries(record: Record[bytes]) -> dict[bytes, datetime | None]:
+    """Return each distinct value with the time at which its last sibling expires; None: never."""
+    expiries: dict[bytes, datetime | None] = {}
+    for each in record.siblings:
+        other = expiries.get(each.value, each.expires)
+        expiries[each.value] = None if other is None or each.expires is None else max(other, each.expires)
+    return expiries

@@ -1,5 +1,7 @@
 """`keyspace copy` makes the target equal to the source, between all modes."""
 
+import signal
+from dataclasses import replace
 from itertools import count, pairwise, permutations
 
 import pytest
@@ -10,6 +12,7 @@ from kvstore.cli.copying import copier
 from kvstore.cli.copying.copier import Copier
 from kvstore.cli.copying.read_position import ReadPosition
 from kvstore.cli.copying.writer import CopyWriter
+from kvstore.client.sync.space import Space
 from kvstore.client.sync.watch import Watch
 from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import FeedCompacted, KvError
@@ -140,7 +143,8 @@ def test_the_exit_code_after_ctrl_c_shows_whether_it_had_caught_up(db, monkeypat
     def interrupted(self):
         step(self)
         if self.has_caught_up == has_caught_up:
-            raise KeyboardInterrupt
+            monkeypatch.setattr(Copier, "step", step)
+            signal.raise_signal(signal.SIGINT)
 
     monkeypatch.setattr(Copier, "step", interrupted)
     monkeypatch.setattr(copier, "QUIET_S", 0)
@@ -180,3 +184,65 @@ def test_it_follows_through_a_pass_an_outage_and_a_gap(mode, monkeypatch):
             patch.setattr(Watch, "__next__", lose_events)
             following.step()
         catch_up()
+
+
+@pytest.mark.parametrize("ttl", [None, 7200])
+def test_of_equal_siblings_the_last_to_expire_counts(db, ttl):
+    source = create(db, "leaderless")
+    target = create(db, "leaderless")
+    source.put("cart", b"tea", ttl=ttl)
+    source.put("cart", b"tea", ttl=600)
+    source.put("cart", b"milk")
+    copy(db, source, target)
+    lasting, brief, _ = source.read("cart").siblings
+    copied = target.read("cart").siblings[0]
+    assert copied.expires is None if lasting.expires is None else (copied.expires - brief.expires).total_seconds() > 600
+
+
+def test_a_write_just_before_ctrl_c_is_copied(db, monkeypatch):
+    step = Copier.step
+
+    def interrupted(self):
+        step(self)
+        if self.has_caught_up and "last" not in source:
+            source.put("last", b"1")
+            signal.raise_signal(signal.SIGINT)
+
+    monkeypatch.setattr(Copier, "step", interrupted)
+    monkeypatch.setattr(copier, "QUIET_S", 0.5)
+    source = create(db)
+    target = create(db)
+    assert copy(db, source, target, "--follow").code == 0
+    assert target.get("last") == b"1"
+
+
+@pytest.mark.parametrize("replaced", ["source", "target"])
+def test_it_stops_if_a_keyspace_is_replaced(db, monkeypatch, replaced):
+    step = Copier.step
+
+    def replacing(self):
+        step(self)
+        if self.compared == 1:
+            db.drop_keyspace(name)
+            db.create_keyspace(name, partitions=2)
+
+    monkeypatch.setattr(Copier, "step", replacing)
+    monkeypatch.setattr(copier, "BATCH_KEYS", 1)
+    source = create(db)
+    target = create(db)
+    source.put_many(dict.fromkeys("abc", b"new"))
+    target.put_many(dict.fromkeys("abc", b"old"))
+    name = (source if replaced == "source" else target).info().name
+    done = copy(db, source, target, "--yes")
+    assert done.code == 2 and "was replaced" in done.err
+    assert replaced == "target" or len(list(target.scan())) == 3
+
+
+def test_a_partly_restored_source_is_refused(db, monkeypatch):
+    source = create(db)
+    target = create(db)
+    target.put("a", b"1")
+    info = Space.info
+    monkeypatch.setattr(Space, "info", lambda self: replace(info(self), is_incomplete=True))
+    assert "restore" in copy(db, source, target, "--yes").err
+    assert target["a"] == b"1"
