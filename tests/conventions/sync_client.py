@@ -298,7 +298,8 @@ def forwarded(arguments: ast.arguments) -> Iterator[str]:
     """The arguments for the same method. An iterable of the application is read on the caller's thread."""
     for each in arguments.args[1:]:
         kind = re.match(r"Iterable|Mapping", ast.unparse(each.annotation) if each.annotation else "")
-        yield f"{'list' if kind[0] == 'Iterable' else 'dict'}({each.arg})" if kind else each.arg
+        to_list = "list_of_values" if each.arg == "values" else "list"
+        yield f"{to_list if kind[0] == 'Iterable' else 'dict'}({each.arg})" if kind else each.arg
     if arguments.vararg:
         yield f"*{arguments.vararg.arg}"
     for each in arguments.kwonlyargs:

@@ -77,7 +77,7 @@ class AsyncElection(Generic[V]):
         """The fencing token of this candidate's latest leadership; 0 if it has never won."""
         return self._lock.fence
 
-    async def campaign(self, value: V, *, timeout: Duration = inf) -> int:
+    async def campaign(self, value: V, *, timeout: Duration | None = None) -> int:
         """Wait until this candidate is the leader, and return its fencing token. Observers see the `value`.
 
         Without a timeout it also waits through outages. Raises LockHeld if another candidate leads until the timeout,
@@ -85,7 +85,7 @@ class AsyncElection(Generic[V]):
         """
         if self.is_leader or self._is_campaigning():
             raise InvalidRequest(f"this candidate already leads or campaigns for {self._name!r}: resign first")
-        self._campaign = asyncio.create_task(self._win(self._codec.encode(value), timeout))
+        self._campaign = asyncio.create_task(self._win(self._codec.encode(value), inf if timeout is None else timeout))
         try:
             return await self._campaign
         except asyncio.CancelledError:

@@ -7,7 +7,7 @@ from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.codecs import Codec
 from kvstore.client.options import Ttl
 from kvstore.client.recipes.job_store import DEAD, Entry, JobStore, delay_of, log, stamps_of
-from kvstore.core.errors import KvError, LockLost
+from kvstore.core.errors import KvError, LockLost, TransactionConflict
 
 V = TypeVar("V")
 DOUBLINGS_MAX: Final = 10
@@ -48,7 +48,7 @@ class AsyncJob(Generic[V]):
         """Remove the job from the queue.
 
         With `tx` this is part of that transaction, which must begin after the job was taken. Of all transactions that
-        finish a job, at most one commits.
+        finish a job, at most one commits. An `extend` during the transaction can cause a TransactionConflict.
         """
         self._is_settled = True
         if tx is not None:
@@ -96,6 +96,10 @@ class AsyncJob(Generic[V]):
             if await tx.get_for_update(key) is not None:
                 await tx.delete(key)
                 return
+        if self._keys != [self._entry.key] and await self._store.keys.get_many(self._keys):
+            raise TransactionConflict(
+                f"job {self.id} was extended after the transaction began; nothing was written: run it again"
+            )
         raise self._lost()
 
     def _lost(self) -> LockLost:

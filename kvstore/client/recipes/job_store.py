@@ -11,8 +11,9 @@ Times are stamps of the cluster's hybrid clock. The clocks of the clients measur
 
 import logging
 import re
+from collections.abc import Iterable, Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.deadlines import seconds_of
@@ -24,6 +25,7 @@ from kvstore.core.limits import TTL_MS_MAX
 if TYPE_CHECKING:
     from kvstore.client.aio.space import AsyncSpace
 
+V = TypeVar("V")
 DUE: Final = "due/"
 DEAD: Final = "dead/"
 ATTEMPTS_MAX: Final = 999_999
@@ -63,6 +65,13 @@ def stamps_of(duration: Ttl, what: str) -> int:
 def delay_of(duration: Ttl, what: str = "delay") -> int:
     """Convert a duration that may be zero."""
     return stamps_of(duration, what) if duration else 0
+
+
+def list_of_values(values: Iterable[V]) -> list[V]:
+    """Raises InvalidRequest for a single value, whose characters or keys would each become a job."""
+    if isinstance(values, str | bytes | Mapping):
+        raise InvalidRequest(f"put_many takes a list of values, got {type(values).__name__}: use put for one job")
+    return list(values)
 
 
 class JobStore:

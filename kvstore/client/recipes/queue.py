@@ -16,9 +16,9 @@ from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.deadlines import block_deadline
 from kvstore.client.options import Ttl
 from kvstore.client.recipes.job import AsyncJob
-from kvstore.client.recipes.job_store import DEAD, DUE, STAMPS_PER_S, Entry, JobStore, delay_of, log
+from kvstore.client.recipes.job_store import DEAD, DUE, STAMPS_PER_S, Entry, JobStore, delay_of, list_of_values, log
 from kvstore.client.results import EventKind
-from kvstore.core.errors import FeedCompacted, KvError, TransactionConflict
+from kvstore.core.errors import FeedCompacted, KvError, TransactionConflict, TransactionExpired
 
 if TYPE_CHECKING:
     from kvstore.client.aio.space import AsyncSpace
@@ -76,7 +76,7 @@ class AsyncQueue(Generic[V]):
     async def put_many(self, values: Iterable[V], *, delay: Ttl = 0) -> list[str]:
         """Add many jobs, and return their ids. After an error, some of them may have been added."""
         due = delay_of(delay) + await self._store.now()
-        jobs = {self._store.new_id(): self._space._codec.encode(value) for value in values}
+        jobs = {self._store.new_id(): self._space._codec.encode(value) for value in list_of_values(values)}
         rows = {Entry(due, job_id).key: data for job_id, data in jobs.items()}
         await self._store.keys.put_many(rows, ttl=await self._store.ttl())
         return list(jobs)
@@ -94,7 +94,8 @@ class AsyncQueue(Generic[V]):
             try:
                 return await self._take_until(deadline)
             except KvError as error:
-                if not error.retryable or self._clock() + RETRY_S >= min(deadline, block_deadline.get()):
+                may_pass = error.retryable or isinstance(error, TransactionExpired)  # the process was paused
+                if not may_pass or self._clock() + RETRY_S >= min(deadline, block_deadline.get()):
                     raise
                 if not has_warned:
                     log.warning("a worker of queue %r cannot take jobs, and keeps trying: %s", self._store.name, error)

@@ -38,7 +38,7 @@ class Election(Handle, Generic[V]):
         """The fencing token of this candidate's latest leadership; 0 if it has never won."""
         return self._inner.token
 
-    def campaign(self, value: V, *, timeout: Duration = inf) -> int:
+    def campaign(self, value: V, *, timeout: Duration | None = None) -> int:
         """Wait until this candidate is the leader, and return its fencing token. Observers see the `value`.
 
         Without a timeout it also waits through outages. Raises LockHeld if another candidate leads until the timeout,

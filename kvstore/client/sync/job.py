@@ -47,7 +47,7 @@ class Job(Handle, Generic[V]):
         """Remove the job from the queue.
 
         With `tx` this is part of that transaction, which must begin after the job was taken. Of all transactions that
-        finish a job, at most one commits.
+        finish a job, at most one commits. An `extend` during the transaction can cause a TransactionConflict.
         """
         runner_of(tx, self._thread).run(self._inner.finish(tx=inner_of(tx)))
 

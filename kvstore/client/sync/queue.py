@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from kvstore.client.options import Ttl
+from kvstore.client.recipes.job_store import list_of_values
 from kvstore.client.recipes.queue import AsyncQueue, JobCounts
 from kvstore.client.sync.exclusive_runner import inner_of, runner_of
 from kvstore.client.sync.job import Job
@@ -37,7 +38,7 @@ class Queue(Handle, Generic[V]):
 
     def put_many(self, values: Iterable[V], *, delay: Ttl = 0) -> list[str]:
         """Add many jobs, and return their ids. After an error, some of them may have been added."""
-        return self._thread.run(self._inner.put_many(list(values), delay=delay))
+        return self._thread.run(self._inner.put_many(list_of_values(values), delay=delay))
 
     def take(self, *, timeout: Ttl | None = None) -> Job[V] | None:
         """Wait for a due job, and hide it from other workers for the queue's `visibility`.

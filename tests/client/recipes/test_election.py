@@ -95,3 +95,10 @@ def test_closing_the_client_ends_a_campaign(cluster):
             await campaign
 
     cluster.run(scenario())
+
+
+def test_a_campaign_with_a_timeout_of_none_has_no_limit(cluster):
+    with cluster.client() as dying:
+        token = dying.election("boss", 5).campaign(b"first")
+    with cluster.client().with_options(timeout=1).election("boss") as second:
+        assert second.campaign(b"second", timeout=None) > token

@@ -235,3 +235,35 @@ def test_mistakes_are_named(db):
     db.put("q/due/tomorrow", 1)
     with pytest.raises(errors.WrongType, match="not a job"):
         db.queue("q").take()
+
+
+@pytest.mark.parametrize("value", ["ada", b"ada", {"to": "ada"}])
+def test_one_value_is_not_split_into_jobs(db, value):
+    with pytest.raises(errors.InvalidRequest, match="list of values"):
+        db.queue("q").put_many(value)
+
+
+def test_a_transaction_is_repeated_if_its_job_was_extended_meanwhile(db):
+    def bill(tx, job):
+        tx.put("billed", tx.get("billed", 0) + 1)
+        job.extend()
+        job.finish(tx=tx)
+
+    queue = db.queue("q")
+    queue.put(1)
+    job = queue.take()
+    db.run_transaction(bill, job)
+    assert dict(db.scan()) == {b"billed": 1}
+    with pytest.raises(errors.LockLost), db.transaction(strategy="pessimistic") as tx:
+        job.finish(tx=tx)
+
+
+def test_a_worker_outlasts_a_pause_while_it_takes_a_job(db, monkeypatch):
+    async def pause_once(store):
+        monkeypatch.undo()
+        await asyncio.sleep(61)
+
+    queue = db.queue("q")
+    queue.put(1)
+    monkeypatch.setattr(JobStore, "ttl", pause_once)
+    assert queue.take().attempt == 1
