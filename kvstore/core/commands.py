@@ -373,7 +373,8 @@ def edits_unavailable(mode: str = "leader") -> InvalidRequest:
         )
     return WrongMode(
         f"in {mode} mode replicas accept writes independently, so a key cannot be edited atomically; nothing was "
-        "written: use put and delete, a CRDT, or a keyspace in leader mode"
+        "written: use put (with a ttl for an expiry) and delete, a CRDT (which does not expire in this mode), or a "
+        "keyspace in leader mode"
     )
 
 
