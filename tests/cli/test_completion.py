@@ -110,7 +110,7 @@ def test_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
             "--if-version V",
         ),
         ("get a -k ", "-k NAME   the keyspace (default: 'default')", "-k NAME"),
-        ("keyspace ", "keyspace create | list | describe | spread | accept | drop | alter | cancel-split", None),
+        ("keyspace ", "keyspace create | list | describe | spread | accept | drop | alter | cancel-split | copy", None),
         ("keyspace drop ", "keyspace drop NAME [--if-exists] [--force]", "NAME"),
         ("\\watch 2 where ", "where KEY...", "KEY..."),
         ("\\demo kill ", "local kill NODE...", "NODE..."),

@@ -188,7 +188,7 @@ def test_the_tab_key_of_bash(
         return [found.partition(",")[2] for found in capsys.readouterr().out.splitlines()]
 
     assert complete("kvstore ge") == ["get"]
-    verbs = ["create", "list", "describe", "spread", "accept", "drop", "alter", "cancel-split"]
+    verbs = ["create", "list", "describe", "spread", "accept", "drop", "alter", "cancel-split", "copy"]
     assert complete("kvstore keyspace ") == verbs
     assert complete("kvstore get a --ra") == ["--raw"]
     assert complete("kvstore get a --output js") == ["json", "jsonl"]

@@ -8,9 +8,9 @@ from typing import Annotated, Any, Generic, TypeVar
 
 import msgspec
 import pytest
-from kvstore.errors import CodecError, InvalidRequest
 
 from kvstore import codecs
+from kvstore.errors import CodecError, InvalidRequest
 from kvstore.testing import SimCluster
 
 pydantic = pytest.importorskip("pydantic")

@@ -4,9 +4,9 @@ from dataclasses import dataclass
 from itertools import islice
 
 import pytest
-from kvstore.errors import CodecError, InvalidRequest
 
 from kvstore import codecs
+from kvstore.errors import CodecError, InvalidRequest
 from kvstore.testing import SimCluster
 
 

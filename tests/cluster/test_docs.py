@@ -14,6 +14,7 @@ from click.testing import CliRunner
 import bench.__main__
 import chaos.__main__
 import kvstore
+from tests.support.cli.fake_client import CommandLine
 from tests.support.cluster.examples import CodeBlock, ExampleRunner, examples_of
 
 ROOT = Path(__file__).parents[2]
@@ -84,8 +85,11 @@ def test_page(empty: ExampleRunner, page: str) -> None:
 def test_long_runs_have_the_options_that_pages_name() -> None:
     """Commands that would take minutes are not run, but their options are checked."""
     text = "".join(page.read_text(encoding="utf-8") for page in FILES)
-    commands = re.findall(r"(?:python -m|^kvstore) (chaos|bench) ([a-z-][^#`\n]+)", text, re.MULTILINE)
+    commands = re.findall(r"(python -m|^kvstore) (chaos|bench) ([a-z-][^#`\n]+)", text, re.MULTILINE)
     assert commands
-    for program, words in commands:
+    for starter, program, words in commands:
+        if (starter, program) == ("kvstore", "bench"):
+            assert CommandLine()(program, *words.split(), "--help").code == 0, f"kvstore bench {words}"
+            continue
         result = CliRunner().invoke(OUR_PROGRAMS[program], [*words.split(), "--help"])
         assert result.exit_code == 0, f"python -m {program} {words}\n{result.output}"

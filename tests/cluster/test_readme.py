@@ -40,4 +40,4 @@ def test_readme_from_top_to_bottom(shell: ExampleRunner) -> None:
     outputs = [example.output for example in examples if example.output]
     assert outputs and all(output in printed for output in outputs), printed
     (installed,) = shell.home.glob("kv/lib/python*/site-packages/kvstore")
-    assert content(installed) == content(ROOT / "kvstore")
+    assert content(installed) == content(ROOT / "kvstore") | content(ROOT / "proto" / "kvstore")

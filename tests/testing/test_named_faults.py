@@ -1,8 +1,8 @@
 """`inject` of the test clusters accepts the names of the fault table."""
 
 import pytest
-from kvstore.errors import InvalidRequest, KvError
 
+from kvstore.errors import InvalidRequest, KvError
 from kvstore.sim.catalog import FAULT_SETS, FAULTS
 from kvstore.testing import SimCluster
 

@@ -95,7 +95,8 @@ def test_an_empty_line_does_nothing(shell: ShellDriver) -> None:
         ("txn", "error: txn is only available on the command line, not in the shell\n  see: help txn\n"),
         (
             "keyspace",
-            "error: keyspace needs a verb: create | list | describe | spread | accept | drop | alter | cancel-split\n",
+            "error: keyspace needs a verb: create | list | describe | spread | accept | drop | alter | "
+            "cancel-split | copy\n",
         ),
         (
             "keyspace liist",

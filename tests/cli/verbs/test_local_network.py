@@ -3,8 +3,8 @@
 import json
 
 import pytest
-from kvstore.errors import KvError
 
+from kvstore.errors import KvError
 from kvstore.local import clusters
 from kvstore.sim.faults import Partition
 from kvstore.testing import LocalCluster

@@ -6,11 +6,11 @@ from contextlib import suppress
 from itertools import count
 
 import pytest
-from kvstore.errors import KvError, LockHeld, LockLost
 
 import kvstore
 from kvstore.client.sync.loop_thread import _CoroutineCall
 from kvstore.client.sync.transaction import Transaction
+from kvstore.errors import KvError, LockHeld, LockLost
 from kvstore.sim.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 

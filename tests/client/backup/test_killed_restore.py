@@ -1,11 +1,11 @@
 """Below format level 4, the cluster knows of a restore that has ended without its clean-up."""
 
 import pytest
-from kvstore.errors import BackupError
 
 from kvstore.client.backup.in_place import InPlaceDestination
 from kvstore.client.backup.restore import RestoreRun
 from kvstore.core import format_levels
+from kvstore.errors import BackupError
 from kvstore.testing import SimCluster
 
 ORDERS = {b"%d" % number: b"paid" for number in range(100)}

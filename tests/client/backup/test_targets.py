@@ -7,13 +7,13 @@ from uuid import uuid4
 
 import fsspec
 import pytest
-from kvstore.errors import BackupError, MissingFile
 
 import kvstore
 from kvstore.client.backup import blocks
 from kvstore.client.backup.catalog import Catalog
 from kvstore.client.backup.prune import Prune
 from kvstore.client.backup.targets import open_target
+from kvstore.errors import BackupError, MissingFile
 from tests.support.client.storage_servers import SECRET, Relay, file_server, seaweed
 
 ROWS = {b"key:%d" % number: Random(number).randbytes(400) for number in range(500)}

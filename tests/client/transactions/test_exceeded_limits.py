@@ -1,9 +1,9 @@
 """Nothing atomic is committed without an operation that exceeded a limit, even if the application catches the error."""
 
 import pytest
-from kvstore.errors import KeyTooLarge, KvError, TransactionTooLarge, ValueTooLarge
 
 from kvstore.client.transactions import read_write_set
+from kvstore.errors import KeyTooLarge, KvError, TransactionTooLarge, ValueTooLarge
 from kvstore.testing import SimCluster
 
 

@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from kvstore.errors import DeadlineExceeded, TransactionConflict
 
+from kvstore.errors import DeadlineExceeded, TransactionConflict
 from kvstore.node.leader.group.apply_budget import range_rows
 from kvstore.node.leader.group.proposals import Proposals
 from kvstore.node.leader.serving.partition import LeaderPartition

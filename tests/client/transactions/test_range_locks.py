@@ -5,9 +5,9 @@ from functools import partial
 from itertools import count
 
 import pytest
-from kvstore.errors import DeadlineExceeded, TransactionConflict
 
 from kvstore.client.transactions.attempt import LOCKED_RANGES_MAX
+from kvstore.errors import DeadlineExceeded, TransactionConflict
 from kvstore.testing import SimCluster
 from kvstore.txn.locks import LockTable
 from tests.support.client.steady_load import steadily

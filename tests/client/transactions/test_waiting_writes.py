@@ -6,8 +6,8 @@ from functools import partial
 from random import Random
 
 import pytest
-from kvstore.errors import DeadlineExceeded
 
+from kvstore.errors import DeadlineExceeded
 from kvstore.testing import SimCluster
 
 

@@ -5,9 +5,9 @@ from collections import Counter
 from itertools import takewhile
 
 import pytest
-from kvstore.errors import FeedCompacted
 
 from kvstore import EventKind
+from kvstore.errors import FeedCompacted
 from kvstore.node.feeds.later_removals import LaterRemovals
 from kvstore.sim.faults import ClockJump
 from kvstore.testing import SimCluster

@@ -5,9 +5,9 @@ from contextlib import suppress
 from random import Random
 
 import pytest
-from kvstore.errors import KvError
 
 import kvstore
+from kvstore.errors import KvError
 from kvstore.testing import LocalCluster
 
 pytestmark = pytest.mark.cluster

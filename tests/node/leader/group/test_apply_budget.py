@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from kvstore.errors import PreconditionFailed
 
+from kvstore.errors import PreconditionFailed
 from kvstore.node.leader.group.apply_budget import ROWS_MAX, ApplyBudget, Turn
 from kvstore.node.leader.group.proposals import Proposals
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
