@@ -5,6 +5,7 @@
 FROM python:3.13-slim AS build
 WORKDIR /source
 COPY pyproject.toml hatch_build.py README.md LICENSE ./
+COPY proto proto
 COPY kvstore kvstore
 COPY chaos chaos
 # s3fs is for backups to S3.

@@ -35,6 +35,7 @@ def source(tmp_path):
     (folder / MODULE).parent.mkdir(parents=True)
     for file in ("pyproject.toml", "hatch_build.py", ".gitattributes", "README.md", "LICENSE", MODULE):
         shutil.copy(ROOT / file, folder / file)
+    shutil.copytree(ROOT / "proto", folder / "proto")
     (folder / STAMP_FILE).write_text("$Format:%ct g%H$\n")
     git(folder, "init")
     git(folder, "add", ".")
