@@ -35,7 +35,7 @@ async def cancelled_after(turns: int, work: Any) -> bool:
 async def test_a_cancelled_acquire_releases_the_lock(db: AsyncClient) -> None:
     names = [f"lock{turns}" for turns in range(TURNS)]
     given = [name for turns, name in enumerate(names) if await cancelled_after(turns, db.lock(name).acquire())]
-    assert len(given) > TURNS // 2
+    assert given[:3] == names[:3], "later calls may have ended, if the disk is fast"
     for name in given:
         async with db.lock(name, timeout=20):
             pass
@@ -52,11 +52,12 @@ async def test_a_cancelled_release_releases_the_lock(db: AsyncClient) -> None:
 
 async def test_a_closed_client_releases_a_lock_that_it_was_acquiring(tmp_path: Path) -> None:
     async with await kvstore.open_async(tmp_path / "data") as db:
-        for turns in range(TURNS):
-            await cancelled_after(turns, db.lock(f"lock{turns}").acquire())
+        names = [b"lock%d" % turns for turns in range(TURNS)]
+        given = [name for turns, name in enumerate(names) if await cancelled_after(turns, db.lock(name).acquire())]
     async with await kvstore.open_async(tmp_path / "data") as db:
         held = [key async for key in db.scan("lock", keys_only=True)]
-    assert len(held) < TURNS // 2, "those that were taken before they could be cancelled"
+    assert given[:3] == names[:3]
+    assert set(held) == set(names) - set(given), "those that were taken before they could be cancelled"
 
 
 async def test_a_cancelled_commit_keeps_no_locks(db: AsyncClient) -> None:
