@@ -56,7 +56,9 @@ def test_watches_at_all_nodes_end_within_a_second_of_a_revocation(cluster, mode)
 
 def test_a_client_keeps_to_its_rate_or_gets_the_time_to_wait(cluster):
     cluster.client(**ROOT).create_keyspace("single", partitions=1)
-    db = cluster.client(timeout=30, **add_user(cluster, "slow", "single", operations_per_s=20)).keyspace("single")
+    client = cluster.client(timeout=30, **add_user(cluster, "slow", "single", operations_per_s=20))
+    client.route_to(node="n1")  # each node has a bucket of its own, and the leader may change
+    db = client.keyspace("single")
     began = time.monotonic()
     for _ in range(60):
         db.get("slow:1")
