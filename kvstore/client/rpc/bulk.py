@@ -24,6 +24,7 @@ from kvstore.client.rpc.write_requests import (
 from kvstore.core.errors import DeadlineExceeded, KvError, RequestTooLarge
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.core.staged_names import is_intents
 from kvstore.core.versions import Version
 
 T = TypeVar("T")
@@ -238,7 +239,7 @@ class Bulk:
     async def read(self, keys: Sequence[bytes], mode: ReadMode) -> list[Row | None]:
         """Return the rows of the keys, in order. Raises the first error."""
         may_span, weight = reads_may_span(self._route, mode), self._route.value_bytes + OPERATION_BYTES
-        may_share = self._may_share(mode, may_span)
+        may_share = self._may_share(mode, may_span) or is_intents(self._route.info.name)  # one publication for all
         if may_share and not mode.as_of and len(keys) <= FEW_KEYS and len(keys) * weight < READ_BYTES_MAX:
             return await self._read_few(keys, mode, weight)
         rows: list[Row | None] = [None] * len(keys)

@@ -82,6 +82,19 @@ def test_a_checkout_replaces_only_what_it_has_read(db, carts, strategy, level):
     assert carts.outcome(tx.operation).written
 
 
+def test_concurrent_commits_share_their_publication(cluster, db):
+    db.create_keyspace("names", mode="leaderless", transactions=True)
+    names = {f"name{number}": b"taken" for number in range(20)}
+
+    async def claim_all(space):
+        await asyncio.gather(*(space.put(name, value, if_absent=True) for name, value in names.items()))
+
+    with patch.object(Publisher, "read", autospec=True, side_effect=Publisher.read) as publications:
+        cluster.run(claim_all(cluster.async_client().keyspace("names")))
+    assert db.keyspace("names").get_many(names) == names
+    assert 0 < publications.call_count <= 5
+
+
 def test_one_client_never_conflicts_with_itself(carts):
     for number in range(20):
         commit(carts, a=b"%d" % number, b=b"x", c=b"y")
