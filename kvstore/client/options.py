@@ -61,6 +61,8 @@ class Quorum(StrEnum):
     ALL = "all"
 
 
+# Types of the options that take a word, so that editors complete it. Released signatures accept any `str`, such as one
+# from a configuration, so a type checker finds misspelt words only in members: `Consistency.FOLLOWER`, `Acks.ALL`.
 ConsistencyLevel = Consistency | Literal["linearizable", "leader", "follower"] | str
 AcksLevel = Acks | Literal["majority", "all", "leader"] | str
 ReplicaCount = int | Quorum | Literal["one", "quorum", "all"] | str
@@ -72,9 +74,6 @@ TransactionLevel = Literal["serializable", "snapshot", "causal"] | str
 ReplicationMode = Literal["leader", "multileader", "leaderless"] | str
 ConflictHandling = Literal["siblings", "lww", "crdt"] | str
 ReplicationTopology = Literal["all-to-all", "ring", "star"] | str
-"""Types of the options that take a word, so that editors complete it. Released signatures accept any `str`, such as one
-from a configuration, so a type checker finds misspelt words only in members: `Consistency.FOLLOWER`, `Acks.ALL`.
-"""
 Ttl = Duration
 """Time to live of a value: seconds, text like `30s` or `7d`, or a timedelta."""
 AsOf = Version | Record[Any] | Written | datetime | timedelta | float | str

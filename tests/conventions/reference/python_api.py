@@ -19,7 +19,7 @@ from kvstore.client.backup.results import BackupInfo, BackupProgress, RestoreRes
 from kvstore.client.backup.schedule import BackupSchedule
 from kvstore.local.embedded import Database
 from tests.conventions.reference.markdown import fenced, inline, prose
-from tests.conventions.reference.source import definition_in, definition_of, fields_of
+from tests.conventions.reference.source import Field, alias_in, definition_in, definition_of, fields_of
 
 INTRODUCTION = """\
 This page lists the functions and classes of the client; the [Python guide](../guides/python.md) shows them at work.
@@ -29,6 +29,36 @@ begins with `Async` has the methods of its synchronous twin, as coroutines. [Err
 Import names from `kvstore` and `kvstore.testing`, faults from `kvstore.sim.faults`, and gRPC stubs from `kvstore.v1`.
 Other modules are internal."""
 Function = ast.FunctionDef | ast.AsyncFunctionDef
+ALIASES = {
+    "client.aio.edits": "Data ExpiryCondition Timeout",
+    "client.backup.results": "Location ProgressCallback",
+    "client.deadlines": "Duration",
+    "client.keys": "Key Token",
+    "client.options": "AcksLevel AsOf ConflictHandling ConflictResolution ConsistencyLevel ReplicaCount "
+    "ReplicationMode ReplicationTopology RightName TransactionLevel TransactionStrategy Ttl Undecodable",
+    "client.rpc.read_requests": "OperationReference",
+    "core.crdt.updates": "Element Scalar",
+    "core.merge_functions.functions": "Merge",
+    "core.vectors": "Dtype",
+    "testing.cluster": "Node Side",
+    "tls.certificates": "FilePath",
+}
+"""The type aliases of signatures, by their modules."""
+REPORTS = {
+    "client.discovery": "RunningCluster",
+    "client.transactions.read_write_set": "Remaining",
+    "core.access.reports": "AccessReport Identity TokenInfo UserInfo",
+    "core.access.state": "UserLimits",
+    "core.rights": "Grant",
+    "placement.guarantees": "Guarantee",
+    "placement.nodes": "NodeInfo",
+    "placement.ring": "KeyLocation",
+    "server.offline.sync_status": "SyncStatus",
+}
+"""Results of which only the fields are for applications."""
+INTERNAL_TYPES = re.compile(r"\b(ActorNames|Context|Cursor|JoinOptions|Precedence|StoredValue)\b")
+INTERNAL_METHODS = ("Version.check", "Version.check_group")
+INTEGERS = re.compile(r"\b(ClientId|GroupId|Incarnation|Millis|PartitionId|Stamp|TimelineId)\b")
 
 
 def blocks() -> Iterator[str]:
@@ -44,6 +74,11 @@ def blocks() -> Iterator[str]:
             yield from _function(f"kvstore.{name}", definition_of(function))
     yield from _classes(_with_results([kvstore.Client, kvstore.Space, Database, *classes]))
     yield from _arrow_source()
+    for name, module in _by_name(REPORTS):
+        yield f"## `{name}`"
+        yield from _description(getattr(import_module(module), name))
+    yield "## Type aliases"
+    yield "\n".join(_field(alias_in(module, name), " = ") for name, module in _by_name(ALIASES))
     yield "## `kvstore.codecs`"
     yield prose(inspect.getdoc(kvstore.codecs))
     yield "## `kvstore.edits`"
@@ -51,6 +86,19 @@ def blocks() -> Iterator[str]:
         yield f"### `edits.{edit.__name__}`"
         yield from _description(edit)
     yield from _classes([getattr(kvstore.testing, name) for name in kvstore.testing.__all__])
+
+
+def _by_name(names: dict[str, str]) -> list[tuple[str, str]]:
+    return sorted((name, f"kvstore.{module}") for module, some in names.items() for name in some.split())
+
+
+def _field(field: Field, sign: str) -> str:
+    return f"- `{field.name}{sign}{_plain(field.annotation)}` {inline(field.description)}".rstrip()
+
+
+def _plain(annotation: str) -> str:
+    """Replace the types by which the source tells its numbers and names apart."""
+    return re.sub(r"\bNodeId\b", "str", INTEGERS.sub("int", annotation))
 
 
 def _with_results(roots: list[type]) -> list[type]:
@@ -102,7 +150,7 @@ def _description(kind: type) -> Iterator[str]:
         meanings = {name: inline(about) for name, _, about in fields_of(kind)}
         yield "\n".join(f"- `{each.name} = {each.value!r}` {meanings.get(each.name, '')}".rstrip() for each in kind)
     else:
-        yield "\n".join(f"- `{name}: {form}` {inline(about)}".rstrip() for name, form, about in fields_of(kind))
+        yield "\n".join(_field(each, ": ") for each in fields_of(kind) if not INTERNAL_TYPES.search(each.annotation))
 
 
 def _methods(kind: type, listed: list[type]) -> list[Function]:
@@ -118,6 +166,8 @@ def _methods(kind: type, listed: list[type]) -> list[Function]:
         if not name.startswith("_")
         and "classmethod" not in map(ast.unparse, method.decorator_list)  # these decode the messages of nodes
         and not any(hasattr(base, name) for base in bases)
+        and not INTERNAL_TYPES.search(f"{ast.unparse(method.args)} {ast.unparse(method.returns)}")
+        and f"{kind.__name__}.{name}" not in INTERNAL_METHODS
     ]
 
 
@@ -128,7 +178,7 @@ def _function(path: str, function: Function) -> Iterator[str]:
 
 
 def _signature(name: str, function: Function) -> str:
-    result = ast.unparse(function.returns).strip("'")
+    result = _plain(ast.unparse(function.returns).strip("'"))
     if any("property" in ast.unparse(decorator) for decorator in function.decorator_list):
         return fenced(f"{name}: {result}", "py")
     arguments = re.sub(r"^self(, )?|, \*\*unknown: Never", "", ast.unparse(function.args)).replace("=", " = ")

@@ -31,6 +31,18 @@ def definition_in(module: str, name: str) -> Any:
     return next(each for each in reversed(module_of(module).body) if getattr(each, "name", "") == name)
 
 
+def alias_in(module: str, name: str) -> Field:
+    """Return a type alias, with the type that it stands for as its annotation."""
+    for statement, following in pairwise([*module_of(module).body, None]):
+        if isinstance(statement, ast.Assign) and ast.unparse(statement.targets[0]) == name:
+            return Field(name, ast.unparse(statement.value), _description_in(following))
+    raise LookupError(f"{module} does not define {name}")
+
+
+def _description_in(statement: ast.stmt | None) -> str:
+    return inspect.cleandoc(ast.literal_eval(statement.value)) if isinstance(statement, ast.Expr) else ""
+
+
 def fields_of(kind: type) -> Iterator[Field]:
     """Yield the public fields of a class, or the members of an enum."""
     for statement, following in pairwise([*definition_of(kind).body, None]):
@@ -42,5 +54,4 @@ def fields_of(kind: type) -> Iterator[Field]:
             case _:
                 continue
         if not name.startswith("_"):
-            description = ast.literal_eval(following.value) if isinstance(following, ast.Expr) else ""
-            yield Field(name, ast.unparse(form), inspect.cleandoc(description))
+            yield Field(name, ast.unparse(form), _description_in(following))
