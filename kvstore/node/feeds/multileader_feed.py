@@ -51,7 +51,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
         """The position after all entries on disk. A watch that gets it will request the next ones."""
         if not self._is_copy:
             self.partition.reader_hold.on_read(self.end)
-        return self._position(self.end, self.partition.replica.log.at(Index(self.end)).vector)
+        return self._position(self.end, self.partition.replica.log.head(Index(self.end)).vector)
 
     def _position(self, index: int, vector: Context) -> Context:
         return {**vector, LOG: index, ACTOR_KEY: self.partition.replica.log_id}
@@ -69,20 +69,20 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
         index = log.find_position(decode_context(history.position), log.step.vector, end)
         if index is None or index > end:
             return None
-        return self._position(index, log.at(index).vector)
+        return self._position(index, log.head(index).vector)
 
     def _first_in_log(self) -> Context:
         self.partition.replica.check_serving()  # a copy must not begin within a merge
         log = self.partition.replica.log
         end = Index(self.end)
         index = min(end, log.floor_for(log.step.vector))
-        if log.step.position - log.at(index).position > HISTORY_BYTES_MAX:
+        if log.step.position - log.head(index).position > HISTORY_BYTES_MAX:
             index = max(index, log.position_of_last(HISTORY_BYTES_MAX, end))
-        return self._position(index, log.at(index).vector)
+        return self._position(index, log.head(index).vector)
 
     def _oldest_in_log(self) -> Context:
         index = Index(min(self.end, self._complete_after))
-        return self._position(index, self.partition.replica.log.at(index).vector)
+        return self._position(index, self.partition.replica.log.head(index).vector)
 
     def _has_read(self, position: Context, at: Context) -> bool:
         if position.get(ACTOR_KEY) == at[ACTOR_KEY]:
@@ -100,7 +100,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
             return _offset_of(position)
         if self.partition.replica.is_recovering:  # the entries of a merge all have the vector from before it
             raise NotReady(f"{self._me} is catching up with the other leaders of this partition")
-        index = log.find_position(position, log.at(end).vector, end)
+        index = log.find_position(position, log.head(end).vector, end)
         if index is None:
             return None
         return LogOffset(index, 0)
@@ -109,7 +109,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
         log = self.partition.replica.log
         end = self.end
         self.partition.reader_hold.on_read(index)
-        vector = log.at(Index(index)).vector
+        vector = log.head(Index(index)).vector
         while index < end:
             for number, step in log.after(Index(index), min(ENTRIES_AT_ONCE, end - index)):
                 yield from (self.decoded.get(number) or self._read(number, step, vector))[delivered:]

@@ -28,6 +28,8 @@ TAIL_BYTES: Final = 1 << 20
 ENTRY_OVERHEAD_BYTES: Final = 700
 RECORD_OVERHEAD_BYTES: Final = 100
 """Memory that the objects of an entry, and of each of its records, take besides their content."""
+LARGE_ENTRY_BYTES: Final = 16 << 10
+"""The heads of such entries stay in memory. Each probe of a search would otherwise read many pages."""
 CHECK_INTERVAL_BYTES: Final = 1 << 18
 """Check which entries may leave the memory after this many more bytes."""
 
@@ -111,10 +113,11 @@ class Log:
         self._tail_position = step.position
         """That of the entry before the tail."""
         self._tail_overhead = 0
+        self._heads: dict[Index, LoggedStep] = {}
         self._start_position = 0
         """That of the entry `begins`, unless it is damaged."""
         with suppress(Corruption):
-            self._start_position = self.at(begins).position
+            self._start_position = self.head(begins).position
         self.former_actors: dict[int, FormerActor] = {}
         """Only of an offline leader: no other leader may have their writes, so it sends them like its present ones."""
         self.may_lack_former_actors = False
@@ -123,9 +126,9 @@ class Log:
         """Find the actors of the entries before those of the last actor. The search ends at a damaged entry."""
         index, step = self.last, self.step
         try:
-            while self.at(self.start_index).actor != step.actor:
+            while self.head(self.start_index).actor != step.actor:
                 index = self._last_before(step.actor, index)
-                step = self.at(index)
+                step = self.head(index)
                 if last := step.vector.get(step.actor):
                     self.former_actors[step.actor] = FormerActor(last, step.proof)
         except Corruption:
@@ -133,7 +136,7 @@ class Log:
 
     def _last_before(self, actor: int, upto: Index) -> Index:
         """Return the entry before the first one of an actor, which has the entry `upto`. Raise Corruption."""
-        return _find_last(lambda index: self.at(index).actor != actor, self.start_index, upto)
+        return _find_last(lambda index: self.head(index).actor != actor, self.start_index, upto)
 
     def append(self, step: LoggedStep) -> Index:
         """Append an entry and return its index."""
@@ -150,9 +153,15 @@ class Log:
 
     def _shorten_tail(self) -> None:
         while self._tail_bytes > self._tail_bytes_max and len(self._tail) > 1 and self._is_stored(self._tail[0][0]):
-            _, oldest = self._tail.popleft()
+            index, oldest = self._tail.popleft()
+            self._keep_head(index, oldest)
             self._tail_position = oldest.position
             self._tail_overhead -= _overhead_of(oldest)
+
+    def _keep_head(self, index: Index, step: LoggedStep) -> None:
+        size = sum([len(each.data) for each in step.commits]) + sum([len(record) for _, record in step.records])
+        if size >= LARGE_ENTRY_BYTES:
+            self._heads[index] = msgspec.structs.replace(step, commits=[], records=[])
 
     @property
     def _tail_bytes(self) -> int:
@@ -166,7 +175,8 @@ class Log:
 
     def truncate(self, begins: Index) -> None:
         """Drop the entries before this one."""
-        self.start_index, self._start_position = begins, self.at(begins).position
+        self.start_index, self._start_position = begins, self.head(begins).position
+        self._heads = {index: head for index, head in self._heads.items() if index >= begins}
 
     @property
     def bytes_kept(self) -> int:
@@ -201,6 +211,12 @@ class Log:
             raise Corruption(f"log entry {index} is missing")
         return found[0][1]
 
+    def head(self, index: Index) -> LoggedStep:
+        """Return the same for a reader that needs neither commits nor records: they may be left out."""
+        if (step := self._heads.get(index)) is None:
+            self._keep_head(index, step := self.at(index))
+        return step
+
     def floor_for(self, actors: Collection[int]) -> Index:
         """Return the first index after which no write of these actors is missing."""
         others = any(actor != self.step.actor and actor not in self.former_actors for actor in actors)
@@ -214,7 +230,7 @@ class Log:
         """
 
         def has_all(index: Index) -> bool:
-            vector = self.at(index).vector
+            vector = self.head(index).vector
             return all(has.get(actor, 0) >= vector.get(actor, 0) for actor in actors)
 
         low = self.floor_for(actors)
@@ -223,7 +239,7 @@ class Log:
     def position_of_last(self, bytes_max: int, upto: Index) -> Index:
         """Return the first entry, at most `upto`, after which there are at most `bytes_max` bytes. Raise Corruption."""
         end = self.step.position
-        place = _find_last(lambda index: end - self.at(index).position > bytes_max, self.start_index, upto)
+        place = _find_last(lambda index: end - self.head(index).position > bytes_max, self.start_index, upto)
         return min(upto, Index(place + 1))
 
 

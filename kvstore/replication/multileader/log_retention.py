@@ -21,7 +21,7 @@ def log_needed_from(replica: "MultileaderReplica", flushed: Index) -> Index:
         return keep
     needed = min(link.needs_from(replica, keep) for link in replica.links.values())
     begins, log = replica.log.start_index, replica.log
-    if log.step.position - log.at(needed).position > replica.settings.log_bytes_max:
+    if log.step.position - log.head(needed).position > replica.settings.log_bytes_max:
         needed = min(_unreplicated_from(replica, keep), log.position_of_last(replica.settings.log_bytes_max, keep))
         needed = min(needed, *(link.log_needed_after_fetch(keep) for link in replica.links.values()))
     elif replica.is_offline_leader:  # a node that is behind the log needs none of it, but cannot fetch the state here
@@ -33,7 +33,7 @@ def _unreplicated_from(replica: "MultileaderReplica", upto: Index) -> Index:
     """Return the entry, at most `upto`, after which the log has own writes that other replicas lack."""
     log = replica.log
     replicated = {actor: count_replicated_writes(replica, actor) for actor in replica.own_writes}
-    has = joined(replicated, log.at(log.start_index).vector)  # earlier writes are not in the log any more
+    has = joined(replicated, log.head(log.start_index).vector)  # earlier writes are not in the log any more
     found = log.find_position(has, replica.own_actors_for(has), upto)
     return log.start_index if found is None else found
 

@@ -363,7 +363,7 @@ class Link:
             self._sends_all = place is not None
             if place is None:
                 place = log.find_position(self.vector, actors, replica.persisted)
-            floor = log.at(log.floor_for(actors)).vector if place is None else {}
+            floor = log.head(log.floor_for(actors)).vector if place is None else {}
         except Corruption:
             place, floor = None, replica.vector
         if place is None:
