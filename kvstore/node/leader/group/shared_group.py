@@ -42,7 +42,8 @@ CUT_INTERVAL_MS = 10
 """Pause between two steps that archive entries, while no other events arrive."""
 LOAD_POLL_MS = 2
 CUT_LOAD_BYTES = 4 << 20
-"""Deleting a large entry reads only its first page, so it would not pay to load more."""
+LARGE_ENTRY_BYTES = 64 << 10
+"""Deleting an entry reads only its first page. So a cut loads no more than this, and nothing if entries are large."""
 
 
 class SharedGroup(PartitionGroup):
@@ -104,7 +105,10 @@ class SharedGroup(PartitionGroup):
             super().receive(out, sender, message)
 
     def are_entries_loaded(self, upto: Index) -> bool:
-        """Return whether the log can be cut up to an index without disk reads, for which commits would wait."""
+        """Return whether the log can be cut up to an index without many disk reads, for which commits would wait."""
+        start = self.raft.log_start.index
+        if sum(self.raft.log.sizes(start, upto)) >= LARGE_ENTRY_BYTES * (upto - start):
+            return True
         entries = Span(log_key(self.group, Index(0)), log_key(self.group, upto), bytes_max=CUT_LOAD_BYTES)
         return self._engine.prefetcher.is_loaded(self, [entries], is_background=False)
 
