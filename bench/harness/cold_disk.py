@@ -4,6 +4,7 @@ As a program, it runs a node that does not read ahead: `python -m bench.harness.
 """
 
 import ctypes
+import mmap
 import os
 import sys
 from collections.abc import Iterator
@@ -21,6 +22,7 @@ NODE_COMMAND: Final = (sys.executable, "-P", "-m", "bench.harness.cold_disk")
 BLKIO: Final = Path("/sys/fs/cgroup/blkio")
 _PROCESS_MADVISE: Final = 440
 _MADV_PAGEOUT: Final = 21
+_MAP_LOCKED: Final = 0x2000
 _ADVICE_BYTES_MAX: Final = 1 << 30
 
 
@@ -43,6 +45,18 @@ def evict(pid: int) -> None:
             if syscall(_PROCESS_MADVISE, process, vector, ctypes.c_size_t(1), _MADV_PAGEOUT, 0) < 0:
                 raise StoreAbsent(f"evicting a node's pages needs root: {os.strerror(ctypes.get_errno())}")
         os.posix_fadvise(opened.enter_context(file.open("rb")).fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+@contextmanager
+def kept_in_memory(pid: int) -> Iterator[None]:
+    """Lock a node's data file in memory: some hosts evict unused pages early. Raises StoreAbsent."""
+    with _map_of(pid)[1].open("rb") as file:
+        try:
+            pages = mmap.mmap(file.fileno(), 0, mmap.MAP_SHARED | _MAP_LOCKED, mmap.PROT_READ)
+        except OSError as error:
+            raise StoreAbsent(f"locking a node's pages needs root: {error.strerror}") from error
+    with pages:
+        yield
 
 
 def can_limit_reads() -> bool:

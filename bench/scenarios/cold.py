@@ -1,7 +1,8 @@
 """`bench cold`: loads on data that is not in memory, and what a quiet client of another keyspace notices of them.
 
-Each mode is filled once. Its loads run warm, and then cold: the data files are evicted before each, and every node may
-read only so many pages a second, as from a cloud volume. Writes to the disk are not limited.
+Each mode is filled once. Its loads run warm, with the data files locked in memory. Then they run cold: the files are
+evicted before each, and every node may read only so many pages a second, as from a cloud volume. Writes to the disk are
+not limited.
 """
 
 import re
@@ -98,7 +99,12 @@ class _Run:
             self._space.put_many(dict.fromkeys(map(key_of, numbers[first : first + READ_KEYS]), VALUE), timeout=120)
         time.sleep(FLUSH_S)
 
-    def measure(self, load: str, quiet: QuietClient, *, is_cold: bool, awaits_flush: bool) -> Figure:
+    def measure_loads(self, quiet: QuietClient, *, is_cold: bool) -> Iterator[Figure]:
+        for load in self._plan.loads:
+            flushes = [load == "put_many" and not left for left in reversed(range(self._plan.rounds))]
+            yield combined([self._measure(load, quiet, is_cold=is_cold, awaits_flush=each) for each in flushes])
+
+    def _measure(self, load: str, quiet: QuietClient, *, is_cold: bool, awaits_flush: bool) -> Figure:
         for pid in self.pids if is_cold else ():
             cold_disk.evict(pid)
         terms = self._terms()
@@ -172,12 +178,13 @@ def _measure_mode(plan: Plan, mode: str, folder: Path | None) -> Iterator[Figure
         run = _Run(plan, mode, cluster, stack.enter_context(Client(cluster.url)))
         run.fill()
         quiet = stack.enter_context(QuietClient(cluster.url))
+        with ExitStack() as locks:
+            for pid in run.pids:
+                locks.enter_context(cold_disk.kept_in_memory(pid))
+            yield from run.measure_loads(quiet, is_cold=False)
         for pid in run.pids if plan.iops else ():
             stack.enter_context(cold_disk.limited_reads(pid, plan.iops))
-        for is_cold in (False, True):
-            for load in plan.loads:
-                flushes = [load == "put_many" and not left for left in reversed(range(plan.rounds))]
-                yield combined([run.measure(load, quiet, is_cold=is_cold, awaits_flush=each) for each in flushes])
+        yield from run.measure_loads(quiet, is_cold=True)
 
 
 def combined(rounds: Sequence[Figure]) -> Figure:
