@@ -149,6 +149,10 @@ class OfflineLeaderMessages(msgspec.Struct, frozen=True, gc=False):
     peer: NodeId
     messages: Sequence[tuple[GroupId, MultileaderMessage]]
 
+    @property
+    def sender(self) -> NodeId:
+        return self.peer
+
 
 class OfflineLeaderDisconnected(msgspec.Struct, frozen=True, gc=False):
     """The connection of an offline leader closed."""

@@ -9,8 +9,8 @@ An *offline leader* is an embedded database that synchronizes a multileader keys
 sends no heartbeats, so it has events of its own.
 """
 
-from kvstore.core.ids import NodeId
-from kvstore.node.cold_data.disk_waits import DiskWaits
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.node.cold_data.disk_waits import DiskWaits, Frame
 from kvstore.node.cold_data.needed_rows import READING_MESSAGES
 from kvstore.node.effects import (
     NODE_LEVEL,
@@ -23,6 +23,7 @@ from kvstore.node.effects import (
     OfflineLeaderConnected,
     OfflineLeaderDisconnected,
     OfflineLeaderMessages,
+    PeerMessage,
     PeerRefused,
 )
 from kvstore.node.members.identity import Identity
@@ -96,7 +97,9 @@ class PeerFrames:
         """Deliver the messages that have waited for the disk, unless their sender has restarted or left since."""
         for frame in self._disk_waits.pop_frames(out.now.monotonic):
             sender = frame.sender
-            if not self._liveness.is_stale(sender, frame.incarnation) and self._liveness.accepts(sender, frame.boot):
+            if isinstance(frame, OfflineLeaderMessages):
+                self._replicas.on_offline_leader_messages(out, sender, frame.messages)
+            elif not self._liveness.is_stale(sender, frame.incarnation) and self._liveness.accepts(sender, frame.boot):
                 self._deliver(out, frame, may_wait=False)
 
     def _deliver(self, out: StepOutput, frame: FrameArrived, *, may_wait: bool) -> None:
@@ -112,11 +115,7 @@ class PeerFrames:
                 (spares_reserve and needs_disk_space(message))
                 or (lacks_memory and space.drops_for_flush(group, message))
                 or (type(message) is PageFetched and space.drops_page(group, message))
-                or (
-                    type(message) in READING_MESSAGES
-                    and may_wait
-                    and self._disk_waits.holds_message(out.now.monotonic, frame, group, message)
-                )
+                or (may_wait and self._waits_for_disk(out, frame, group, message))
             ):
                 continue
             elif type(message) is Commits:
@@ -126,6 +125,10 @@ class PeerFrames:
                 self._replicas.receive(out, group, sender, message)
             elif not isinstance(message, NodeHeartbeat):
                 self._router.on_peer_message(out, sender, message)
+
+    def _waits_for_disk(self, out: StepOutput, frame: Frame, group: GroupId, message: PeerMessage) -> bool:
+        is_reading = type(message) in READING_MESSAGES
+        return is_reading and self._disk_waits.holds_message(out.now.monotonic, frame, group, message)
 
     def _on_heartbeat(self, out: StepOutput, frame: FrameArrived, heartbeat: NodeHeartbeat) -> None:
         sender = frame.sender
@@ -163,12 +166,14 @@ class PeerFrames:
             case LinkLost(peer=peer, incarnation=incarnation):
                 if incarnation is None or not self._liveness.is_stale(peer, incarnation):
                     self._on_link_lost(out, peer)
-            case OfflineLeaderMessages(peer=peer, messages=messages):
-                self._replicas.on_offline_leader_messages(out, peer, messages)
+            case OfflineLeaderMessages():
+                ready = [each for each in event.messages if not self._waits_for_disk(out, event, *each)]
+                self._replicas.on_offline_leader_messages(out, event.peer, ready)
             case OfflineLeaderConnected(peer=peer):
                 self._refused_peers.pop(peer, None)
                 self._replicas.on_peer_up(out, peer)
             case OfflineLeaderDisconnected(peer=peer):
+                self._disk_waits.drop_messages_of(peer)  # its next connection may come from another process
                 self._replicas.on_peer_down(out, peer)
             case HomeTimeReceived():
                 for partition in self._replicas.multileader_partitions():

@@ -69,6 +69,11 @@ _HEADERS = msgspec.msgpack.Decoder(_Header)
 _ROWS = msgspec.msgpack.Decoder(tuple[int, list[Share]])
 
 
+def decode_row(key: bytes, row: bytes) -> LoggedWrites:
+    """Raises Corruption."""
+    return LoggedWrites(_position_of(key), *_ROWS.decode(verified_body(row, "an archived write")))
+
+
 class FeedArchive:
     """The archives of the partitions of one group on a node."""
 
@@ -144,7 +149,7 @@ class FeedArchive:
             raise NotReady("older changes of the partition are being written to disk")
         for key, row in self._engine.scan(archive_key(partition, after + 1), archive_key(partition, upto + 1)):
             try:
-                yield LoggedWrites(_position_of(key), *_ROWS.decode(verified_body(row, "an archived write")))
+                yield decode_row(key, row)
             except Corruption as error:
                 raise FeedCompacted(f"changes after the cursor are lost on this node: {error}") from error
 
@@ -166,7 +171,7 @@ class FeedArchive:
         for key, row in self._engine.scan(*rows, reverse=True):
             position = _position_of(key)
             try:
-                writes = LoggedWrites(position, *_ROWS.decode(verified_body(row, "an archived write")))
+                writes = decode_row(key, row)
             except Corruption:
                 yield position, None
                 return

@@ -20,10 +20,10 @@ UNLIMITED: Final = 1 << 60
 
 
 class Keys(NamedTuple):
-    """Single rows. `to_row_keys` translates any selection of the `keys`, so that a sample costs little."""
+    """Single rows. `to_rows` translates any selection of the `keys`, so that a sample costs little."""
 
     keys: Sequence[bytes]
-    to_row_keys: Callable[[Sequence[bytes]], Iterable[bytes]]
+    to_rows: Callable[[Sequence[bytes]], Iterable["bytes | Span"]]
 
     @classmethod
     def under(cls, prefix: bytes, keys: Sequence[bytes]) -> "Keys":
@@ -37,10 +37,16 @@ class Span(NamedTuple):
     end: bytes
     rows_max: int = UNLIMITED
     bytes_max: int = UNLIMITED
-    refers_to: Callable[[bytes, bytes], bytes | None] | None = None
-    """Returns the key of a further row that the reader looks up for a row. It runs on any thread."""
+    refers_to: "RefersTo | None" = None
+    """Towards `rows_max`, a row counts as the rows that it refers to, if there are several."""
+
+    @classmethod
+    def of_row(cls, row_key: bytes, refers_to: "RefersTo") -> "Span":
+        return cls(row_key, row_key + b"\0", refers_to=refers_to)
 
 
+RefersTo = Callable[[bytes, bytes], Iterable[bytes | Span]]
+"""Gets a row with its key, and returns what the reader looks up for it. It runs on any thread; errors end the load."""
 Rows = Iterable[Keys | Span]
 
 

@@ -74,14 +74,24 @@ def test_warm_rows_pass_loads_that_wait_for_the_disk(disk):
         load.is_cancelled = True
     disk.answers.set()
     disk.wait(waiting[0])
-    assert set(COLD.to_row_keys(COLD.keys)) <= set(disk.read)
+    assert set(COLD.to_rows(COLD.keys)) <= set(disk.read)
 
 
 def test_a_span_loads_the_rows_that_it_refers_to_and_the_last_page_of_a_large_value(disk):
     disk.put({b"index1": b"a", b"index2": b"b", b"index3": b"c", b"a": bytes(8_191) + b"!"})
-    span = Span(b"index", b"j", rows_max=2, refers_to=lambda _, value: value)
+    span = Span(b"index", b"j", rows_max=2, refers_to=lambda _, value: [value])
     disk.wait(disk.loader.load([Keys.under(b"cold", [b"0"]), span]))
     assert set(disk.read) == {b"cold0", b"a", b"!", b"b"}
+
+
+def test_a_row_counts_as_the_rows_that_it_refers_to_and_those_may_refer_to_others(disk):
+    disk.put({b"index1": b"ab", b"index2": b"c", b"a": b"x", b"b": b"y", b"c": b"z"})
+
+    def letters(_, row):
+        return [Span.of_row(bytes([letter]), lambda _, row: [row]) for letter in row]
+
+    disk.wait(disk.loader.load([Keys.under(b"cold", [b"0"]), Span(b"index", b"j", rows_max=2, refers_to=letters)]))
+    assert set(disk.read) == {b"cold0", b"x", b"y"}
 
 
 def test_loads_survive_invalid_keys_growth_and_compaction(disk):

@@ -24,6 +24,7 @@ from kvstore.core.limits import VALUE_BYTES_MAX
 from kvstore.replication.multileader.change_sets import Commit, decode_commit
 
 ROWS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
+_KEYS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, msgspec.Raw]])
 DOT_MAX: Final = 1 << 63
 """Of an actor and of a counter. A context has some actors as negative numbers."""
 
@@ -34,6 +35,14 @@ def decode_rows(rows: bytes, *, merges: bool) -> dict[bytes, Versions]:
         return {key: checked_record(key, record, merges=merges) for key, record in ROWS.decode(rows)}
     except (msgspec.DecodeError, Corruption) as error:
         raise InvalidRequest(f"these are not the rows of a backup of this keyspace: {error}") from error
+
+
+def keys_of_rows(rows: bytes) -> list[bytes]:
+    """Return the keys of the rows of a backup; none if `decode_rows` would refuse them as a whole."""
+    try:
+        return [key for key, _ in _KEYS.decode(rows)]
+    except msgspec.DecodeError:
+        return []
 
 
 def checked_record(key: bytes, record: bytes, *, merges: bool) -> Versions:

@@ -2,4 +2,6 @@
 
 disk_waits.py    holds requests and messages of peers back until their rows are loaded
 needed_rows.py   names those rows
+old_versions.py  names the superseded rows of a key
+logged_rows.py   names what watches and backups read of a log
 """

@@ -16,11 +16,11 @@ from typing import Final, Generic, NamedTuple, TypeVar
 import msgspec
 
 from kvstore.core.errors import KvError, Overloaded
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_any
 from kvstore.node.cold_data.needed_rows import NeededRows, message_size, request_size
-from kvstore.node.effects import FrameArrived, PeerMessage
+from kvstore.node.effects import FrameArrived, OfflineLeaderMessages, PeerMessage
 from kvstore.node.requests.cluster_requests import BackupPageRequest
 from kvstore.node.requests.messages import Failure, Request, WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
@@ -30,6 +30,7 @@ from kvstore.replication.multileader.messages import Commits, FetchState
 from kvstore.storage.prefetch import Load, Prefetcher
 
 T = TypeVar("T")
+Frame = FrameArrived | OfflineLeaderMessages
 
 WAIT_MS_MAX: Final = 3_000
 WAITING_MAX: Final = 2_048
@@ -93,10 +94,10 @@ class _WaitingLine(Generic[T]):
                 self.needs_step = True
             if can_run or is_given_up:
                 size += waiter.size if can_run else 0
-                self._remove(waiter)
+                self.remove(waiter)
                 yield waiter, can_run
 
-    def _remove(self, waiter: _Waiter[T]) -> None:
+    def remove(self, waiter: _Waiter[T]) -> None:
         del self.waiters[waiter]
         waiter.ahead.clear()
         if waiter.load is not None:
@@ -114,7 +115,7 @@ class DiskWaits:
         self._needed = needed
         self._open_requests = open_requests
         self._requests = _WaitingLine[HeldRequest]()
-        self._frames = _WaitingLine[FrameArrived]()
+        self._frames = _WaitingLine[Frame]()
         self.waiting = 0
         """The number of requests and messages."""
 
@@ -139,7 +140,7 @@ class DiskWaits:
         self.waiting += is_held
         return is_held
 
-    def holds_message(self, now: Millis, frame: FrameArrived, partition: GroupId, message: PeerMessage) -> bool:
+    def holds_message(self, now: Millis, frame: Frame, partition: GroupId, message: PeerMessage) -> bool:
         """The message is one of `READING_MESSAGES`."""
         size = message_size(message)
         if not (self.waiting or self._prefetcher.is_worth_checking(size)):
@@ -174,12 +175,17 @@ class DiskWaits:
             else:
                 yield held
 
-    def pop_frames(self, now: Millis) -> Iterator[FrameArrived]:
+    def pop_frames(self, now: Millis) -> Iterator[Frame]:
         """Yield the messages that can be delivered now, each in a frame of its own."""
         for waiter, can_run in self._frames.pop_ended(now):
             self.waiting -= 1
             if can_run:
                 yield waiter.work
+
+    def drop_messages_of(self, sender: NodeId) -> None:
+        for waiter in [each for each in self._frames.waiters if each.work.sender == sender]:
+            self._frames.remove(waiter)
+            self.waiting -= 1
 
 
 def _lanes_of(request: WriteRequest) -> Collection[Hashable]:

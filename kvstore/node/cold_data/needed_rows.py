@@ -7,22 +7,39 @@ much may be read, without decoding anything; 0: nothing.
 from collections.abc import Iterator, Sequence
 from functools import partial
 
-import msgspec
-
 from kvstore.core.commands import CommandBatch, PutBatch
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
+from kvstore.core.session_token import decode_position
 from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest, Publication, decode_any
 from kvstore.node.backup.sources import PAGE_BYTES as BACKUP_PAGE_BYTES
+from kvstore.node.causal.client_records import keys_of_rows
 from kvstore.node.causal.merkle_tree import PAGE_BYTES as TREE_PAGE_BYTES
 from kvstore.node.causal.state import PAGE_ROWS_MAX
+from kvstore.node.cold_data.logged_rows import keys_of_commits, rows_of_causal_log, rows_of_raft_log
+from kvstore.node.cold_data.old_versions import OldVersions
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leader.group.apply_waits import PUT_BATCH_TAG, rows_of_share
-from kvstore.node.leader.serving.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX
+from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leader.rows.mvcc_store import NEWER_VERSIONS_MAX
+from kvstore.node.leader.serving.read_results import HISTORY_ROWS_MAX, PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX
 from kvstore.node.leader.serving.spanning import partition_ids_of
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.requests.cluster_requests import BackupPageRequest, CountRowsRequest
-from kvstore.node.requests.messages import HistoryRequest, PageRequest, ReadLevel, ReadRequest, Request, WriteRequest
+from kvstore.node.requests.cluster_requests import (
+    BackupLogRequest,
+    BackupPageRequest,
+    CountRowsRequest,
+    RestorePageRequest,
+)
+from kvstore.node.requests.messages import (
+    FeedRequest,
+    HistoryRequest,
+    PageRequest,
+    ReadLevel,
+    ReadRequest,
+    Request,
+    WriteRequest,
+)
 from kvstore.node.storage.row_sizes import SLICE_BYTES, SLICE_ROWS
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.replication.leaderless.messages import Collect, Fetch, FetchPage, ListLeaves, Propose, Pull, Repair, Store
@@ -33,23 +50,14 @@ from kvstore.storage.prefetch import KEY_BYTES, UNCHECKED_BYTES_MAX, UNLIMITED, 
 READING_MESSAGES = frozenset(
     (Fetch, Pull, Propose, Collect, Store, Repair, FetchPage, ListLeaves, Commits, FetchState, StateFetched)
 )
-
-
-class _ChangedKey(msgspec.Struct, array_like=True, gc=False):
-    key: bytes
-
-
-class _CommitKeys(msgspec.Struct, array_like=True, gc=False):
-    """A multileader `Commit`, of which only the keys are decoded."""
-
-    origin: int
-    first: int
-    last: int
-    needs: msgspec.Raw
-    changes: list[_ChangedKey]
-
-
-_COMMIT_KEYS = msgspec.msgpack.Decoder(_CommitKeys)
+_OF_UNKNOWN_SIZE = (
+    HistoryRequest,
+    FeedRequest,
+    BackupPageRequest,
+    BackupLogRequest,
+    RestorePageRequest,
+    CountRowsRequest,
+)
 
 
 def request_size(request: Request) -> int:
@@ -59,7 +67,7 @@ def request_size(request: Request) -> int:
         return len(request.commands)
     if type(request) is PageRequest:
         return KEY_BYTES * request.limit if request.limit > 0 else UNCHECKED_BYTES_MAX
-    return UNCHECKED_BYTES_MAX if isinstance(request, (HistoryRequest, BackupPageRequest, CountRowsRequest)) else 0
+    return UNCHECKED_BYTES_MAX if isinstance(request, _OF_UNKNOWN_SIZE) else 0
 
 
 def message_size(message: PeerMessage) -> int:
@@ -76,7 +84,7 @@ def message_size(message: PeerMessage) -> int:
 class NeededRows:
     """Yields no rows for what this node will forward."""
 
-    def __init__(self, me: str, replicas: Replicas) -> None:
+    def __init__(self, me: NodeId, replicas: Replicas) -> None:
         self._me = me
         self._replicas = replicas
 
@@ -85,14 +93,21 @@ class NeededRows:
             case WriteRequest() if self._serves(request.group, ReadLevel.LEADER):
                 yield from self._of_write(request)
             case ReadRequest() if self._serves(request.group, request.level):
-                yield from self._keys(request.group, request.keys, spans=request.spans)
+                yield from self._keys(request.group, request.keys, spans=request.spans, as_of=request.as_of)
             case HistoryRequest() if self._serves(request.group, request.level):
-                yield from self._keys(request.group, [request.key])
+                yield from self._of_history(request)
             case PageRequest() if self._serves(request.group, request.level):
                 yield from self._of_page(request)
             case BackupPageRequest() if request.node in ("", self._me):
                 size = min(request.bytes_max or BACKUP_PAGE_BYTES, BACKUP_PAGE_BYTES)
                 yield from self._span(request.group, request.start, request.end, UNLIMITED, size)
+            case FeedRequest() if request.after and request.node in ("", self._me):
+                if self._serves(request.group, ReadLevel.LEADER):
+                    yield from self._of_log(request.group, request.after)
+            case BackupLogRequest() if request.node in ("", self._me):
+                yield from self._of_log(request.group, request.after)
+            case RestorePageRequest() if request.node in ("", self._me):
+                yield from self._keys(request.group, keys_of_rows(request.rows))
             case CountRowsRequest() if request.node in ("", self._me):
                 yield from self._span(request.partition, request.start, b"", SLICE_ROWS, SLICE_BYTES)
 
@@ -103,8 +118,7 @@ class NeededRows:
             case Store(owner="") | Repair():
                 yield from self._keys(partition, [key for key, _ in message.records])
             case Commits():
-                commits = map(_COMMIT_KEYS.decode, message.commits)
-                yield from self._keys(partition, [change.key for commit in commits for change in commit.changes])
+                yield from self._keys(partition, keys_of_commits(message.commits))
             case FetchPage():
                 yield from self._span(
                     partition, message.start, message.end, _rows_max(message.limit), message.bytes_max
@@ -145,6 +159,18 @@ class NeededRows:
         if isinstance(share, PrepareRequest) and (data_id := self._replicas.data_id_of(partition)) is not None:
             yield from rows_of_share(data_id, share)
 
+    def _of_history(self, request: HistoryRequest) -> Iterator[Span]:
+        if (data_id := self._replicas.data_id_of(request.group)) is not None:
+            versions = OldVersions(data_id, 0, min(request.limit or HISTORY_ROWS_MAX, HISTORY_ROWS_MAX) + 1)
+            yield versions.replaced_by(request.before) if request.before else versions.of_key(request.key)
+
+    def _of_log(self, partition: GroupId, after: bytes) -> Iterator[Span]:
+        place = self._replicas.place_of(partition)
+        if (causal := self._replicas.causal_partition(partition)) is not None:
+            yield from rows_of_causal_log(causal, self._me, place, decode_position(after))
+        elif isinstance(group := self._replicas.raft_group(partition), PartitionGroup):
+            yield from rows_of_raft_log(group, place, decode_position(after))
+
     def _of_page(self, request: PageRequest) -> Iterator[Span]:
         is_causal = self._replicas.causal_partition(request.group) is not None
         rows_max = _rows_max(request.limit) if is_causal else request.limit or UNLIMITED
@@ -153,28 +179,33 @@ class NeededRows:
             size = PAGE_BYTES_MAX if request.keys_only else size + size // 8
         partitions = self._replicas.place_of(request.group).keyspace.partitions
         if not request.spans:
-            yield from self._span(request.group, request.start, request.end, rows_max, size)
+            yield from self._span(request.group, request.start, request.end, rows_max, size, request.as_of)
         elif len(partitions) <= MERGED_PARTITIONS_MAX:
             parts = max(1, len(partitions) // 2)  # twice the mean share of a partition
             for each in partitions:
-                yield from self._span(each.group, request.start, request.end, rows_max // parts + 1, size // parts)
+                limits = rows_max // parts + 1, size // parts
+                yield from self._span(each.group, request.start, request.end, *limits, request.as_of)
 
-    def _span(self, partition: GroupId, start: bytes, end: bytes, rows_max: int, bytes_max: int) -> Iterator[Span]:
+    def _span(
+        self, partition: GroupId, start: bytes, end: bytes, rows_max: int, bytes_max: int, as_of: int = 0
+    ) -> Iterator[Span]:
         if (data_id := self._replicas.data_id_of(partition)) is not None:
-            yield Span(*value_range(data_id, start, end), rows_max, bytes_max)
+            older = OldVersions(data_id, as_of, NEWER_VERSIONS_MAX).before_current if as_of else None
+            yield Span(*value_range(data_id, start, end), rows_max, bytes_max, older)
 
-    def _keys(self, partition: GroupId, keys: list[bytes], *, spans: bool = False) -> Iterator[Keys]:
+    def _keys(self, partition: GroupId, keys: list[bytes], *, spans: bool = False, as_of: int = 0) -> Iterator[Keys]:
         if (data_id := self._replicas.data_id_of(partition)) is None:
             return
-        if spans:
-            yield Keys(keys, partial(self._row_keys, self._replicas.place_of(partition).keyspace))
+        if spans or as_of:
+            yield Keys(keys, partial(self._rows_of_keys, self._replicas.place_of(partition).keyspace, as_of))
         else:
             yield Keys.under(value_prefix(data_id), keys)
 
-    def _row_keys(self, keyspace: Keyspace, keys: Sequence[bytes]) -> list[bytes]:
+    def _rows_of_keys(self, keyspace: Keyspace, as_of: int, keys: Sequence[bytes]) -> Iterator[bytes | Span]:
         partitions = partition_ids_of(keyspace, list(keys))
-        prefixes = {each: value_prefix(self._replicas.data_id_of(each) or 0) for each in set(partitions)}
-        return [prefixes[partition] + key for partition, key in zip(partitions, keys, strict=True)]
+        data_ids = {each: self._replicas.data_id_of(each) or 0 for each in set(partitions)}
+        for data_id, key in zip(map(data_ids.__getitem__, partitions), keys, strict=True):
+            yield OldVersions(data_id, as_of, NEWER_VERSIONS_MAX).of_key(key) if as_of else value_prefix(data_id) + key
 
 
 def _rows_max(limit: int) -> int:

@@ -16,13 +16,14 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from heapq import heappop, heappush
+from itertools import islice
+from math import ceil
 from threading import Condition, Lock, Thread
 from time import monotonic, sleep
 from typing import Final
 
 import lmdb
 
-from kvstore.core.errors import Corruption
 from kvstore.storage.prefetch import Keys, Load, Prefetcher, Rows, Span
 from kvstore.system.processes import major_faults
 
@@ -122,7 +123,7 @@ class PageLoader(Prefetcher):
             return None
         items: deque[bytes | Span] = deque()
         for each in rows:
-            items.extend(each.to_row_keys(each.keys) if isinstance(each, Keys) else [each])
+            items.extend(each.to_rows(each.keys) if isinstance(each, Keys) else [each])
         if not items:
             return None
         load = _QueuedLoad(items)
@@ -170,12 +171,10 @@ class PageLoader(Prefetcher):
         skipped = 0
         for each in rows:
             if isinstance(each, Span):
-                sample.append(
-                    Span(each.start, each.end, each.rows_max // SAMPLE_STRIDE, each.bytes_max // SAMPLE_STRIDE)
-                )
+                sample.append(_sample_of(each))
                 continue
             if skipped < len(each.keys):
-                sample.extend(each.to_row_keys(each.keys[skipped::SAMPLE_STRIDE]))
+                sample.extend(each.to_rows(each.keys[skipped::SAMPLE_STRIDE]))
             skipped = (skipped - len(each.keys)) % SAMPLE_STRIDE
         with self._changed:
             if self._pauses:
@@ -281,14 +280,24 @@ class PageLoader(Prefetcher):
                         _read_span(transaction, item, items, must_stop)
                     elif (value := transaction.get(item)) is not None:
                         _touch_last_page(transaction, value)
-        except (lmdb.Error, Corruption):
+        except Exception:  # `refers_to` decodes rows that may be damaged
             items.clear()
+
+
+def _sample_of(span: Span) -> Span:
+    """Return the beginning of a span. Its rows refer to a sample of theirs."""
+    refers_to = span.refers_to
+    return span._replace(
+        rows_max=ceil(span.rows_max / SAMPLE_STRIDE),
+        bytes_max=ceil(span.bytes_max / SAMPLE_STRIDE),
+        refers_to=refers_to and (lambda key, row: islice(refers_to(key, row), 0, None, SAMPLE_STRIDE)),
+    )
 
 
 def _read_span(
     transaction: "lmdb.Transaction[memoryview]", span: Span, items: deque[bytes | Span], must_stop: Callable[[], bool]
 ) -> None:
-    """Read rows of a span. Add its rest to `items`, and the keys that its rows refer to."""
+    """Read rows of a span. Add its rest to `items`, and what its rows refer to."""
     rows_left = span.rows_max
     bytes_left = span.bytes_max
     check_at = bytes_left
@@ -298,9 +307,11 @@ def _read_span(
         _touch_last_page(transaction, value)
         if key >= span.end or rows_left <= 0 or bytes_left <= 0:
             return
-        if span.refers_to is not None and (other := span.refers_to(key, bytes(value))) is not None:
-            items.append(other)
-        rows_left -= 1
+        others = [] if span.refers_to is None else list(span.refers_to(key, bytes(value)))
+        items.extend(others)
+        if key + b"\0" == span.end:
+            return
+        rows_left -= len(others) or 1
         bytes_left -= len(key) + len(value)
         if bytes_left <= check_at:  # about once for each page
             check_at = bytes_left - _OVERFLOW_BYTES

@@ -3,18 +3,24 @@
 import asyncio
 from collections import Counter
 from contextlib import contextmanager
+from itertools import islice
 from random import Random
 
 import pytest
 
 from chaos.simulation.run import SimulationRun, config_of
+from kvstore.core.commands import encode
 from kvstore.core.errors import Overloaded
+from kvstore.node.requests.cluster_requests import RestorePageRequest
+from kvstore.node.requests.messages import AdminResult
 from kvstore.placement.keyspaces import MODES
 from kvstore.replication.leaderless.messages import Fetch
 from kvstore.replication.leaderless.replica import LeaderlessReplica
-from kvstore.storage.keys import LOG, VALUE
+from kvstore.sim.scheduler import SECOND
+from kvstore.storage.keys import ARCHIVE, HISTORY, LOG, VALUE
 from kvstore.testing import SimCluster
 from tests.support.node.cold_disks import use_cold_disks
+from tests.support.offline_bond import Bond
 
 DATA = {b"key%03d" % number: b"v" * 100 for number in range(200)}
 ROW_US = 5_000
@@ -35,10 +41,10 @@ class Scene:
         cluster.sleep(1)
 
     @contextmanager
-    def cold(self, settle_s=0.1):
+    def cold(self, settle_s=0.1, tables=(VALUE, HISTORY)):
         """Check that the block needs rows from the disk, and that no step waits for them."""
         for disk in self.disks:
-            disk.evict()
+            disk.evict(tables)
         evicted = sum(len(disk.evicted) for disk in self.disks)
         yield
         self.cluster.sleep(settle_s)
@@ -145,6 +151,90 @@ def test_a_peer_catches_up_from_the_log(mode, monkeypatch):
         assert all(count < 20 for disk in scene.disks for count in disk.faults.values())  # binary searches
         flushed = disks["n3"].machine.disk.engine.scan(VALUE, VALUE + b"\xff")
         assert sum(len(row) > 60_000 for _, row in flushed) == len(DATA)
+
+
+@pytest.mark.parametrize("mode", ["leader"])
+def test_reads_of_old_versions(scene):
+    before = scene.space.put("mark", b"")
+    for value in b"second", b"third":
+        scene.space.put_many(dict.fromkeys(DATA, value))
+    scene.db.create_keyspace("long", partitions=1, history_versions=100)
+    long = scene.db.keyspace("long")
+    for number in range(80):
+        long.put("often", b"%d" % number)
+    scene.cluster.sleep(1)
+    with scene.cold():
+        assert scene.space.get_many(DATA, as_of=before) == DATA
+    with scene.cold():
+        assert dict(scene.space.scan(prefix="key", as_of=before)) == DATA
+    with scene.cold():
+        assert len(long.history("often")) == 80
+
+
+@pytest.mark.parametrize(("mode", "is_archived"), [*((mode, False) for mode in MODES), ("leader", True)])
+def test_a_watch_that_is_far_behind(mode, is_archived, monkeypatch):
+    disks = use_cold_disks(monkeypatch, lambda rows: 50 + ROW_US * rows)
+    with SimCluster(settings=SETTINGS | {"raft": {"log_entries_max": 256}}) as cluster:
+        scene = Scene(cluster, disks, mode)
+        scene.db.create_keyspace("watched", mode=mode, partitions=1)
+        space = scene.db.keyspace("watched")
+        with space.watch() as events:
+            space.put("first", b"")
+            cursor = next(events).cursor
+        for key in DATA:
+            space.put(key, bytes(30_000), if_absent=mode == "leader")
+        for _ in range(400 * is_archived):
+            scene.db.put_many(dict.fromkeys(islice(DATA, 12), b""))
+        cluster.sleep(1)
+        with scene.cold(tables=(VALUE, LOG, ARCHIVE)), space.watch(since=cursor) as events:
+            missing = set(DATA)
+            while missing:
+                missing.discard(next(events).key)
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_page_of_a_restore_that_is_sent_again(scene):
+    machine = next(iter(scene.disks)).machine
+    node = machine.node
+    partitions = [node.replicas.causal_partition(each.group) for each in node.ring.keyspace("large").partitions]
+    answers = []
+    pages = {each.group: encode(each.state.page(b"", b"", 0, 1 << 20)[0]) for each in partitions}
+    with scene.cold(settle_s=2):
+        for handle, (group, rows) in enumerate(pages.items(), 1 << 30):
+            machine.request(handle, RestorePageRequest(group, "", rows), 5_000, answers.append)
+    assert [type(answer) for answer in answers] == [AdminResult] * 2
+
+
+def test_commits_of_an_offline_leader(monkeypatch):
+    disks = use_cold_disks(monkeypatch, lambda rows: 50 + ROW_US * rows)
+    bond = Bond(0, b"")
+    for value in b"old", b"new":
+        bond.away.is_offline = True
+        bond.cluster.run_for(SECOND)
+        for key in DATA:
+            bond.put(bond.away, key, value)
+        bond.cluster.run_for(SECOND)
+        for name in bond.cluster.names:
+            disks[name].evict()
+        bond.away.is_offline = False
+        bond.until(lambda: all(len(disks[name].evicted) < len(DATA) // 4 for name in bond.cluster.names))
+        assert all(count <= STEP_FAULTS_MAX for name in bond.cluster.names for count in disks[name].faults.values())
+        bond.until(bond.is_even)
+        bond.cluster.run_for(SECOND)
+
+
+@pytest.mark.parametrize("mode", ["leader", "multileader"])
+def test_cutting_a_log_reads_no_large_entries(scene):
+    for _ in range(2):
+        for disk in scene.disks:
+            disk.evict([LOG])
+        evicted = {disk: set(disk.evicted) for disk in scene.disks}
+        for key in islice(DATA, 40):
+            scene.space.put(key, bytes(100_000))
+        scene.cluster.sleep(1)
+    for disk, rows in evicted.items():
+        assert len(rows - disk.evicted) <= 2
+        assert sum(disk.machine.disk.engine.get(key) is None for key in rows) > 5
 
 
 def test_removal_of_expired_values(scene, mode):

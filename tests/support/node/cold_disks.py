@@ -1,7 +1,6 @@
 """Simulated nodes whose values are not in memory: loads take virtual time, and reads without a load are counted."""
 
 from collections import Counter
-from itertools import islice
 
 from kvstore.node.effects import TimePassed
 from kvstore.sim.machine import Machine
@@ -39,17 +38,26 @@ class ColdDisk(Prefetcher):
             self.machine._enqueue(TimePassed())
 
     def _keys_of(self, rows):
-        if isinstance(rows, Keys):
-            yield from rows.to_row_keys(rows.keys)
-            return
+        if isinstance(rows, bytes):
+            yield rows
+        elif isinstance(rows, Keys):
+            for each in rows.to_rows(rows.keys):
+                yield from self._keys_of(each)
+        else:
+            yield from self._keys_of_span(rows)
+
+    def _keys_of_span(self, span):
         size = 0
-        for key, row in islice(self.machine.disk.engine.scan(rows.start, rows.end), rows.rows_max + 1):
+        count = 0
+        for key, row in self.machine.disk.engine.scan(span.start, span.end):
             yield key
-            if size >= rows.bytes_max or not self.evicted:
+            if size >= span.bytes_max or count >= span.rows_max or not self.evicted:
                 return
-            if rows.refers_to is not None:
-                yield rows.refers_to(key, row)
+            others = list(span.refers_to(key, row)) if span.refers_to else []
+            for other in others:
+                yield from self._keys_of(other)
             size += len(key) + len(row)
+            count += len(others) or 1
 
     def on_read(self, key):
         if key in self.evicted:

@@ -67,7 +67,7 @@ class Reclaimer:
         yield Span(first, horizon, rows_max, self._collected_bytes_max, self._tombstone_of)
         if self._rows.is_expiring:
             end = self._expired_end(everything=False)
-            yield Span(self._expired_from, end, rows_max, refers_to=lambda row, _: self._prefix + key_of_row(row))
+            yield Span(self._expired_from, end, rows_max, refers_to=lambda row, _: [self._prefix + key_of_row(row)])
 
     def is_loaded(self) -> bool:
         """Return whether the rows of a periodic clean-up are in memory."""
@@ -77,8 +77,8 @@ class Reclaimer:
             prefetcher.forget(self)
         return prefetcher.is_loaded(self, self.next_rows(COLLECTED_ROWS_MIN))
 
-    def _tombstone_of(self, _row: bytes, record: bytes) -> bytes | None:
-        return None if record[:1] == BY_VALUE else self._prefix + unpack_superseded(record).key
+    def _tombstone_of(self, _row: bytes, record: bytes) -> list[bytes]:
+        return [] if record[:1] == BY_VALUE else [self._prefix + unpack_superseded(record).key]
 
     def _expired_end(self, *, everything: bool) -> bytes:
         """Return the end of the index rows whose values may be removed."""

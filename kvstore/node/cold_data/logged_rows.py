@@ -1,0 +1,129 @@
+"""Names the rows that a watch or a backup reads when it is behind: old log entries, and the rows of their keys.
+
+The functions that decode entries run on the prefetcher's threads, so they get no state of a replica.
+"""
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import NamedTuple
+
+import msgspec
+
+from kvstore.core.causality import Context
+from kvstore.core.change_feed import COMMANDS_OF_NEXT
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import GroupId, Index, NodeId
+from kvstore.core.log_entries import Share, shares_of
+from kvstore.core.session_token import LOG
+from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_logged, keys_written
+from kvstore.node.cold_data.old_versions import OldVersions
+from kvstore.node.feeds.change_search import EXAMINED_MAX
+from kvstore.node.feeds.leaderless_feed import ReplicaFeed
+from kvstore.node.feeds.log_reader import MANY_PARTITIONS, STRETCH_BYTES
+from kvstore.node.feeds.multileader_feed import VectorFeed
+from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leader.rows.mvcc_store import NEWER_VERSIONS_MAX
+from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.placement.keyspace_table import Place
+from kvstore.replication.multileader.log import decode_step
+from kvstore.storage import entry_log, feed_archive
+from kvstore.storage.keys import archive_key, log_key, value_prefix
+from kvstore.storage.prefetch import RefersTo, Span
+
+
+class _ChangedKey(msgspec.Struct, array_like=True, gc=False):
+    key: bytes
+
+
+class _CommitKeys(msgspec.Struct, array_like=True, gc=False):
+    """A multileader `Commit`, of which only the keys are decoded."""
+
+    origin: int
+    first: int
+    last: int
+    needs: msgspec.Raw
+    changes: list[_ChangedKey]
+
+
+_COMMIT_KEYS = msgspec.msgpack.Decoder(_CommitKeys)
+
+
+def keys_of_commits(commits: Iterable[bytes]) -> list[bytes]:
+    """Return the keys that encoded multileader commits change. Raises Corruption."""
+    try:
+        return [change.key for commit in map(_COMMIT_KEYS.decode, commits) for change in commit.changes]
+    except msgspec.DecodeError as error:
+        raise Corruption(f"invalid commit: {error}") from error
+
+
+def rows_of_causal_log(
+    partition: LeaderlessPartition | MultileaderPartition, me: NodeId, place: Place, position: Context
+) -> Iterator[Span]:
+    """Yield what one answer after a position reads. A multileader feed adds the present record to each change."""
+    refers_to: RefersTo | None = None
+    if isinstance(partition, MultileaderPartition):
+        feed: VectorFeed | ReplicaFeed = VectorFeed(partition, me, place)
+        refers_to = partial(_records_of_step, value_prefix(partition.state.data))
+    else:
+        feed = ReplicaFeed(partition, me, place)
+    start = feed.offset_in_log(position)
+    if start is not None and start.entry < feed.end:
+        entries = _entries(partition.group, start.entry, feed.end)
+        yield Span(*entries, EXAMINED_MAX + start.writes_of_next, STRETCH_BYTES, refers_to)
+
+
+def rows_of_raft_log(group: PartitionGroup, place: Place, position: Context) -> Iterator[Span]:
+    """Yield what one answer after a position reads from a partition's archive, and from entries that left memory."""
+    partition = place.partition.group
+    data_id = group.data_of(partition)
+    after = position.get(LOG, 0)
+    offset = group.offset_of(partition)
+    evicted = group.raft.log.evicted
+    if after - offset >= evicted or data_id is None or group.state is None:
+        return
+    look_ups = _LookUps(group.group, partition, data_id, group.state.stamp - WINDOW_STAMPS)
+    rows_max = EXAMINED_MAX + position.get(COMMANDS_OF_NEXT, 0)
+    start = group.log_start_of(partition)
+    if after < start + offset:
+        archived = archive_key(partition, after + 1), archive_key(partition, start + offset + 1)
+        yield Span(*archived, rows_max, STRETCH_BYTES, look_ups.of_archived)
+    decodes = len(place.keyspace.partitions) <= MANY_PARTITIONS  # each partition's watch would decode every entry
+    entries = _entries(group.group, max(start, after - offset), evicted)
+    yield Span(*entries, rows_max, STRETCH_BYTES, look_ups.of_entry if decodes else None)
+
+
+def _entries(group: GroupId, after: int, upto: int) -> tuple[bytes, bytes]:
+    return log_key(group, Index(after + 1)), log_key(group, Index(upto + 1))
+
+
+def _records_of_step(prefix: bytes, key: bytes, row: bytes) -> Iterable[bytes]:
+    step = decode_step(entry_log.decode_row(key, row).payload)
+    return map(prefix.__add__, keys_of_commits(commit.data for commit in step.commits))
+
+
+class _LookUps(NamedTuple):
+    """The versions by which a leader's feed finds out what the writes of a partition did (`feeds/leader_feed.py`)."""
+
+    group: GroupId
+    partition: GroupId
+    data_id: int
+    remembered_from: int
+    """From this stamp on, the client table has the results of puts, so they need no rows."""
+
+    def of_archived(self, key: bytes, row: bytes) -> Iterator[Span]:
+        return self._of_shares(feed_archive.decode_row(key, row).shares)
+
+    def of_entry(self, key: bytes, row: bytes) -> Iterator[Span]:
+        if payload := entry_log.decode_row(key, row).payload:
+            _, shares = shares_of(payload, self.group, lambda each: each == self.partition)
+            yield from self._of_shares(shares)
+
+    def _of_shares(self, shares: list[Share]) -> Iterator[Span]:
+        versions = OldVersions(self.data_id, 0, NEWER_VERSIONS_MAX)
+        for share in shares:
+            for batch in map(decode_logged, share.batches):
+                is_put = isinstance(batch, PLAIN_BATCHES) and batch.is_unconditional_write
+                if not is_put or share.first_stamp < self.remembered_from:
+                    yield from map(versions.of_key, keys_written(batch))
