@@ -1,7 +1,7 @@
 """Prefetcher: brings rows into memory before a step reads them, so that the step does not wait for the disk.
 
 Work names the rows that it is about to read, as `Keys` and `Span`s. While the engine is *warm*, the prefetcher reads a
-small sample of them, and the work goes on at once. It is *cold* for some seconds after a read has waited for the disk.
+small sample of them, and the work goes on at once. It is *cold* while reads often have to wait for the disk.
 The work then gets a `Load`, and runs in a later step, when that is done.
 
 A load returns no data and changes none. If it names the wrong rows, or their pages are evicted again, the step is only

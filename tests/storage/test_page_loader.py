@@ -77,6 +77,14 @@ def test_warm_rows_pass_loads_that_wait_for_the_disk(disk):
     assert set(COLD.to_rows(COLD.keys)) <= set(disk.read)
 
 
+@pytest.mark.parametrize(("faults", "stays_cold"), [(1, False), (20, True)])
+def test_the_engine_turns_warm_again_if_faults_are_rare(disk, faults, stays_cold):
+    disk.answers.set()
+    warm = Keys.under(b"warm", COLD.keys)
+    disk.wait(disk.loader.load([Keys.under(b"cold", COLD.keys[:faults]), *[warm] * 4]))
+    assert (disk.loader.load([warm]) is not None) == stays_cold
+
+
 def test_a_span_loads_the_rows_that_it_refers_to_and_the_last_page_of_a_large_value(disk):
     disk.put({b"index1": b"a", b"index2": b"b", b"index3": b"c", b"a": bytes(8_191) + b"!"})
     span = Span(b"index", b"j", rows_max=2, refers_to=lambda _, value: [value])

@@ -32,7 +32,11 @@ SLOW_THREADS: Final = 8
 BACKGROUND_THREADS: Final = 4
 TURN_FAULTS: Final = 16
 COLD_S: Final = 3.0
-"""The engine stays cold for this long after a fault."""
+READS_PER_FAULT: Final = 500
+COLD_READS_MAX: Final = 20_000
+"""The engine stays cold for this long after a fault, and for this many reads of the threads for each fault. If faults
+are rarer, they cost the event loop less than reading every row twice.
+"""
 YIELD_S: Final = 0.5
 """Background loads yield for this long after a fault of another load."""
 PAUSE_FACTOR: Final = 4
@@ -104,6 +108,7 @@ class PageLoader(Prefetcher):
         self.loop_faults = major_faults()
         """Those of the event loop's thread."""
         self._cold_until = 0.0
+        self._cold_reads_left = 0
         self._yields_until = 0.0
         self._changed = Condition()
         self._new: deque[_QueuedLoad] = deque()
@@ -137,13 +142,21 @@ class PageLoader(Prefetcher):
         return load
 
     def update(self) -> None:
-        """Turn cold if this thread has waited for the disk since the last call, and warm if none has for a while."""
+        """Turn cold if this thread has waited for the disk since the last call, and warm if faults have become rare."""
         faults = major_faults()
         if faults != self.loop_faults and self.on_done is not None:
-            self._cold_until = monotonic() + COLD_S
+            with self._changed:
+                self._count(faults - self.loop_faults, reads=0)
             self._start_threads()
         self.loop_faults = faults
-        self.is_cold = bool(self._threads) and (self._slow.turns > 0 or monotonic() < self._cold_until)
+        expects_faults = self._cold_reads_left > 0 and monotonic() < self._cold_until
+        self.is_cold = bool(self._threads) and (self._slow.turns > 0 or expects_faults)
+
+    def _count(self, faults: int, reads: int) -> None:
+        left = self._cold_reads_left + READS_PER_FAULT * faults - reads
+        self._cold_reads_left = max(0, min(left, COLD_READS_MAX))
+        if faults:
+            self._cold_until = monotonic() + COLD_S
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -201,12 +214,12 @@ class PageLoader(Prefetcher):
         while turn := self._begin_turn():
             load, queue = turn
             began = monotonic()
-            faults = self._take_turn(load, 1 if queue is None else TURN_FAULTS)
+            faults, reads = self._take_turn(load, 1 if queue is None else TURN_FAULTS)
             if faults and queue is not self._background:
                 self._yields_until = monotonic() + YIELD_S
             elif faults and began < self._yields_until:
                 sleep(min(PAUSE_S_MAX, PAUSE_FACTOR * (monotonic() - began)))
-            if self._end_turn(load, queue, faults) and self.on_done is not None:
+            if self._end_turn(load, queue, faults, reads) and self.on_done is not None:
                 self.on_done()
 
     def _begin_turn(self) -> tuple[_QueuedLoad, _SharedQueue | None] | None:
@@ -237,29 +250,31 @@ class PageLoader(Prefetcher):
                 return load, queue
         return (self._new[0], None) if self._new else None
 
-    def _take_turn(self, load: _QueuedLoad, faults_max: int) -> int:
-        """Read rows of a load. Return the number of faults."""
+    def _take_turn(self, load: _QueuedLoad, faults_max: int) -> tuple[int, int]:
+        """Read rows of a load. Return the number of faults, and that of reads: single rows, and pages of spans."""
         before = major_faults()
+        reads = 0
 
         def must_stop() -> bool:
+            nonlocal reads
+            reads += 1
             # A step gives up the interpreter lock at each of its reads, and would queue behind all threads for it.
             if self._step_lock.locked() and self._step_lock.acquire(timeout=STEP_WAIT_S_MAX):
                 self._step_lock.release()
             return self._pauses > 0 or load.is_cancelled or major_faults() - before >= faults_max
 
         self._read(load.items, must_stop)
-        return major_faults() - before
+        return major_faults() - before, reads
 
-    def _end_turn(self, load: _QueuedLoad, queue: _SharedQueue | None, faults: int) -> bool:
+    def _end_turn(self, load: _QueuedLoad, queue: _SharedQueue | None, faults: int, reads: int) -> bool:
         """Return whether the load is done."""
         with self._changed:
             self._turns -= 1
             load.turns -= 1
             if queue is not None:
                 queue.turns -= 1
-            if faults:
-                self.faults += faults
-                self._cold_until = monotonic() + COLD_S
+            self.faults += faults
+            self._count(faults, reads)
             if not (load.turns or load.items) and monotonic() - load.began > SECOND_PASS_S:
                 load.items.extend(load.second_pass)
                 load.second_pass.clear()
