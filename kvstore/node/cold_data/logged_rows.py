@@ -17,11 +17,14 @@ from kvstore.core.log_entries import Share, shares_of
 from kvstore.core.session_token import LOG
 from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_logged, keys_written
 from kvstore.node.cold_data.old_versions import OldVersions
-from kvstore.node.feeds.change_search import EXAMINED_MAX
+from kvstore.node.feeds.change_search import EXAMINED_MAX, EXPIRY_COST
+from kvstore.node.feeds.expiry_mark import ExpiryMark
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed
 from kvstore.node.feeds.log_reader import MANY_PARTITIONS, STRETCH_BYTES
 from kvstore.node.feeds.multileader_feed import VectorFeed
+from kvstore.node.feeds.watchers import EXPIRY_WAIT_MS_MAX
 from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leader.rows.expiry import key_of_row
 from kvstore.node.leader.rows.mvcc_store import NEWER_VERSIONS_MAX
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -29,7 +32,7 @@ from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.multileader.log import decode_step
 from kvstore.storage import entry_log, feed_archive
-from kvstore.storage.keys import archive_key, log_key, value_prefix
+from kvstore.storage.keys import archive_key, expiry_key, log_key, value_prefix
 from kvstore.storage.prefetch import RefersTo, Span
 
 
@@ -92,6 +95,16 @@ def rows_of_raft_log(group: PartitionGroup, place: Place, position: Context) -> 
     decodes = len(place.keyspace.partitions) <= MANY_PARTITIONS  # each partition's watch would decode every entry
     entries = _entries(group.group, max(start, after - offset), evicted)
     yield Span(*entries, rows_max, STRETCH_BYTES, look_ups.of_entry if decodes else None)
+
+
+def expired_rows(group: PartitionGroup, partition: GroupId, position: Context) -> Iterator[Span]:
+    """Yield the rows of the next values that have expired, or do so while a poll waits (`feeds/expiry_feed.py`)."""
+    if (data_id := group.data_of(partition)) is None or group.state is None:
+        return
+    now = group.state.log_time
+    prefix = value_prefix(data_id)
+    expired = expiry_key(data_id, *ExpiryMark.of(position, now)), expiry_key(data_id, now + EXPIRY_WAIT_MS_MAX)
+    yield Span(*expired, EXAMINED_MAX // EXPIRY_COST, refers_to=lambda row, _: [prefix + key_of_row(row)])
 
 
 def _entries(group: GroupId, after: int, upto: int) -> tuple[bytes, bytes]:

@@ -16,7 +16,7 @@ from kvstore.node.backup.sources import PAGE_BYTES as BACKUP_PAGE_BYTES
 from kvstore.node.causal.client_records import keys_of_rows
 from kvstore.node.causal.merkle_tree import PAGE_BYTES as TREE_PAGE_BYTES
 from kvstore.node.causal.state import PAGE_ROWS_MAX
-from kvstore.node.cold_data.logged_rows import keys_of_commits, rows_of_causal_log, rows_of_raft_log
+from kvstore.node.cold_data.logged_rows import expired_rows, keys_of_commits, rows_of_causal_log, rows_of_raft_log
 from kvstore.node.cold_data.old_versions import OldVersions
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leader.group.apply_waits import PUT_BATCH_TAG, rows_of_share
@@ -103,7 +103,7 @@ class NeededRows:
                 yield from self._span(request.group, request.start, request.end, UNLIMITED, size)
             case FeedRequest() if request.after and request.node in ("", self._me):
                 if self._serves(request.group, ReadLevel.LEADER):
-                    yield from self._of_log(request.group, request.after)
+                    yield from self._of_log(request.group, request.after, expirations=request.expirations)
             case BackupLogRequest() if request.node in ("", self._me):
                 yield from self._of_log(request.group, request.after)
             case RestorePageRequest() if request.node in ("", self._me):
@@ -164,12 +164,15 @@ class NeededRows:
             versions = OldVersions(data_id, 0, min(request.limit or HISTORY_ROWS_MAX, HISTORY_ROWS_MAX) + 1)
             yield versions.replaced_by(request.before) if request.before else versions.of_key(request.key)
 
-    def _of_log(self, partition: GroupId, after: bytes) -> Iterator[Span]:
+    def _of_log(self, partition: GroupId, after: bytes, *, expirations: bool = False) -> Iterator[Span]:
+        position = decode_position(after)
         place = self._replicas.place_of(partition)
         if (causal := self._replicas.causal_partition(partition)) is not None:
-            yield from rows_of_causal_log(causal, self._me, place, decode_position(after))
+            yield from rows_of_causal_log(causal, self._me, place, position)
         elif isinstance(group := self._replicas.raft_group(partition), PartitionGroup):
-            yield from rows_of_raft_log(group, place, decode_position(after))
+            yield from rows_of_raft_log(group, place, position)
+            if expirations:
+                yield from expired_rows(group, partition, position)
 
     def _of_page(self, request: PageRequest) -> Iterator[Span]:
         is_causal = self._replicas.causal_partition(request.group) is not None

@@ -192,6 +192,18 @@ def test_a_watch_that_is_far_behind(mode, is_archived, monkeypatch):
                 missing.discard(next(events).key)
 
 
+@pytest.mark.parametrize("mode", ["leader"])
+def test_a_watch_of_expirations(scene):
+    with scene.space.watch(prefix="key", expirations=True) as events:
+        scene.space.put_many(DATA, ttl="14s")
+        assert {event.key for event in islice(events, len(DATA))} == set(DATA)
+        cursor = events.cursor
+    scene.cluster.sleep(13)  # until the polls of that watch have ended
+    scene.space.put_many(dict.fromkeys("abcdef", b""))
+    with scene.cold(), scene.space.watch(prefix="key", since=cursor, expirations=True) as events:
+        assert {event.key for event in islice(events, len(DATA))} == set(DATA)
+
+
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 def test_a_page_of_a_restore_that_is_sent_again(scene):
     machine = next(iter(scene.disks)).machine
