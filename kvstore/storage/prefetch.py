@@ -38,7 +38,9 @@ class Span(NamedTuple):
     rows_max: int = UNLIMITED
     bytes_max: int = UNLIMITED
     refers_to: "RefersTo | None" = None
-    """Towards `rows_max`, a row counts as the rows that it refers to, if there are several."""
+    """Towards `rows_max`, a row counts as the rows that it refers to, if there are several. The span also ends when
+    those have `bytes_max`.
+    """
 
     @classmethod
     def of_row(cls, row_key: bytes, refers_to: "RefersTo") -> "Span":
@@ -46,7 +48,9 @@ class Span(NamedTuple):
 
 
 RefersTo = Callable[[bytes, bytes], Iterable[bytes | Span]]
-"""Gets a row with its key, and returns what the reader looks up for it. It runs on any thread; errors end the load."""
+"""Gets a row with its key, and returns the rows that the reader looks up for it: their keys, or `Span.of_row` if they
+refer to others. It runs on any thread, and an error ends the load.
+"""
 Rows = Iterable[Keys | Span]
 
 

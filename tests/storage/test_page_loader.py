@@ -99,7 +99,17 @@ def test_a_row_counts_as_the_rows_that_it_refers_to_and_those_may_refer_to_other
         return [Span.of_row(bytes([letter]), lambda _, row: [row]) for letter in row]
 
     disk.wait(disk.loader.load([Keys.under(b"cold", [b"0"]), Span(b"index", b"j", rows_max=2, refers_to=letters)]))
-    assert set(disk.read) == {b"cold0", b"x", b"y"}
+    assert set(disk.read) == {b"cold0", b"a", b"b", b"x", b"y"}
+
+
+def test_the_rows_that_a_span_refers_to_are_read_once_and_up_to_its_size(disk, monkeypatch):
+    monkeypatch.setattr(page_loader, "THREADS", 1)
+    monkeypatch.setattr(page_loader, "SECOND_PASS_S", 1_000)
+    large = {b"large%02d" % number: bytes(1_000) for number in range(50)}
+    disk.put(large | {b"index%03d" % number: b"large%02d" % (number // 3) for number in range(150)})
+    span = Span(b"index", b"j", bytes_max=5_000, refers_to=lambda _, value: [value])
+    disk.wait(disk.loader.load([Keys.under(b"cold", [b"0"]), span]))
+    assert [key for key in disk.read if key in large] == list(large)[:5]
 
 
 def test_loads_survive_invalid_keys_growth_and_compaction(disk):

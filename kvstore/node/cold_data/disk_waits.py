@@ -21,7 +21,7 @@ from kvstore.core.request_failures import before_any_change
 from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_any
 from kvstore.node.cold_data.needed_rows import NeededRows, message_size, request_size
 from kvstore.node.effects import FrameArrived, OfflineLeaderMessages, PeerMessage
-from kvstore.node.requests.cluster_requests import BackupPageRequest
+from kvstore.node.requests.cluster_requests import BackupLogRequest, BackupPageRequest
 from kvstore.node.requests.messages import Failure, Request, WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
@@ -132,7 +132,7 @@ class DiskWaits:
         lanes: Collection[Hashable] = ()
         with suppress(KvError), before_any_change:  # the router reports what is wrong with it
             load = self._prefetcher.load(
-                self._needed.of_request(request), is_background=type(request) is BackupPageRequest
+                self._needed.of_request(request), is_background=type(request) in (BackupPageRequest, BackupLogRequest)
             )
             if type(request) is WriteRequest and (load is not None or self.waiting):
                 lanes = _lanes_of(request)

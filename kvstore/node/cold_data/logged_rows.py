@@ -26,6 +26,7 @@ from kvstore.node.feeds.watchers import EXPIRY_WAIT_MS_MAX
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.rows.expiry import key_of_row
 from kvstore.node.leader.rows.mvcc_store import NEWER_VERSIONS_MAX
+from kvstore.node.leader.serving.read_results import PAGE_BYTES_MAX
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.storage.client_table import WINDOW_STAMPS
@@ -104,7 +105,7 @@ def expired_rows(group: PartitionGroup, partition: GroupId, position: Context) -
     now = group.state.log_time
     prefix = value_prefix(data_id)
     expired = expiry_key(data_id, *ExpiryMark.of(position, now)), expiry_key(data_id, now + EXPIRY_WAIT_MS_MAX)
-    yield Span(*expired, EXAMINED_MAX // EXPIRY_COST, refers_to=lambda row, _: [prefix + key_of_row(row)])
+    yield Span(*expired, EXAMINED_MAX // EXPIRY_COST, PAGE_BYTES_MAX, lambda row, _: [prefix + key_of_row(row)])
 
 
 def _entries(group: GroupId, after: int, upto: int) -> tuple[bytes, bytes]:

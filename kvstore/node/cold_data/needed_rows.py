@@ -162,7 +162,8 @@ class NeededRows:
     def _of_history(self, request: HistoryRequest) -> Iterator[Span]:
         if (data_id := self._replicas.data_id_of(request.group)) is not None:
             versions = OldVersions(data_id, 0, min(request.limit or HISTORY_ROWS_MAX, HISTORY_ROWS_MAX) + 1)
-            yield versions.replaced_by(request.before) if request.before else versions.of_key(request.key)
+            first = versions.replaced_by(request.before) if request.before else versions.of_key(request.key)
+            yield first._replace(bytes_max=PAGE_BYTES_MAX)
 
     def _of_log(self, partition: GroupId, after: bytes, *, expirations: bool = False) -> Iterator[Span]:
         position = decode_position(after)

@@ -7,6 +7,7 @@
     compact_copy.py  replaces the data file by a copy without free pages
     split_rows.py    large rows in pieces, if the free pages of a file that cannot grow are scattered
     page_loader.py   threads that take the page faults of reads in advance
+    row_reader.py    what one of them reads of a load
     readahead.py     lets the kernel read ahead while the file fits into unused memory
 
 When is a batch on disk? `WriteTransaction.commit` returns after LMDB (1) wrote every changed page to a new place in the

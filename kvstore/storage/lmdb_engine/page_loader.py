@@ -24,6 +24,7 @@ from typing import Final
 
 import lmdb
 
+from kvstore.storage.lmdb_engine.row_reader import Items, RowReader
 from kvstore.storage.prefetch import Keys, Load, Prefetcher, Rows, Span
 from kvstore.system.processes import major_faults
 
@@ -49,12 +50,10 @@ SAMPLE_STRIDE: Final = 128
 """A sample has one row in this many."""
 SPAN_ROWS: Final = 256
 """What a span counts at most in the size of a load."""
-_OVERFLOW_BYTES: Final = 4_080
-"""A larger value takes several pages."""
 
 
 class _QueuedLoad(Load):
-    def __init__(self, items: deque[bytes | Span]) -> None:
+    def __init__(self, items: Items) -> None:
         super().__init__()
         self.items = items
         """The row keys and spans that no thread has taken."""
@@ -126,7 +125,7 @@ class PageLoader(Prefetcher):
         self.update()
         if not self.is_cold:
             return None
-        items: deque[bytes | Span] = deque()
+        items: Items = deque()
         for each in rows:
             items.extend(each.to_rows(each.keys) if isinstance(each, Keys) else [each])
         if not items:
@@ -180,7 +179,7 @@ class PageLoader(Prefetcher):
 
     def _read_sample(self, rows: list[Keys | Span]) -> None:
         """Read a few of the rows, until the first fault. It counts as a turn: outside a step, the map may move."""
-        sample: deque[bytes | Span] = deque()
+        sample: Items = deque()
         skipped = 0
         for each in rows:
             if isinstance(each, Span):
@@ -285,16 +284,11 @@ class PageLoader(Prefetcher):
             load.is_done = not (load.turns or load.has_work)
             return load.is_done
 
-    def _read(self, items: deque[bytes | Span], must_stop: Callable[[], bool]) -> None:
+    def _read(self, items: Items, must_stop: Callable[[], bool]) -> None:
         """Take items and read their rows. After an error the rest is left to the step, which reports it."""
         try:
-            with self._begin() as transaction, suppress(IndexError):  # other threads take items, too
-                while not must_stop():
-                    item = items.popleft()
-                    if isinstance(item, Span):
-                        _read_span(transaction, item, items, must_stop)
-                    elif (value := transaction.get(item)) is not None:
-                        _touch_last_page(transaction, value)
+            with self._begin() as transaction:
+                RowReader(transaction, items, must_stop).run()
         except Exception:  # `refers_to` decodes rows that may be damaged
             items.clear()
 
@@ -307,37 +301,3 @@ def _sample_of(span: Span) -> Span:
         bytes_max=ceil(span.bytes_max / SAMPLE_STRIDE),
         refers_to=refers_to and (lambda key, row: islice(refers_to(key, row), 0, None, SAMPLE_STRIDE)),
     )
-
-
-def _read_span(
-    transaction: "lmdb.Transaction[memoryview]", span: Span, items: deque[bytes | Span], must_stop: Callable[[], bool]
-) -> None:
-    """Read rows of a span. Add its rest to `items`, and what its rows refer to."""
-    rows_left = span.rows_max
-    bytes_left = span.bytes_max
-    check_at = bytes_left
-    cursor = transaction.cursor()
-    for found, value in cursor.iternext() if cursor.set_range(span.start) else ():
-        key = bytes(found)
-        _touch_last_page(transaction, value)
-        if key >= span.end or rows_left <= 0 or bytes_left <= 0:
-            return
-        others = [] if span.refers_to is None else list(span.refers_to(key, bytes(value)))
-        items.extend(others)
-        if key + b"\0" == span.end:
-            return
-        rows_left -= len(others) or 1
-        bytes_left -= len(key) + len(value)
-        if bytes_left <= check_at:  # about once for each page
-            check_at = bytes_left - _OVERFLOW_BYTES
-            if must_stop():
-                items.appendleft(span._replace(start=key + b"\0", rows_max=rows_left, bytes_max=bytes_left))
-                return
-
-
-def _touch_last_page(transaction: "lmdb.Transaction[memoryview]", value: memoryview) -> None:
-    """py-lmdb touches every 4,096th byte of a value, which may miss its last page. A search for the last byte reads
-    that page without the interpreter lock.
-    """
-    if len(value) > _OVERFLOW_BYTES:
-        transaction.get(value[-1:])

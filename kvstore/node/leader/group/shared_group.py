@@ -108,6 +108,7 @@ class SharedGroup(PartitionGroup):
         """Return whether the log can be cut up to an index without many disk reads, for which commits would wait."""
         start = self.raft.log_start.index
         if sum(self.raft.log.sizes(start, upto)) >= LARGE_ENTRY_BYTES * (upto - start):
+            self._engine.prefetcher.forget(self)
             return True
         entries = Span(log_key(self.group, Index(0)), log_key(self.group, upto), bytes_max=CUT_LOAD_BYTES)
         return self._engine.prefetcher.is_loaded(self, [entries], is_background=False)
