@@ -49,6 +49,7 @@ REPORTS = {
     "client.transactions.read_write_set": "Remaining",
     "core.access.reports": "AccessReport Identity TokenInfo UserInfo",
     "core.access.state": "UserLimits",
+    "core.commands": "StoredValue",
     "core.rights": "Grant",
     "placement.guarantees": "Guarantee",
     "placement.nodes": "NodeInfo",
@@ -56,7 +57,7 @@ REPORTS = {
     "server.offline.sync_status": "SyncStatus",
 }
 """Results of which only the fields are for applications."""
-INTERNAL_TYPES = re.compile(r"\b(ActorNames|Context|Cursor|JoinOptions|Precedence|StoredValue)\b")
+INTERNAL_TYPES = re.compile(r"\b(ActorNames|Context|Cursor|JoinOptions|Precedence)\b")
 INTERNAL_METHODS = ("Version.check", "Version.check_group")
 INTEGERS = re.compile(r"\b(ClientId|GroupId|Incarnation|Millis|PartitionId|Stamp|TimelineId)\b")
 
