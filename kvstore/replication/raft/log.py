@@ -234,11 +234,20 @@ class Log:
             if entry.index <= upto and (entries_kept < 0 or bytes_kept < 0):
                 break
             count -= 1
-        if count and self._is_unreadable(self.entries[count - 1]):
+        if count and not self._is_readable_upto(count - 1):
             count = bisect_left(self.entries, True, hi=count - 1, key=self._is_unreadable)
         self._evicted += [(entry.term, len(entry.payload)) for entry in self.entries[:count]]
         del self.entries[:count]
         self.evicted = Index(self.evicted + count)
+
+    def _is_readable_upto(self, place: int) -> bool:
+        """Try the newest entries first: they were just written, while reading an old one may wait for the disk."""
+        distance = 1
+        while (later := len(self.entries) - distance) > place:
+            if not self._is_unreadable(self.entries[later]):
+                return True
+            distance *= 2
+        return not self._is_unreadable(self.entries[place])
 
     def _is_unreadable(self, entry: Entry) -> bool:
         """Return whether the disk does not show this entry. If it does, it shows all earlier ones, too: writes become

@@ -196,6 +196,14 @@ def test_entries_stay_in_memory_while_only_the_journal_has_them(disk_terms, evic
     assert evicting.evicted == 5
 
 
+def test_an_eviction_reads_only_recent_entries() -> None:
+    written = entries(1, *[1] * 100)
+    read = []
+    evicting = Log(LOG_START, written, lambda after, count: read.append(after) or written[:97][after : after + count])
+    evicting.evict(100, 50, 1_000)
+    assert evicting.evicted == 50 and min(read) >= 90
+
+
 @pytest.mark.parametrize("stored", [[], entries(1, 1), entries(1, 1, 1)], ids=["none", "too few", "another term"])
 def test_other_entries_on_disk_than_those_evicted_are_damage(stored) -> None:
     disk = entries(1, 1, 2, 2)
