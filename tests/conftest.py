@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import hypothesis
 import pytest
 
+from tests.support.cpu_times import CpuTimes
 from tests.support.skips import StrictSkips
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--strict-skips"):
         config.pluginmanager.register(StrictSkips())
+    config.pluginmanager.register(CpuTimes(ROOT / ".cache" / "test-times.json"))
     separate_ports()
 
 
