@@ -16,4 +16,4 @@ if [ ! -d "$packages" ]; then
     "$kvstore_bin/python" -m pip install -qq --target "$packages" "s3fs>=2024.3"
 fi
 PYTHONPATH="$packages" "$kvstore_bin/python" -m pytest -m heavy \
-    tests/client/backup/test_targets.py tests/system/operations/test_backup_s3.py "$@"
+    tests/client/backup/test_targets.py tests/end_to_end/operations/test_backup_s3.py "$@"
