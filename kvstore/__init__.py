@@ -12,9 +12,10 @@
 
 Layers of the codebase. A package imports only itself and packages of lower layers: never another package of its own
 layer, never a higher layer. Layers 0 to 3 and `kvstore.sim` do no I/O: they import no asyncio, sockets, threads,
-clocks, random numbers, grpc or lmdb. I/O is done behind four interfaces: `kvstore/storage/lmdb_engine/`,
-`kvstore/tls/`, `kvstore/server/` and `kvstore/client/`. Three layers have an inner order: `kvstore.wire` is above
-`kvstore.node`, `kvstore.local` is below the rest of layer 5, and `cluster` is above `chaos`.
+clocks, random numbers, grpc or lmdb. I/O is done behind five interfaces: `kvstore/storage/lmdb_engine/`,
+`kvstore/tls/`, `kvstore/transport/`, `kvstore/server/` and `kvstore/client/`. Three layers have an inner order:
+`kvstore.wire` is above `kvstore.node` and `kvstore.transport` above `kvstore.tls`, `kvstore.local` is below the rest of
+layer 5, and `cluster` is above `chaos`.
 Those that do I/O find the differences between operating systems in `kvstore.system`, which imports only layer 0.
 
     7  chaos · bench · cluster                          fault-injection tests · benchmarks · scripts, example clusters
@@ -22,7 +23,8 @@ Those that do I/O find the differences between operating systems in `kvstore.sys
     5  kvstore.local · kvstore.gateway                  real nodes on this machine · Redis protocol, HTTP API, page
        kvstore.deploy · kvstore.benchmark               installation on real hosts · load generator
     4  kvstore.server · kvstore.client · kvstore.sim    node process: asyncio, gRPC · client · simulated cluster
-    3  kvstore.node · kvstore.wire · kvstore.tls        a whole node without I/O · encoding of messages · certificates
+    3  kvstore.node · kvstore.wire                      a whole node without I/O · encoding of messages
+       kvstore.tls · kvstore.transport                  certificates · gRPC channels
     2  kvstore.replication.raft · .multileader · .leaderless · kvstore.txn      protocols, independent of each other
     1  kvstore.storage · kvstore.placement · kvstore.replication                shared by all replication modes
     0  kvstore.core                                     ids, clocks, versions, commands, errors, CRDTs

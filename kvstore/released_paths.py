@@ -1,6 +1,6 @@
 """Module paths that released public names had: `from kvstore.client.async_client import AsyncClient` keeps working.
 
-Everything here exists for programs written against version 0.1.0 and for nothing else. `import kvstore` is the way to
+Everything here exists for programs written against past releases and for nothing else. `import kvstore` is the way to
 all public names; a former path gives the same objects.
 """
 
@@ -23,6 +23,12 @@ MOVED: Final = {
     "kvstore.client.space": "kvstore.client.sync.space",
     "kvstore.client.transactions.async_transaction": "kvstore.client.aio.transaction",
     "kvstore.client.transactions.transaction": "kvstore.client.sync.transaction",
+    "kvstore.tls.channels": "kvstore.transport.channels",
+    "kvstore.tls.credentials": "kvstore.transport.credentials",
+    "kvstore.tls.fork_handlers": "kvstore.transport.fork_handlers",
+    "kvstore.tls.grpc_check": "kvstore.transport.grpc_check",
+    "kvstore.tls.http2": "kvstore.transport.http2",
+    "kvstore.tls.python_channel": "kvstore.transport.python_channel",
 }
 """Former path → today's."""
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from kvstore.client.sync.client import Client
     from kvstore.client.sync.space import Space
     from kvstore.tls.certificates import TlsFiles
-    from kvstore.tls.credentials import CallMetadata
+    from kvstore.transport.credentials import CallMetadata
 
 HEALTH_TIMEOUT_S = 1.5
 

@@ -10,7 +10,7 @@ from kvstore.core.errors import InvalidRequest
 if TYPE_CHECKING:
     from kvstore.cli.global_options import GlobalOptions
     from kvstore.cli.terminal import Terminal
-    from kvstore.tls.credentials import ClientCredentials
+    from kvstore.transport.credentials import ClientCredentials
 
 _SECRET: Final = re.compile(r"://[^\s:/]*:\S*@|kvt_[0-9a-f]{12}_|^\s*\\c\w*\s.*:.*@", re.IGNORECASE | re.MULTILINE)
 
@@ -28,7 +28,7 @@ def has_secret(line: str) -> bool:
 
 def login_for(settings: "GlobalOptions", configured: "ClientCredentials", *, may_prompt: bool) -> "ClientCredentials":
     """Return the credentials of the options, completed by the configured ones, or by a prompt on a terminal."""
-    from kvstore.tls.credentials import ClientCredentials
+    from kvstore.transport.credentials import ClientCredentials
 
     user, file = settings.user or "", settings.password_file or ""
     variables = ClientCredentials.from_environment()  # these are in `configured`, below those of the URL

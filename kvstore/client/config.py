@@ -39,7 +39,7 @@ from kvstore.client.discovery import RunningCluster, is_alive, registered
 from kvstore.client.options import DIGITS_MAX, Options, flag_of
 from kvstore.core.errors import ConfigError, InvalidRequest
 from kvstore.tls.certificates import FilePath, TlsFiles
-from kvstore.tls.credentials import NO_CREDENTIALS, ClientCredentials, split_credentials
+from kvstore.transport.credentials import NO_CREDENTIALS, ClientCredentials, split_credentials
 
 PORT_DEFAULT = 7401
 URL_DEFAULT = f"kv://127.0.0.1:{PORT_DEFAULT}"

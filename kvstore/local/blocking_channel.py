@@ -7,8 +7,8 @@ from typing import Any
 
 from kvstore.local.cluster_files import NodeRecord
 from kvstore.tls.certificates import TlsFiles
-from kvstore.tls.channels import open_channel
-from kvstore.tls.credentials import CallMetadata
+from kvstore.transport.channels import open_channel
+from kvstore.transport.credentials import CallMetadata
 
 
 class BlockingChannel:

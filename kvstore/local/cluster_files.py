@@ -35,7 +35,7 @@ from kvstore.node.config import parse_config
 from kvstore.node.config.schema import Name, check_value
 from kvstore.placement.member_list import MemberList
 from kvstore.server.config_file import read_text
-from kvstore.tls.credentials import CallMetadata, own_credentials
+from kvstore.transport.credentials import CallMetadata, own_credentials
 
 FORMAT = 1
 STATE, LOCK, FAULTS, WATCHDOG_LOG = "cluster.json", "cluster.lock", "faults.json", "warden.log"

@@ -53,8 +53,8 @@ from kvstore.server.offline.sync_status import SyncStatus
 from kvstore.server.opening import open_runtime
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.storage.data_directory import MANIFEST_FILE
-from kvstore.tls.channels import find_tls_error, open_channel
-from kvstore.tls.credentials import Authorization
+from kvstore.transport.channels import find_tls_error, open_channel
+from kvstore.transport.credentials import Authorization
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_reply

@@ -41,7 +41,7 @@ from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, 
 from kvstore.sim import faults as sim_faults
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
-from kvstore.tls.credentials import CallMetadata
+from kvstore.transport.credentials import CallMetadata
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, testing_pb2_grpc
 from kvstore.v1 import testing_pb2 as pb
 

@@ -13,7 +13,7 @@ from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import NodeId
 from kvstore.local import cluster_files
 from kvstore.local.cluster_files import FAULTS, ClusterRecord
-from kvstore.tls.credentials import CallMetadata
+from kvstore.transport.credentials import CallMetadata
 
 if TYPE_CHECKING:
     from kvstore.local.injected_faults import InjectedFaults

@@ -16,7 +16,7 @@ from kvstore.local.cluster import state_of
 from kvstore.local.injected_faults import InjectedFaults
 from kvstore.local.network_report import condition_names, cut_links, network_faults
 from kvstore.node.config import NodeConfig
-from kvstore.tls.credentials import CallMetadata
+from kvstore.transport.credentials import CallMetadata
 
 
 class LinkFaults(msgspec.Struct, frozen=True):

@@ -18,8 +18,8 @@ from kvstore.system.processes import Process as Process
 from kvstore.system.processes import facts_of
 from kvstore.system.processes import wait_until as wait_until
 from kvstore.tls.certificates import TlsFiles
-from kvstore.tls.credentials import CallMetadata
 from kvstore.tls.https import http_connection
+from kvstore.transport.credentials import CallMetadata
 
 SUSPENDED_S_MIN = 30.0
 """Two checks are less than this many seconds apart, unless this process or the machine was stopped or suspended."""

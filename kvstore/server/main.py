@@ -44,7 +44,7 @@ from kvstore.server.storage.data_directory import is_unused, make_unused
 from kvstore.server.tls.grpc_relay import GrpcRelay
 from kvstore.server.tls.listener import port_error
 from kvstore.system.processes import raise_file_limit
-from kvstore.tls.fork_handlers import without_fork_handlers
+from kvstore.transport.fork_handlers import without_fork_handlers
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, sync_pb2, sync_pb2_grpc
 from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 

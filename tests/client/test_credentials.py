@@ -8,7 +8,7 @@ from kvstore import AsyncClient
 from kvstore.client.config import configured_target, parse_url
 from kvstore.core.access.tokens import RANDOM_BYTES, format_token
 from kvstore.core.errors import ConfigError, InvalidRequest
-from kvstore.tls.credentials import Authorization, ClientCredentials
+from kvstore.transport.credentials import Authorization, ClientCredentials
 
 TOKEN = format_token(bytes(RANDOM_BYTES))
 

@@ -22,6 +22,7 @@ LAYERS = (  # lowest layer first; packages of one layer do not import each other
     ("kvstore.replication.raft", "kvstore.replication.multileader", "kvstore.replication.leaderless", "kvstore.txn"),
     ("kvstore.node",),
     ("kvstore.tls",),
+    ("kvstore.transport",),
     ("kvstore.wire",),  # above the node, whose requests and effects it encodes; the node handles no encoded messages
     ("kvstore.server", "kvstore.client", "kvstore.sim"),
     ("kvstore.local",),
@@ -33,7 +34,14 @@ LAYERS = (  # lowest layer first; packages of one layer do not import each other
 )
 LAYER_OF = {package: layer for layer, packages in enumerate(LAYERS) for package in packages}
 
-IO_INTERFACES = ("kvstore.system", "kvstore.storage.lmdb_engine", "kvstore.tls", "kvstore.server", "kvstore.client")
+IO_INTERFACES = (
+    "kvstore.system",
+    "kvstore.storage.lmdb_engine",
+    "kvstore.tls",
+    "kvstore.transport",
+    "kvstore.server",
+    "kvstore.client",
+)
 PURE_SIMULATOR = ("kvstore.sim",)  # free of I/O although it is in a higher layer
 PURE = (*(package for package in LAYER_OF if LAYER_OF[package] <= LAYER_OF["kvstore.wire"]), *PURE_SIMULATOR)
 IO_MODULES = frozenset(

@@ -16,7 +16,7 @@ from kvstore.client.request_rates import MetricsSample, Rates, rates
 
 if TYPE_CHECKING:
     from kvstore.tls.certificates import TlsFiles
-    from kvstore.tls.credentials import CallMetadata
+    from kvstore.transport.credentials import CallMetadata
 
 # ── prometheus parser ────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -67,7 +67,7 @@ def status(context: Context, parsed: Parsed) -> CliResult:
 
 
 def _new_password(context: Context, parsed: Parsed, user: str) -> str | None:
-    from kvstore.tls.credentials import read_password
+    from kvstore.transport.credentials import read_password
 
     if parsed.flag("no_password"):
         return None

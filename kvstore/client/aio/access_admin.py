@@ -13,7 +13,7 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.access.reports import AccessReport, Identity
 from kvstore.core.access.tokens import token_id
 from kvstore.core.errors import InvalidRequest
-from kvstore.tls.credentials import Authorization
+from kvstore.transport.credentials import Authorization
 from kvstore.v1 import access_pb2 as pb
 
 

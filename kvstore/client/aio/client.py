@@ -51,7 +51,7 @@ from kvstore.placement.keyspaces import STRATEGIES
 from kvstore.placement.nodes import NodeInfo
 from kvstore.system.host_names import awaits_name_server
 from kvstore.tls.certificates import ClientCertificates, FilePath
-from kvstore.tls.credentials import Authorization, ClientCredentials
+from kvstore.transport.credentials import Authorization, ClientCredentials
 from kvstore.v1 import admin_pb2
 
 if TYPE_CHECKING:

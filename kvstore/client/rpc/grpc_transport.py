@@ -22,9 +22,9 @@ from kvstore.core.errors import (
 from kvstore.system.host_names import awaits_name_server
 from kvstore.system.sockets import REFUSED
 from kvstore.tls.certificates import Certificates
-from kvstore.tls.channels import find_tls_error, open_channel, open_grpcio_channel
-from kvstore.tls.credentials import CallMetadata
-from kvstore.tls.python_channel import NOT_SENT_MESSAGE
+from kvstore.transport.channels import find_tls_error, open_channel, open_grpcio_channel
+from kvstore.transport.credentials import CallMetadata
+from kvstore.transport.python_channel import NOT_SENT_MESSAGE
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2_grpc, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX

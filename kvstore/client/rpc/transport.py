@@ -24,7 +24,7 @@ from google.protobuf.message import Message
 
 from kvstore.core.errors import KvError, error_from_wire
 from kvstore.core.ids import GroupId
-from kvstore.tls.credentials import CallMetadata
+from kvstore.transport.credentials import CallMetadata
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 

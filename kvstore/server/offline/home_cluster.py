@@ -49,8 +49,8 @@ from kvstore.server.offline.sync_status import Obstacles, SyncStatus
 from kvstore.server.offline.sync_streams import OPTIONS, SyncStream
 from kvstore.server.peers.joining import error_of
 from kvstore.tls.certificates import Certificates, TlsFiles
-from kvstore.tls.channels import find_tls_error, open_channel
-from kvstore.tls.credentials import Authorization, CallMetadata, ClientCredentials
+from kvstore.transport.channels import find_tls_error, open_channel
+from kvstore.transport.credentials import Authorization, CallMetadata, ClientCredentials
 from kvstore.v1 import sync_pb2 as pb
 from kvstore.v1 import sync_pb2_grpc
 from kvstore.wire.client_messages import decode_failure

@@ -23,8 +23,8 @@ from kvstore.node.requests.cluster_requests import JoinRequest
 from kvstore.placement.member_list import MemberList
 from kvstore.server.grpc_api.errors import METADATA_KEY
 from kvstore.server.offline.sync_streams import OPTIONS
-from kvstore.tls.channels import find_tls_error, open_channel
-from kvstore.tls.credentials import own_credentials
+from kvstore.transport.channels import find_tls_error, open_channel
+from kvstore.transport.credentials import own_credentials
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2
 from kvstore.wire.client_messages import decode_failure
 

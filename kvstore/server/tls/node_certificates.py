@@ -9,7 +9,7 @@ from kvstore.node.config import NodeConfig
 from kvstore.node.config.schema import split_address
 from kvstore.tls.certificates import NODE_UNIT, Certificates, Description, TlsFiles, is_node_certificate
 from kvstore.tls.failures import explain
-from kvstore.tls.grpc_check import grpc_refusal
+from kvstore.transport.grpc_check import grpc_refusal
 
 
 class NodeCertificates(Certificates):

@@ -14,7 +14,7 @@ from kvstore.core.errors import ConfigError, InvalidRequest, NotConnected, TlsEr
 from kvstore.server.grpc_api.errors import METADATA_KEY
 from kvstore.server.peers.joining import error_of
 from kvstore.tls.certificates import TlsFiles
-from kvstore.tls.channels import open_channel, open_grpcio_channel
+from kvstore.transport.channels import open_channel, open_grpcio_channel
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
 from tests.support.certificate_files import Authority
 from tests.support.client.direct_calls import until_direct

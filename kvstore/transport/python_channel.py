@@ -21,8 +21,8 @@ from grpc import StatusCode
 from grpc.aio import EOF, AioRpcError, Metadata
 
 from kvstore.system.host_names import connect, host_of
-from kvstore.tls.credentials import CallMetadata
-from kvstore.tls.http2 import CLOSED, Http2Connection, Http2Stream, Keepalive
+from kvstore.transport.credentials import CallMetadata
+from kvstore.transport.http2 import CLOSED, Http2Connection, Http2Stream, Keepalive
 
 CONNECT_S_MAX: Final = 20.0
 NOT_SENT_MESSAGE: Final = "failed to connect to all addresses"

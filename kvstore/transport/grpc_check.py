@@ -8,9 +8,9 @@ from typing import Final
 import grpc
 
 from kvstore.tls.certificates import HTTP2, Certificates
-from kvstore.tls.channels import credentials_of
 from kvstore.tls.failures import explain_grpc
-from kvstore.tls.fork_handlers import without_fork_handlers
+from kvstore.transport.channels import credentials_of
+from kvstore.transport.fork_handlers import without_fork_handlers
 
 HANDSHAKE_S_MAX: Final = 10.0
 POLL_S: Final = 0.01

@@ -6,8 +6,8 @@ import logging
 import grpc
 import pytest
 
-from kvstore.tls import http2
-from kvstore.tls.channels import open_channel
+from kvstore.transport import http2
+from kvstore.transport.channels import open_channel
 
 
 class Server:

@@ -14,7 +14,7 @@ from kvstore.system.host_names import connect, host_of
 from kvstore.system.sockets import REFUSED
 from kvstore.tls.certificates import HTTP2, Certificates
 from kvstore.tls.failures import explain, explain_grpc, is_plain_port
-from kvstore.tls.python_channel import PythonChannel
+from kvstore.transport.python_channel import PythonChannel
 
 PROBE_S_MAX: Final = 2.0
 _NOT_ABOUT_TLS: Final = (
