@@ -24,8 +24,8 @@ from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.config.run_config import SIMULATED_FAULTS, RunConfig, clock_rate_bounds
 from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import Traffic, tolerates_repeats
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.sim.catalog import ClusterState, parse_choices
 from kvstore.sim.conditions import Conditions, counterpart
 from kvstore.sim.faults import (
@@ -324,7 +324,7 @@ class SimNemesis(Nemesis):
         while True:
             await asyncio.sleep(rng.expovariate(1 / config.member_pause_ms) / 1000)
             ring = self._placement.ring
-            if ring is None or ring.level < GROUPS_LEVEL or not self._traffic.is_set_up:
+            if ring is None or not Feature.SHARED_GROUPS.is_at(ring.level) or not self._traffic.is_set_up:
                 continue
             fault = draw_member_fault(rng, members_of(self._cluster, ring), config.keyspace.replicas)
             if isinstance(fault, LoseNode) and not (self.may_inject() and self._limits.may_lose(fault.node)):

@@ -37,6 +37,7 @@ from kvstore.core.errors import (
     VersionSkew,
     WrongMode,
 )
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.limits import KEY_BYTES_MAX, TTL_MS_MAX
 from kvstore.core.nesting import decode_at_any_depth
@@ -45,8 +46,6 @@ SEQUENCE_MAX: Final = (1 << 64) - 1
 FINGERPRINT_MAX: Final = (1 << 32) - 1
 Fingerprint = Annotated[int, msgspec.Meta(ge=0, le=FINGERPRINT_MAX)]
 """A hash of the content of an operation whose id a caller of gRPC has chosen; 0: none."""
-EDITS_LEVEL: Final = 2
-"""The format level of the kinds from `Kind.EDIT` on. Edits exist only in leader mode."""
 EDIT_OVERHEAD_BYTES: Final = 64
 """An encoded edit may exceed the size limit of values by this much."""
 
@@ -365,11 +364,11 @@ def alternative_to_atomic(mode: str, hash_tags: bool) -> str:
 
 
 def edits_unavailable(mode: str = "leader") -> InvalidRequest:
-    """Return the error for an edit in a keyspace of another mode, or else in a cluster below `EDITS_LEVEL`."""
+    """Return the error for an edit in a keyspace of another mode, or else in a cluster without `Feature.EDITS`."""
     if mode == "leader":
         return NotYetAvailable(
-            f"edits of keys need format level {EDITS_LEVEL}; nothing was written: upgrade all nodes, and do not hold "
-            "the level back"
+            f"edits of keys need format level {Feature.EDITS.level}; nothing was written: upgrade all nodes, "
+            "and do not hold the level back"
         )
     return WrongMode(
         f"in {mode} mode replicas accept writes independently, so a key cannot be edited atomically; nothing was "

@@ -1,7 +1,8 @@
 """Format levels: which rows and log entries the nodes of a cluster may write.
 
 At level 1 each partition has its own Raft group; at level 2 a group carries many. Level 3 adds hash tags and splits.
-Level 4, that of version 0.4, adds transactions without a single leader, staged restores and fingerprints of operations.
+Level 4 adds leaderless and causal transactions, staged restores and fingerprints of operations. Level 5 is that of
+version 0.5. `Feature` lists what each level allows; other modules compare levels only through it.
 docs/internals/formats.md lists the releases and records of each level. The cluster rises to a level when all its nodes
 read it (`kvstore/node/metadata/level_raise.py`); `Metadata.level` and `Ring.level` have the present one.
 
@@ -14,7 +15,7 @@ from enum import Enum
 from kvstore.core.errors import NotYetAvailable, VersionSkew
 
 FIRST_LEVEL = 1
-NEWEST_LEVEL = 4
+NEWEST_LEVEL = 5
 """The newest level that this version reads, and to which it raises a cluster. Read it as an attribute of this module:
 tests replace it.
 
@@ -28,16 +29,19 @@ _HOW_TO_RISE = "`kvstore cluster level` shows what it waits for; in an embedded 
 
 
 class Feature(Enum):
-    """What a cluster refuses below some level: that level, and the message of the refusal."""
+    """What a cluster has only from some level on: that level, and the message that refuses it below."""
 
     ALTERING_KEYSPACES = (
         2,
         "changing a keyspace needs format level 2: `kvstore cluster level` shows what it waits for",
     )
     BACKUPS = (2, "backups need format level 2: `kvstore cluster level` shows what it waits for")
+    BRIEF_WAITS = (4, f"a brief wait for a position needs format level 4: {_HOW_TO_RISE}")
     CAUSAL_TRANSACTIONS = (4, f"the level causal needs format level 4: {_HOW_TO_RISE}")
+    EDITS = (2, "edits of keys need format level 2: upgrade all nodes, and do not hold the level back")
     EXPIRY_EVENTS = (2, "expirations need format level 2: upgrade all nodes, and do not hold the level back")
     FINGERPRINTS = (4, f"fingerprints of operations need format level 4: {_HOW_TO_RISE}")
+    FORGOTTEN_SESSIONS = (4, f"a record of forgotten offline leaders needs format level 4: {_HOW_TO_RISE}")
     HASH_TAGS = (3, f"hash tags need format level 3: {_HOW_TO_RISE}")
     JOINING = (2, "a node can join from format level 2 on: `kvstore cluster level` shows what the cluster waits for")
     KEPT_EXPIRY = (4, f"an update that keeps the expiry needs format level 4: {_HOW_TO_RISE}")
@@ -47,6 +51,7 @@ class Feature(Enum):
     PLANS = (2, "a cluster can change from format level 2 on: see `cluster level`")
     RECOVERY = (2, "a recovery needs format level 2: restore a copy of the lost data directories, or a backup")
     REPLICA_CHANGES = (2, "replicas can change from format level 2 on: see `cluster level`")
+    SHARED_GROUPS = (2, "groups of many partitions need format level 2: see `cluster level`")
     SPLITS = (3, f"more partitions need format level 3: {_HOW_TO_RISE}")
     STAGED_RESTORES = (4, f"a restore beside the present keyspace needs format level 4: {_HOW_TO_RISE}")
     USERS = (2, "users and roles need format level 2: `kvstore cluster level` shows what it waits for")
@@ -55,10 +60,14 @@ class Feature(Enum):
         self.level = level
         self.refusal = refusal
 
+    def is_at(self, level: int) -> bool:
+        """Return whether a cluster at this level has the feature."""
+        return level >= self.level
+
 
 def require_level(feature: Feature, level: int) -> None:
     """Raise NotYetAvailable unless a cluster at this level has the feature."""
-    if level < feature.level:
+    if not feature.is_at(level):
         raise NotYetAvailable(feature.refusal)
 
 

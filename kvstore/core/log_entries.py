@@ -30,6 +30,7 @@ import msgspec
 from kvstore.core import format_levels
 from kvstore.core.commands import WriteBatch, decode_batch, decode_payload, encode
 from kvstore.core.errors import VersionSkew
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import GroupId, Index, NodeId, Term
 
 
@@ -67,10 +68,6 @@ and a size. If not, they are being loaded.
 
 LOG_START = LogPosition(Term(0), Index(0))
 INITIAL_HARD_STATE = HardState(Term(0), None)
-
-
-GROUPS_LEVEL: Final = 2
-"""The format level from which on groups carry many partitions."""
 
 
 Run = tuple[GroupId, int]
@@ -186,7 +183,7 @@ class GroupEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 _ENCODER = msgspec.msgpack.Encoder()
 _ENTRIES = msgspec.msgpack.Decoder(GroupEntry)
-_MARK: Final = format_levels.mark(GROUPS_LEVEL, b"")
+_MARK: Final = format_levels.mark(Feature.SHARED_GROUPS.level, b"")
 CONFIGURATION_MARK: Final = _MARK + _MARK[:1]
 """Begins the payload of a configuration. No MessagePack value begins with its last byte."""
 
@@ -207,7 +204,7 @@ def is_group_entry(payload: bytes) -> bool:
 
 def decode_entry(payload: bytes) -> GroupEntry:
     """Decode a log entry whose checksum was verified. Raises VersionSkew."""
-    if not payload.startswith(_MARK) or format_levels.NEWEST_LEVEL < GROUPS_LEVEL:
+    if not payload.startswith(_MARK) or not Feature.SHARED_GROUPS.is_at(format_levels.NEWEST_LEVEL):
         format_levels.unmark(payload)  # names the level, if it is unknown
         raise VersionSkew("a log entry of a single partition is in the log of a group that carries many")
     try:

@@ -322,7 +322,7 @@ class Simulator:
                 self.ask_leader(METADATA_GROUP, PlanRequest(DrainNode(node, isinstance(fault, Drain))))
 
     def _split(self, fault: SplitKeyspace | CancelSplit) -> None:
-        if self.ring is None or self.ring.level < Feature.SPLITS.level:
+        if self.ring is None or not Feature.SPLITS.is_at(self.ring.level):
             return  # nodes of a release do not know these requests
         if isinstance(fault, CancelSplit):
             cancel_split(self, fault.keyspace)

@@ -9,9 +9,8 @@ from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
 from kvstore.core.errors import Corruption, NotConnected
-from kvstore.core.format_levels import FIRST_LEVEL
+from kvstore.core.format_levels import FIRST_LEVEL, Feature
 from kvstore.core.ids import Incarnation, Millis, NodeId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import (
     Addressed,
@@ -495,7 +494,7 @@ class Machine:
         self.manifest = dict(founding.members)
         if founding.member_list is not None:
             self.member_list = founding.member_list
-            self.record_level(GROUPS_LEVEL)
+            self.record_level(Feature.SHARED_GROUPS.level)
 
     def record_level(self, level: int) -> None:
         self.format_level = max(self.format_level, level)

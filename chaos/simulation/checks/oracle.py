@@ -30,10 +30,10 @@ from kvstore.core.commands import (
     decode_payload,
     encode,
 )
+from kvstore.core.format_levels import Feature
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import (
-    GROUPS_LEVEL,
     AdoptPartition,
     AlterPartition,
     DropPartitions,
@@ -183,7 +183,7 @@ class GroupOracle:
         self.entries.append((entry.term, entry.payload))
         self.committed_in.append(term)
         if has_commands(entry.payload) and self.group != 0:
-            if format_levels.unmark(entry.payload)[0] >= GROUPS_LEVEL:
+            if format_levels.unmark(entry.payload)[0] >= Feature.SHARED_GROUPS.level:
                 self._apply_group_entry(entry)
             else:
                 self._apply(entry)

@@ -6,7 +6,7 @@ from typing import Final
 
 from chaos.nemesis.moves import SHAPES, TOLERANT_REPLICAS
 from chaos.simulation.config.run_config import RunConfig
-from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.format_levels import Feature
 
 MOVES_STREAM: Final = "moves 299"
 """Label of the random stream. With this number, few seeds of the corpus and of the table of mutants changed."""
@@ -21,7 +21,11 @@ NEED_TOLERANT_GROUPS: Final = {"wipe", "bitflip", "rollback", "scenario"}
 def with_moves(config: RunConfig) -> RunConfig:
     """Let replicas move, in most runs, from a separate random stream. Most of these get spare nodes."""
     rng = Random(f"{config.seed}/{MOVES_STREAM}")
-    if config.newest_level < GROUPS_LEVEL or not SHAPES[config.keyspace.mode] or rng.random() >= MOVING_SHARE:
+    if (
+        not Feature.MEMBER_CHANGES.is_at(config.newest_level)
+        or not SHAPES[config.keyspace.mode]
+        or rng.random() >= MOVING_SHARE
+    ):
         return config
     nodes, replicas = config.cluster.nodes, config.keyspace.replicas
     spare = rng.choice((1, 1, 2)) if nodes == replicas < 5 else int(nodes == replicas and config.is_causal)

@@ -16,8 +16,9 @@ from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl
 from kvstore.client.pydantic_models import is_model, json_value_of
-from kvstore.core.commands import EDITS_LEVEL, Command, Kind
+from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError, WrongMode
+from kvstore.core.format_levels import Feature
 from kvstore.core.limits import KEY_BYTES_MAX
 
 V = TypeVar("V")
@@ -181,7 +182,7 @@ async def _add_entries(tx: Tx, index: Index, key: bytes) -> None:
 async def _put(tx: Tx, key: bytes, value: bytes, expires: int) -> None:
     """Write a value that expires at this time (0: never), also if the keyspace has just got a default ttl."""
     route, key = await tx._route(until := tx._deadline(None)), tx._stored_key(key)
-    kind = Kind.PUT_UNTIL if expires or tx._runtime.cluster_map.level >= EDITS_LEVEL else Kind.PUT
+    kind = Kind.PUT_UNTIL if expires or Feature.EDITS.is_at(tx._runtime.cluster_map.level) else Kind.PUT
     await tx._attempt.write(route, Command(0, kind, key, tx._encode_checked(value, key, route), ttl_ms=expires), until)
 
 

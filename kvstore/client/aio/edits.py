@@ -16,9 +16,10 @@ from kvstore.client.options import Ttl, expires_ms_of, ttl_ms_of
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route
 from kvstore.core import edits, typed_values
-from kvstore.core.commands import EDIT_OVERHEAD_BYTES, EDITS_LEVEL, Kind, StoredValue, edits_unavailable
+from kvstore.core.commands import EDIT_OVERHEAD_BYTES, Kind, StoredValue, edits_unavailable
 from kvstore.core.edits import Edit, EditResult
 from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, KvError, Overloaded, ValueTooLarge, WrongMode
+from kvstore.core.format_levels import Feature
 
 if TYPE_CHECKING:
     from kvstore.client.aio.documents import AsyncDocuments
@@ -53,7 +54,7 @@ class AsyncEditableSpace(KeyspaceView[V]):
         try:
             stored, deadline, data = self._stored_key(key), self._deadline(timeout), edits.encode(edit)
             route = await self._route(deadline)
-            if route.is_causal or self._runtime.cluster_map.level < EDITS_LEVEL:
+            if route.is_causal or not Feature.EDITS.is_at(self._runtime.cluster_map.level):
                 raise edits_unavailable(route.info.mode)
             if len(data) > route.info.value_bytes_max + EDIT_OVERHEAD_BYTES:
                 check_size(route, stored, data)

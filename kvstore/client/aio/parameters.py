@@ -21,7 +21,8 @@ from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.parameter_blocks import Array, Layout, Rows, import_numpy
 from kvstore.core import edits, errors
-from kvstore.core.commands import EDITS_LEVEL, edits_unavailable
+from kvstore.core.commands import edits_unavailable
+from kvstore.core.format_levels import Feature
 from kvstore.core.vectors import NUMBER_BYTES, vector_of
 from kvstore.core.versions import Version
 
@@ -170,7 +171,7 @@ async def open_parameters(view: "AsyncSpace[Any]", name: Key, **settings: Any) -
         raise errors.InvalidRequest("parameters have no snapshots: open them without as_of")
     space = view._raw_space(view._options.durable("parameters"))
     space, info, wanted = space.space(encode_key(name) + b"/"), await space.info(), msgspec.json.encode(layout)
-    if info.is_leaderless or space._runtime.cluster_map.level < EDITS_LEVEL:
+    if info.is_leaderless or not Feature.EDITS.is_at(space._runtime.cluster_map.level):
         raise edits_unavailable(info.mode)
     if info.ttl_ms:
         raise errors.InvalidRequest(f"keyspace {info.name!r} has a default ttl, so blocks would expire: use another")

@@ -24,7 +24,7 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.siblings import record_of, resolve_value
 from kvstore.core.causality import Versions
-from kvstore.core.commands import EDITS_LEVEL, StoredVersion
+from kvstore.core.commands import StoredVersion
 from kvstore.core.errors import (
     CodecError,
     DeadlineExceeded,
@@ -36,6 +36,7 @@ from kvstore.core.errors import (
     ValueTooLarge,
     reason_of,
 )
+from kvstore.core.format_levels import Feature
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.ranges import range_after
@@ -205,10 +206,10 @@ class KeyspaceView(Generic[V]):
             return data
         if not isinstance(self._codec, codecs.AsStored):
             return escape_marked(data)
-        if type_of(data) != "string" and 0 < self._runtime.cluster_map.level < EDITS_LEVEL:
+        if type_of(data) != "string" and 0 < self._runtime.cluster_map.level < Feature.EDITS.level:
             raise NotYetAvailable(
-                f"hashes and sets need format level {EDITS_LEVEL}; nothing was written: upgrade all nodes, and do not "
-                "hold the level back"
+                f"hashes and sets need format level {Feature.EDITS.level}; nothing was written: upgrade all nodes, "
+                "and do not hold the level back"
             )
         return data
 

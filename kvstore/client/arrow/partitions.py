@@ -23,9 +23,9 @@ from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.sync.space import Space
 from kvstore.core.causality import encode_context
 from kvstore.core.errors import HistoryGone, InvalidRequest, UnknownKeyspace
+from kvstore.core.format_levels import Feature
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
 
@@ -58,7 +58,7 @@ class _PlanCursor(ScanCursor):
 
     def _page(self, group: GroupId, start: bytes) -> pb.Page:
         page = super()._page(group, start)
-        if self._plan.instant is not None and self._runtime.cluster_map.level >= GROUPS_LEVEL:
+        if self._plan.instant is not None and Feature.SHARED_GROUPS.is_at(self._runtime.cluster_map.level):
             page.level, page.after = pb.READ_LEVEL_FOLLOWER, self._plan.positions[group]
         return page
 

@@ -216,7 +216,7 @@ class RestoreRun:
         self._layers: dict[tuple[int, int], list[Layer]] = {}
         self._last_settings: dict[str, dict[str, Setting]] = {}
         self._altering = Lock()
-        kind = StagedDestination if runtime.cluster_map.level >= Feature.STAGED_RESTORES.level else InPlaceDestination
+        kind = StagedDestination if Feature.STAGED_RESTORES.is_at(runtime.cluster_map.level) else InPlaceDestination
         self._destination = kind(runtime, options.patience_s, may_replace=options.replace)
         self._beside: list[str] = []
         """The keyspaces with keys that stay in service until the switch."""

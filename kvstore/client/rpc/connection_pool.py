@@ -29,7 +29,7 @@ from kvstore.core.errors import (
     WrongCluster,
     WrongTimeline,
 )
-from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.format_levels import Feature
 from kvstore.placement.commit_order import commit_order
 from kvstore.system.host_names import awaits_name_server
 from kvstore.v1 import admin_pb2, ring_pb2
@@ -222,7 +222,8 @@ class ConnectionPool:
         direct = self._first_usable([self._connection_to(batch.only_node)])
         if direct is not None and not direct.is_silent and (direct.state is OPEN or not direct.failures):
             return direct
-        may_forward = batch.poll_s and self._cluster_map.level >= GROUPS_LEVEL  # older nodes ignore `Feed.node`
+        # Older nodes ignore `Feed.node`.
+        may_forward = batch.poll_s and Feature.SHARED_GROUPS.is_at(self._cluster_map.level)
         is_down = self._clock() < self._down_until.get(batch.only_node, -inf)
         return self.find_any() if may_forward and not is_down else direct
 
@@ -558,7 +559,7 @@ async def pin_drop(runtime: "ClientRuntime", request: admin_pb2.DropKeyspaceRequ
         raise NoLeader("nothing was dropped: the metadata group has no leader right now", **error.facts) from error
     if request.HasField("id"):
         return
-    if runtime.cluster_map.level >= GROUPS_LEVEL:  # the ring of an older node may be outdated
+    if Feature.SHARED_GROUPS.is_at(runtime.cluster_map.level):  # the ring of an older node may be outdated
         request.id = runtime.cluster_map.id_of(request.name) or 0
 
 

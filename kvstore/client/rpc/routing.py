@@ -19,8 +19,8 @@ from typing import Final
 from kvstore.client.discovery import RunningCluster
 from kvstore.client.records import WRITE_ACKS, KeyspaceInfo, Partition
 from kvstore.core.errors import NotConnected, PermissionDenied, UnknownKeyspace, WrongCluster, WrongTimeline
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.ranges import range_after
 from kvstore.core.staged_names import is_hidden, is_staged
 from kvstore.core.text_format import format_names, quoted
@@ -407,7 +407,7 @@ class ClusterMap:
             group.leader = self._groups.get(number, group).leader
             self._groups[number] = group
         self._hinted.update(route.groups)
-        if self.level >= GROUPS_LEVEL and not route.is_causal:
+        if Feature.SHARED_GROUPS.is_at(self.level) and not route.is_causal:
             route.find_shared_groups(keyspace)
         return route
 

@@ -15,7 +15,8 @@ from kvstore.client.rpc.retry_policy import is_caused_by_split
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.core.causality import decode_context, descends, encode_context, joined
 from kvstore.core.errors import KvError, NotConnected, NotReady
-from kvstore.core.session_token import BRIEF_WAIT, BRIEF_WAIT_LEVEL
+from kvstore.core.format_levels import Feature
+from kvstore.core.session_token import BRIEF_WAIT
 from kvstore.v1 import kv_pb2 as pb
 
 LAGGING_S: Final = 2.0
@@ -23,7 +24,7 @@ LAGGING_S: Final = 2.0
 SOURCE_WAIT_S: Final = 1.0
 """Seconds for which a request is retried while the source is connected, but silent or failing."""
 LONG_WAIT_CALL_MS_MIN: Final = 2_000
-"""Below `BRIEF_WAIT_LEVEL` a replica waits for a second, so a call with less time than this requires nothing."""
+"""Without `Feature.BRIEF_WAITS` a replica waits for a second, so a call with less time than this requires nothing."""
 
 
 class _Seen(NamedTuple):
@@ -72,7 +73,7 @@ class SeenPositions:
         body = getattr(call, kind)
         if body.after:
             return
-        if self._cluster_map.level >= BRIEF_WAIT_LEVEL:
+        if Feature.BRIEF_WAITS.is_at(self._cluster_map.level):
             body.after = BRIEF_WAIT + seen.position
         elif batch.node != seen.source and call.deadline_ms > LONG_WAIT_CALL_MS_MIN:
             body.after = seen.position

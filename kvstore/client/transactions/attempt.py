@@ -46,9 +46,9 @@ from kvstore.core.errors import (
     WrongMode,
     WrongType,
 )
+from kvstore.core.format_levels import Feature
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import GroupId, OperationId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.mode_names import transaction_advice
 from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest, Shares
@@ -383,7 +383,11 @@ class Attempt:
         A first attempt does not: the lock delays all writers of the range, and most scans meet no conflict.
         """
         runtime, locked = self.runtime, self._locked_ranges
-        if runtime.cluster_map.level < GROUPS_LEVEL or (route, keys) in locked or len(locked) >= LOCKED_RANGES_MAX:
+        if (
+            not Feature.SHARED_GROUPS.is_at(runtime.cluster_map.level)
+            or (route, keys) in locked
+            or len(locked) >= LOCKED_RANGES_MAX
+        ):
             return
         exclusive = any(name == route.info.name and key in keys for name, key in self._written)
         deadline, granted = min(deadline, self.expires_at), []

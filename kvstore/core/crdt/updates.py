@@ -121,7 +121,7 @@ encode: Final = _ENCODER.encode
 
 def encode_keeping_expiry(update: Update, level: int) -> bytes:
     """Encode an update for leader mode that keeps the expiry of its key, if a cluster at this format level can."""
-    if level < Feature.KEPT_EXPIRY.level:
+    if not Feature.KEPT_EXPIRY.is_at(level):
         return encode(update)
     return encode(_KeepingUpdate(update.type, update.verb, update.arguments, update.path))
 

@@ -26,7 +26,7 @@ _NO_CONTENT: Final = frozenset({"operation", "acks", "write_quorum", "sloppy"})
 
 def fingerprint_for(call: Call, request: WriteWithId) -> int:
     """Return the fingerprint to send; 0 if the node chooses the id, or the cluster cannot store one yet."""
-    if not request.operation.client or call.runtime.node.replicas.metadata.level < Feature.FINGERPRINTS.level:
+    if not request.operation.client or not Feature.FINGERPRINTS.is_at(call.runtime.node.replicas.metadata.level):
         return 0
     return fingerprint_of(request)
 

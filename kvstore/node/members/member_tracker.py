@@ -18,8 +18,8 @@ had another disk before, and its replicas recover (`identity.py`).
 import msgspec
 
 from kvstore.core import format_levels
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis, NodeId, TimelineId, has_same_origin
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
 from kvstore.node.config.founders import description_of, founders_of
@@ -236,7 +236,12 @@ class MemberTracker:
     def _report_addresses(self, out: StepOutput) -> None:
         """Report the addresses of this node if they are new, after those of peers that moved with it and are down."""
         ring = self._replicas.ring
-        if ring is None or self._me not in ring.nodes or self._config.is_embedded or ring.level < GROUPS_LEVEL:
+        if (
+            ring is None
+            or self._me not in ring.nodes
+            or self._config.is_embedded
+            or not Feature.JOINING.is_at(ring.level)
+        ):
             return
         own = with_location(ring.nodes[self._me], description_of(self._config))
         moved = [each for each in (*self.addresses.corrections(ring), own) if each != ring.nodes[each.id]]

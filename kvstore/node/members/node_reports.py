@@ -7,8 +7,8 @@ every measurement of its CPU, and each second while the cluster changes or an ou
 
 from typing import Final
 
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import KeyspaceId, Millis, NodeId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.causal.conflict_ledger import ConflictLedger
 from kvstore.node.causal.ledger_hand_over import LedgerHandOver
 from kvstore.node.config import NodeConfig
@@ -66,7 +66,7 @@ class NodeReporter:
         """Update the load for the next report. The automatic spreading of busy keyspaces gets it at once."""
         usage = self._usage.take(event.duration_ms, event.used_cores, event.idle_cores)
         self._update_load(usage)
-        if self._config.raft.auto_spread and self._replicas.metadata.level >= GROUPS_LEVEL:
+        if self._config.raft.auto_spread and Feature.SHARED_GROUPS.is_at(self._replicas.metadata.level):
             self._report_sender.send(out, UsageReport(self._me, usage))
 
     def _update_load(self, usage: NodeUsage) -> None:
@@ -83,7 +83,7 @@ class NodeReporter:
         metadata = self._replicas.metadata
         outage = self._outages.on_heartbeat(now, metadata.keyspaces)
         is_urgent = is_changing(metadata) or outage is not None or self._last.outage is not None
-        if metadata.level < GROUPS_LEVEL or not (is_urgent or self._has_usage):
+        if not Feature.SHARED_GROUPS.is_at(metadata.level) or not (is_urgent or self._has_usage):
             return
         self._sizes.measure(metadata)
         me = next((each for each in metadata.nodes if each.id == self._me), None)

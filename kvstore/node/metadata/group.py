@@ -17,8 +17,9 @@ from typing import NamedTuple
 
 from kvstore.core import format_levels
 from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, OutcomeUnknown, Unavailable
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP, ClusterId, Index, Millis, NodeId, Term, TimelineId
-from kvstore.core.log_entries import GROUPS_LEVEL, Entry
+from kvstore.core.log_entries import Entry
 from kvstore.core.request_failures import before_any_change
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.access import ChangeAccess
@@ -200,7 +201,7 @@ class MetadataGroup(RaftGroup):
             out.effects.ring_changed = True
             out.effects.level = self._latest.level
             self._on_change(out, self._notified_up_to)
-            if self._latest.level >= GROUPS_LEVEL:
+            if Feature.SHARED_GROUPS.is_at(self._latest.level):
                 self.announce_commit(out)
         if self._state is not None:
             self._notified_up_to = self._state.applied.index

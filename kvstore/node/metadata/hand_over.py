@@ -14,8 +14,9 @@ reports again.
 from typing import Final
 
 from kvstore.core.errors import InvalidRequest, Unavailable
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import GroupId, Millis, NodeId
-from kvstore.core.log_entries import GROUPS_LEVEL, Seal
+from kvstore.core.log_entries import Seal
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.commands.apply import Change
 from kvstore.node.metadata.commands.hand_overs import AdvanceHandOver, BeginHandOver, CancelHandOver, SetTrial
@@ -85,7 +86,7 @@ class HandOverCoordinator:
     def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
         """Cancel the present hand-over if necessary, or begin the next one. Return whether a change was proposed."""
         metadata = group.metadata
-        if metadata.level < GROUPS_LEVEL or not group.can_propose:
+        if not Feature.SHARED_GROUPS.is_at(metadata.level) or not group.can_propose:
             return False
         hand_over = metadata.hand_over
         if hand_over is not None:

@@ -10,9 +10,9 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import NodeId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.staged_names import final_name, is_staged
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.keyspaces import CreateInGroups, new_groups
@@ -63,7 +63,7 @@ def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsCo
     """
     wanted = settings.partitions
     shared = sum(group.size for group in state.groups)
-    if settings.mode == "leader" and state.level >= GROUPS_LEVEL:
+    if settings.mode == "leader" and Feature.SHARED_GROUPS.is_at(state.level):
         if shared + wanted > SHARED_PARTITIONS_MAX:
             raise InvalidRequest(
                 f"{wanted} partitions: the keyspaces in leader mode have {shared} already, and may have "

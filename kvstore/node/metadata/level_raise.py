@@ -18,8 +18,8 @@ import msgspec
 
 from kvstore.core import format_levels
 from kvstore.core.checksummed import with_checksum
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import NodeConfig
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
@@ -129,7 +129,7 @@ class LevelRaise:
     @property
     def status(self) -> LevelStatus:
         metadata = self._replicas.metadata
-        singles = single_partitions(metadata.keyspaces) if metadata.level >= GROUPS_LEVEL else ()
+        singles = single_partitions(metadata.keyspaces) if Feature.SHARED_GROUPS.is_at(metadata.level) else ()
         return LevelStatus(
             metadata.level,
             format_levels.NEWEST_LEVEL,

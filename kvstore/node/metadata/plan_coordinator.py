@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import Millis, NodeId, Term
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.request_failures import before_any_change
 from kvstore.node.config import NodeConfig
 from kvstore.node.members.liveness import Liveness
@@ -120,7 +119,7 @@ class PlanCoordinator:
         metadata = group.metadata
         now = out.now.monotonic
         liveness = self._liveness
-        if not group.raft.is_leader or metadata.level < GROUPS_LEVEL:
+        if not group.raft.is_leader or not Feature.PLANS.is_at(metadata.level):
             self._leadership = None
             return False
         leadership = self._leadership_of(now, group)

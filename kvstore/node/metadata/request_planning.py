@@ -7,7 +7,6 @@ partitions, are made here once and written into the command, so that every node 
 
 from kvstore.core.errors import Unavailable, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.staged_names import check_not_intents, is_staged
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.access import plan_access
@@ -67,7 +66,7 @@ def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: Limi
         require_level(Feature.HASH_TAGS, state.level)
     if request.home is None and state.keyspaces.get(settings.name) is None:
         check_partition_limits(settings, state, limits)
-    if state.level >= GROUPS_LEVEL and settings.mode == "leader" and request.home is None:
+    if Feature.SHARED_GROUPS.is_at(state.level) and settings.mode == "leader" and request.home is None:
         return plan_in_groups(state, settings, if_absent=request.if_absent)
     change = CreateKeyspace(settings, plan_own_replicas(state, settings), request.if_absent, request.home)
     return change if state.keyspaces.get(settings.name) else _with_intents(state, change, limits)

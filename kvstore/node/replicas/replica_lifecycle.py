@@ -22,8 +22,8 @@ it from an earlier replica of the same group. A replica that is not simply open 
 from collections.abc import Iterable
 
 from kvstore.core.errors import KvError, NoLeader, NotReady, UnknownKeyspace, WrongPartition
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, NodeId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import NodeConfig
 from kvstore.node.config.founders import check_founders
@@ -257,7 +257,7 @@ class ReplicaLifecycle:
         for group in metadata.groups:
             if isinstance(shared := replicas.touch(group.id), SharedGroup):
                 shared.size = group.size
-        for replica in replicas.raft_groups() if metadata.level >= GROUPS_LEVEL else ():
+        for replica in replicas.raft_groups() if Feature.SHARED_GROUPS.is_at(metadata.level) else ():
             if isinstance(replica, PartitionGroup):
                 replica.changes.follow(view)
                 if replica.seals() or (hand_over is not None and hand_over.source == replica.group):

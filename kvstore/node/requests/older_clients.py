@@ -34,7 +34,7 @@ _MINUTE_MS: Final = 60_000
 
 def is_older(level: int) -> bool:
     """Return whether a client that announces this level is an older one. Released clients announce none, which is 0."""
-    return level < Feature.HASH_TAGS.level
+    return not Feature.HASH_TAGS.is_at(level)
 
 
 def check_offline_copy(keyspace: Keyspace, *, knows_id: bool, has_hash_tags: bool) -> None:

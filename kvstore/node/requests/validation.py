@@ -128,9 +128,9 @@ def _check_stamps(share: PrepareRequest, place: Place) -> None:
 
 def check_format_level(batch: AnyBatch, level: int) -> None:
     """Keep a batch from replicas that would misread it. Raises NotReady: the sender may have a later ring."""
-    if isinstance(batch, (FingerprintedBatch, FingerprintedShare)) and level < Feature.FINGERPRINTS.level:
+    if isinstance(batch, (FingerprintedBatch, FingerprintedShare)) and not Feature.FINGERPRINTS.is_at(level):
         raise NotReady(Feature.FINGERPRINTS.refusal)
-    if level < Feature.KEPT_EXPIRY.level and _has_keeping_update(batch):
+    if not Feature.KEPT_EXPIRY.is_at(level) and _has_keeping_update(batch):
         raise NotReady(Feature.KEPT_EXPIRY.refusal)
 
 

@@ -28,7 +28,6 @@ from kvstore.core.errors import (
 )
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.staged_names import check_not_intents
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.effects import DiskCondition
@@ -169,7 +168,8 @@ class AdminApi(AccessApi, BackupApi):
         settings = _decode_settings(
             request, tuple(node for node in self._ring().nodes.values() if node.may_hold_replicas)
         )
-        if request.is_incomplete and self._ring().level >= GROUPS_LEVEL:  # at level 1 the mark could not be removed
+        # At level 1 the mark could not be removed.
+        if request.is_incomplete and Feature.ALTERING_KEYSPACES.is_at(self._ring().level):
             settings = msgspec.structs.replace(settings, is_incomplete=True)
         await self._submit(CreateKeyspaceRequest(settings, request.if_absent), deadline_ms)
         await self.wait_for_ring(lambda ring: ring.keyspaces.get(settings.name) is not None, deadline_ms)
@@ -257,7 +257,7 @@ class AdminApi(AccessApi, BackupApi):
 
     async def _hand_over(self, partition: GroupId, to: str, deadline_ms: int) -> None:
         """Hand a partition over and wait for the end. Raises Unavailable if it was cancelled."""
-        if self._settled_level() < GROUPS_LEVEL:
+        if not Feature.SHARED_GROUPS.is_at(self._settled_level()):
             raise InvalidRequest("a hand-over needs format level 2: `kvstore cluster level` shows what it waits for")
         epoch = int(await self._submit(HandOverRequest(partition, to), deadline_ms))
         groups = self._host.node.replicas

@@ -20,8 +20,8 @@ from msgspec.structs import replace
 
 from kvstore.core.commands import Status, decode_results
 from kvstore.core.errors import ChangeIncomplete, KvError, MalformedFrame, Unavailable, UnknownKeyspace, reason_of
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import GroupId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import DecisionForgotten
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
@@ -58,7 +58,7 @@ class DropPreparation:
         """Return the revision at which the keyspace may be dropped; None: any. A forced drop waits, too, but accepts
         every result. Raises ChangeIncomplete, or an error after which the drop can be repeated.
         """
-        if level >= GROUPS_LEVEL and not force:
+        if Feature.SHARED_GROUPS.is_at(level) and not force:
             await self.mark()
         obstacle = await self.wait_for_decisions()
         if force:

@@ -45,8 +45,8 @@ import msgspec
 
 from kvstore.core import format_levels
 from kvstore.core.errors import ConfigError, Corruption, ForeignData, StorageFull, Unavailable, VersionSkew
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import ClusterId, GroupId, Incarnation, Millis, NodeId, TimelineId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.storage.older_disk import accept
 from kvstore.placement.member_list import MemberList
 from kvstore.server.storage.journal import Journal
@@ -210,7 +210,7 @@ class DataDirectory:
         first = {NodeId(node): Incarnation(incarnation) for node, incarnation in members.items()}
         manifest = self.manifest.as_founded(first, timeline)
         if member_list is not None:
-            level = max(manifest.format, GROUPS_LEVEL)
+            level = max(manifest.format, Feature.SHARED_GROUPS.level)
             manifest = msgspec.structs.replace(manifest, format=level, member_list=member_list)
         self._replace_manifest(manifest)
 
@@ -245,7 +245,7 @@ class DataDirectory:
 
     def _pass_level_to_engine(self) -> None:
         if self._engine is not None:
-            self._engine.may_split_rows = self.manifest.format >= GROUPS_LEVEL
+            self._engine.may_split_rows = Feature.SHARED_GROUPS.is_at(self.manifest.format)
 
     def open_engine(
         self,
@@ -326,7 +326,7 @@ def accept_older_data(path: Path) -> list[GroupId]:
     with locked(path):
         manifest = read_manifest(path)
         engine = LmdbEngine.open(rows)
-        engine.may_split_rows = manifest is not None and manifest.format >= GROUPS_LEVEL
+        engine.may_split_rows = manifest is not None and Feature.SHARED_GROUPS.is_at(manifest.format)
         try:
             position = load_position(engine)
             if position is not None:  # write the journal's content to the engine first

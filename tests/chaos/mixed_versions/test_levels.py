@@ -1,14 +1,15 @@
-"""The format level beside released nodes, which read up to level 1, 2 or 3: simulated, and as real processes."""
+"""The format level beside released nodes, which read up to level 1, 2, 3 or 4: simulated, and as real processes."""
 
 import json
 import time
+from contextlib import ExitStack
 
 import grpc
 import pytest
 
 import kvstore
 from chaos.mixed_versions.package import Package
-from chaos.mixed_versions.revisions import node_command
+from chaos.mixed_versions.revisions import RELEASES, node_command
 from kvstore.core.errors import NotReady, NotYetAvailable, WrongMode
 from kvstore.local.cluster import NODE_COMMAND, ProcessCluster
 from kvstore.local.process import wait_until
@@ -18,7 +19,7 @@ from kvstore.sim.machine import NodeFailed
 from kvstore.storage.lmdb_engine import DATA_FILE
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
-from tests.support.releases import LEVEL_1, LEVEL_2, LEVEL_3, SimulatedVersions, released_tree
+from tests.support.releases import SimulatedVersions, released_tree
 
 NODES = ("n1", "n2", "n3")
 MODES = ("leader", "leaderless", "multileader")
@@ -28,8 +29,8 @@ ROWS = {b"key:%d" % number: b"value" for number in range(20)}
 @pytest.fixture(scope="module")
 def trees():
     """The releases by their levels."""
-    with released_tree(LEVEL_1) as first, released_tree(LEVEL_2) as second, released_tree(LEVEL_3) as third:
-        yield {1: first, 2: second, 3: third}
+    with ExitStack() as stack:
+        yield {level: stack.enter_context(released_tree(release)) for level, release in enumerate(RELEASES, 1)}
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +53,7 @@ def check_keyspaces(db):
         assert dict(db.keyspace(mode).scan()) == ROWS
 
 
-@pytest.mark.parametrize("level", [1, 2, 3])
+@pytest.mark.parametrize("level", [1, 2, 3, 4])
 def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(packages, level, monkeypatch):
     versions = SimulatedVersions(monkeypatch, packages[level], ["n1"])
     versions.hold_level = True
@@ -66,7 +67,7 @@ def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(packages
 
 
 @pytest.mark.detects("held-level-does-not-rise")
-@pytest.mark.parametrize("level", [1, 2, 3])
+@pytest.mark.parametrize("level", [1, 2, 3, 4])
 def test_a_held_cluster_goes_back_with_what_the_new_version_has_written(packages, level, monkeypatch):
     versions = SimulatedVersions(monkeypatch, packages[level], ["n3"])
     with SimCluster() as cluster:
@@ -82,7 +83,7 @@ def test_a_held_cluster_goes_back_with_what_the_new_version_has_written(packages
 
 
 @pytest.mark.detects("level-waits-for-all-nodes")
-@pytest.mark.parametrize("level", [1, 2, 3])
+@pytest.mark.parametrize("level", [1, 2, 3, 4])
 def test_the_level_rises_after_the_last_old_node(packages, level, monkeypatch):
     versions = SimulatedVersions(monkeypatch, packages[level], NODES)
     with SimCluster(seed=11) as cluster:
@@ -91,14 +92,14 @@ def test_the_level_rises_after_the_last_old_node(packages, level, monkeypatch):
             assert simulated_formats(cluster) == {level}
             db.put(node, b"written before its upgrade")
             versions.upgrade(cluster, node)
-        assert simulated_formats(cluster) == {4}
+        assert simulated_formats(cluster) == {5}
         assert [db.get(node) for node in NODES] == [b"written before its upgrade"] * 3
 
         versions.old.add("n3")
         cluster.kill("n3")
         cluster.wipe("n3")
-        refusals = {1: "a log entry", 2: "a record needs format level 4", 3: "a record needs format level 4"}
-        with pytest.raises(NodeFailed, match=f"n3: VersionSkew: {refusals[level]}"):
+        refusal = "a log entry" if level == 1 else "a record needs format level 5"
+        with pytest.raises(NodeFailed, match=f"n3: VersionSkew: {refusal}"):
             cluster.start("n3")
             cluster.sleep(10)
 
@@ -154,7 +155,7 @@ def test_a_released_node_joins_a_held_cluster_and_keeps_it_at_level_2(packages, 
         cluster.sleep(2)
         assert simulated_formats(cluster) == {2}
         versions.upgrade(cluster, "n2")
-        assert simulated_formats(cluster) == {4}
+        assert simulated_formats(cluster) == {5}
 
 
 @pytest.mark.cluster
@@ -192,12 +193,12 @@ def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folde
         db.put("key", b"value", if_version=version)
         with db.watch(prefix="key", since=cursor) as events:
             assert {next(events).value, next(events).value} == {b"before the upgrade", b"value"}
-        assert formats(cluster) == [4, 4, 4]
+        assert formats(cluster) == [5, 5, 5]
 
         cluster.stop(3)
         rows = cluster.data_path(3) / ENGINE_FOLDER / DATA_FILE
         before = rows.read_bytes()
-        with pytest.raises(NotReady, match="format 4, this version of kvstore knows 1: the data was made by a newer"):
+        with pytest.raises(NotReady, match="format 5, this version of kvstore knows 1: the data was made by a newer"):
             cluster.start(3, command=old)
         assert rows.read_bytes() == before
         cluster.start(3, command=NODE_COMMAND)
@@ -222,14 +223,14 @@ def test_real_nodes_go_back_to_level_2_while_it_is_held_and_are_refused_after_th
         roll(cluster, NODE_COMMAND)
         assert formats(cluster) == [2, 2, 2]
         db.hold_level(False)
-        assert wait_until(lambda: levels(db) == [4, 4, 4], 60)
+        assert wait_until(lambda: levels(db) == [5, 5, 5], 60)
         db.alter_keyspace("multileader", partitions=4)
         check_keyspaces(db)
 
-        with pytest.raises(NotReady, match="n4 reads only format level 2, the cluster has level 4"):
+        with pytest.raises(NotReady, match="n4 reads only format level 2, the cluster has level 5"):
             cluster.add_node()
         cluster.stop(3)
-        with pytest.raises(NotReady, match="format 4, this version of kvstore knows 2: the data was made by a newer"):
+        with pytest.raises(NotReady, match="format 5, this version of kvstore knows 2: the data was made by a newer"):
             cluster.start(3, command=old)
 
 
@@ -241,7 +242,7 @@ def roll(cluster, command):
 
 def has_migrated(db: kvstore.Client) -> bool:
     known = [report["format_level"] for report in db.status().nodes]
-    return all((each["level"], each["single_groups"], each["hand_over"]) == (4, 0, "") for each in known)
+    return all((each["level"], each["single_groups"], each["hand_over"]) == (5, 0, "") for each in known)
 
 
 def levels(db: kvstore.Client) -> list[int]:

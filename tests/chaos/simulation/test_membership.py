@@ -17,7 +17,8 @@ from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
-from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry
+from kvstore.core.format_levels import Feature
+from kvstore.core.log_entries import LOG_START, Entry
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.placement.keyspaces import Settings
@@ -41,7 +42,7 @@ def play(faults, seconds=1, *, timeout_s=None):
         keyspace=Settings(KEYSPACE, partitions=1),
         load=replace(load, behavior=ClientBehavior(), expiring_per_mille=0),
         faults_from_start=False,
-        newest_level=GROUPS_LEVEL,
+        newest_level=Feature.SHARED_GROUPS.level,
         hand_over_pause_ms=0,
         alter_pause_ms=0,
         member_pause_ms=1_000,

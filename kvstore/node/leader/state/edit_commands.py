@@ -13,8 +13,9 @@ searched `ENTRY_BYTES_MAX`. It refuses the others with Overloaded, and their cli
 from typing import Final
 
 from kvstore.core import edits
-from kvstore.core.commands import EDITS_LEVEL, Command, CommandBatch, Kind, Status, command_for, edits_unavailable
+from kvstore.core.commands import Command, CommandBatch, Kind, Status, command_for, edits_unavailable
 from kvstore.core.errors import Corruption, InvalidRequest, OperationExpired, Overloaded
+from kvstore.core.format_levels import Feature
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.transaction_messages import AnyBatch, PrepareRequest
 from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
@@ -35,11 +36,11 @@ _NOT_KEPT: Final = edits.encode_reply(
 
 
 def check_edits(batch: AnyBatch, level: int) -> None:
-    """Check the commands of a batch that need `EDITS_LEVEL`. Raises NotYetAvailable or InvalidRequest."""
+    """Check the commands of a batch that need `Feature.EDITS`. Raises NotYetAvailable or InvalidRequest."""
     if not isinstance(batch, CommandBatch | PrepareRequest):
         return  # a batch of commits needs that level itself, and the shares of a commit arrive as PrepareRequests
     commands = [command for command in batch.commands if command.kind >= _EDIT]
-    if commands and level < EDITS_LEVEL:
+    if commands and not Feature.EDITS.is_at(level):
         raise edits_unavailable()
     own = [edits.decode(command.value) for command in commands if command.kind == _EDIT]
     if own and batch.atomic:

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from kvstore.core import format_levels
 from kvstore.core.errors import VersionSkew
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import Incarnation
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.metadata.commands.access import ChangeAccess, with_access
 from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel, SetNode, formed, with_level, with_node
 from kvstore.node.metadata.commands.hand_overs import (
@@ -103,15 +103,15 @@ _CHANGES: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
 def encode_change(change: Change) -> bytes:
     body = _ENCODER.encode(change)
     if isinstance(change, CreateKeyspace | CreateInGroups | AlterKeyspace) and change.settings.hash_tags:
-        return format_levels.mark(format_levels.Feature.HASH_TAGS.level, body)
+        return format_levels.mark(Feature.HASH_TAGS.level, body)
     if isinstance(change, EnableTransactions):
-        return format_levels.mark(format_levels.Feature.LEADERLESS_TRANSACTIONS.level, body)
+        return format_levels.mark(Feature.LEADERLESS_TRANSACTIONS.level, body)
     if isinstance(change, SwitchKeyspaces):
-        return format_levels.mark(format_levels.Feature.STAGED_RESTORES.level, body)
+        return format_levels.mark(Feature.STAGED_RESTORES.level, body)
     if isinstance(change, SplitChange):
-        return format_levels.mark(format_levels.Feature.SPLITS.level, body)
+        return format_levels.mark(Feature.SPLITS.level, body)
     if isinstance(change, GroupChange):
-        return format_levels.mark(GROUPS_LEVEL, body)
+        return format_levels.mark(Feature.SHARED_GROUPS.level, body)
     if isinstance(change, RaiseLevel):
         return format_levels.mark(change.level, body)
     return body

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, WrongMode
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import NodeId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.metadata.commands.keyspaces import replace_keyspace
@@ -24,9 +25,6 @@ from kvstore.placement.nodes import (
     OfflineLeader,
     with_session,
 )
-
-FORGOTTEN_SESSIONS_LEVEL = 4
-"""Below this format level, some nodes would admit a forgotten session, and their metadata would differ."""
 
 
 class AdmitLeader(msgspec.Struct, frozen=True, tag="admit"):
@@ -79,7 +77,8 @@ def without_leader(state: Metadata, name: NodeId) -> Metadata:
     for keyspace in keyspaces:
         rest = tuple(leader for leader in keyspace.offline_leaders if leader.name != name)
         if rest != keyspace.offline_leaders:
-            if state.level >= FORGOTTEN_SESSIONS_LEVEL:
+            # Older nodes would admit a forgotten session, and their metadata would differ.
+            if Feature.FORGOTTEN_SESSIONS.is_at(state.level):
                 session = next(leader.session for leader in keyspace.offline_leaders if leader.name == name)
                 state = replace(state, forgotten_sessions=(*state.forgotten_sessions, session)[-OFFLINE_LEADERS_MAX:])
             return replace_keyspace(state, replace(keyspace, offline_leaders=rest))
