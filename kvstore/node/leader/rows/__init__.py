@@ -8,5 +8,6 @@ meta_rows.py    how far the rows on disk are complete
 history.py      how many old versions are kept
 expiry.py       when the next value expires
 gaps.py         deleted ranges that scans skip
+flat_merge.py   the keys of several partitions in one order
 reclaimer.py    deletes outdated rows
 """

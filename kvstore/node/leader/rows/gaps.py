@@ -71,6 +71,14 @@ class Gaps:
         gaps[place : place + 1] = [part for part in parts if part.start < part.end]
         self._limit()
 
+    def overlap(self, start: bytes, end: bytes) -> bool:
+        """Return whether a gap has a part of a range (`end` b"": no end)."""
+        gaps = self._gaps
+        if not gaps:
+            return False
+        place = bisect_right(gaps, start, key=_END)
+        return place < len(gaps) and (not end or gaps[place].start < end)
+
     def outside(self, start: bytes, end: bytes, stamp: int) -> list[tuple[bytes, bytes]]:
         """Return the parts of a range (`end` b"": no end) in which keys may have had values at that stamp."""
         parts = []

@@ -99,7 +99,8 @@ class MemoryTable:
 
     def sort_keys(self) -> SortedRuns:
         """Add the keys of the latest writes to the runs, and return these."""
-        self.runs.add(list(islice(reversed(self.newest), len(self.newest) - self.runs.count)))
+        if new_keys := len(self.newest) - self.runs.count:
+            self.runs.add(list(islice(reversed(self.newest), new_keys)))
         self.sorted_writes = len(self.keys)
         return self.runs
 

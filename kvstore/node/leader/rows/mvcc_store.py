@@ -21,13 +21,14 @@ from kvstore.core.commands import Command, Kind, PutBatch, Status, command_for
 from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.crdt.updates import keeps_expiry
-from kvstore.core.errors import Corruption, RequestTooLarge
+from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX, Stamp, last_stamp_at, wall_of
 from kvstore.core.ids import Index, Millis
-from kvstore.core.limits import MERGED_VALUES_BYTES_MAX, REQUEST_BYTES_MAX
+from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import AlterPartition
 from kvstore.core.transaction_messages import digest_of
 from kvstore.node.leader.rows.expiry import TtlIndex, expiry_of_row, key_of_row
+from kvstore.node.leader.rows.flat_merge import check_first_values, newest_versions_of
 from kvstore.node.leader.rows.flush import Flush
 from kvstore.node.leader.rows.gaps import GapFinder, Gaps
 from kvstore.node.leader.rows.history import History
@@ -44,8 +45,7 @@ from kvstore.node.leader.rows.row_format import (
     unpack_superseded,
 )
 from kvstore.storage.engine import Engine
-from kvstore.storage.keys import VALUE as VALUE_TABLE
-from kvstore.storage.keys import expiry_key, history_key, removed_expiry_key, table_range, value_prefix
+from kvstore.storage.keys import expiry_key, history_key, removed_expiry_key, value_prefix, value_range
 from kvstore.txn.locks import PreparedLocks
 
 Row = tuple[int, bytes] | tuple[int, bytes, int]
@@ -63,6 +63,8 @@ keys that are deleted or expired, and versions that are newer than its snapshot.
 """
 ROW_EFFORT = 2_048
 """Effort is counted in bytes. Examining a row takes about as long as reading this many."""
+DELETED_RUN_BYTES = 64 * ROW_EFFORT
+"""After this effort for adjacent keys that are deleted or expired, a merged page looks for gaps in its partitions."""
 NEWER_VERSIONS_MAX = 1_000
 """The memory tables have more versions of a key than the history keeps. A read of the past passes at most this many."""
 RUN_WRITES = 2_048
@@ -77,15 +79,42 @@ def _key_of(row: PageRow | bytes) -> bytes:
     return row if isinstance(row, bytes) else row[PAGE_KEY]
 
 
-def _merged(sources: list[Iterator[PageRow | bytes]]) -> Iterator[PageRow | bytes]:
-    """Merge the rows of partitions. That keeps a row of each in memory: raises RequestTooLarge if they are large."""
+def _merged_rows(partitions: Sequence["PartitionRows"], start: bytes, end: bytes) -> Iterator[PageRow | bytes]:
+    """Yield the present rows of several partitions in key order, in the form of `PartitionRows._rows`.
+
+    The flat merge is two to three times as fast, but it neither skips gaps nor finds new ones.
+    """
+    if any(each.has_gap_in(start, end) for each in partitions):
+        yield from _merged_around_gaps(partitions, start, end)
+        return
+
+    run_bytes = 0
+    for key, (stamp, value, expires), rows in newest_versions_of(partitions, start, end):
+        if value is not None and not 0 < expires <= rows.log_time:
+            run_bytes = 0
+            yield (key, stamp, value, expires) if expires else (key, stamp, value)
+            continue
+
+        if not run_bytes:
+            run_start = key
+        effort = ROW_EFFORT + len(value or b"")
+        run_bytes += effort
+        partitions[0].unused_bytes += effort  # `page` checks its limit there
+        if run_bytes >= DELETED_RUN_BYTES:
+            yield from _merged_around_gaps(partitions, run_start, end)
+            return
+
+
+def _merged_around_gaps(partitions: Sequence["PartitionRows"], start: bytes, end: bytes) -> Iterator[PageRow | bytes]:
+    """Merge the `_rows` of each partition. Raises RequestTooLarge."""
+    skipped_max = UNUSED_BYTES_MAX // len(partitions)
     begun = []
     size = 0
-    for source in sources:
+    for each in partitions:
+        source = each._rows(start, end, 0, skipped_max)
         if (first := next(source, None)) is not None:
             size += 0 if isinstance(first, bytes) else len(first[PAGE_VALUE])
-            if size > MERGED_VALUES_BYTES_MAX:
-                raise RequestTooLarge("the values are too large to merge their partitions")
+            check_first_values(size)
             begun.append(chain([first], source))
     return merge(*begun, key=_key_of)
 
@@ -271,28 +300,49 @@ class PartitionRows:
 
         The page ends at `limit` rows (0: no limit), once it has `bytes_max` bytes, or before the row that would exceed
         the size of a message. It also ends after `UNUSED_BYTES_MAX`, but without any row only if it `may_be_empty`.
-        `as_of`: the state at that stamp. The rows of the partitions `beside` it are merged in. Raises Corruption,
-        HistoryGone, or the RequestTooLarge of `_merged`.
+        `as_of`: the state at that stamp. Without it, the rows of the partitions `beside` this one are merged in. Raises
+        Corruption or HistoryGone, and RequestTooLarge if the values are too large for a merge.
         """
+        assert not (as_of and beside), "only the present is merged"
+        source = (
+            _merged_rows([self, *beside], start, end) if beside else self._rows(start, end, as_of, UNUSED_BYTES_MAX)
+        )
+
         rows: list[PageRow] = []
-        sources = [each._rows(start, end, as_of, UNUSED_BYTES_MAX // (1 + len(beside))) for each in (self, *beside)]
         size = 0
         unused_max = self.unused_bytes + UNUSED_BYTES_MAX
-        for row in _merged(sources) if beside else sources[0]:
-            if isinstance(row, bytes):
+        for row in source:
+            if isinstance(row, bytes):  # the key after many skipped ones
                 if rows or may_be_empty:
                     return rows, rows[-1][PAGE_KEY] + b"\0" if rows else row
                 continue
+
             row_size = len(row[PAGE_KEY]) + 16 + (0 if keys_only else len(row[PAGE_VALUE]))
             is_full = size >= bytes_max or self.unused_bytes >= unused_max or size + row_size > REQUEST_BYTES_MAX
             if rows and (is_full or len(rows) == limit):
                 return rows, rows[-1][PAGE_KEY] + b"\0"
+
             size += row_size
             if keys_only:
                 self.unused_bytes += len(row[PAGE_VALUE])
                 row = (row[PAGE_KEY], row[PAGE_STAMP], b"", *row[PAGE_EXPIRES:])
             rows.append(row)
         return rows, b""
+
+    def has_gap_in(self, start: bytes, end: bytes) -> bool:
+        """Return whether scans have found a gap in the range. Later puts may have filled it."""
+        return self._gaps.overlap(start, end)
+
+    def rows_on_disk(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Return the engine's rows with the values of a range."""
+        return self._engine.scan(*value_range(self.data_id, start, end))
+
+    def runs_in_memory(self, start: bytes, end: bytes) -> list[Iterator[bytes]]:
+        """Return the keys that the memory tables have in a range, as sorted runs. No run is empty."""
+        runs = self.flushing.runs.between(start, end) if self.flushing.keys else []
+        if self.dirty.keys:
+            runs += self.dirty.sort_keys().between(start, end)
+        return runs
 
     def digest(self, start: bytes, end: bytes) -> bytes:
         """Return `core.transaction_messages.digest_of` the rows of a range. Raises Corruption."""
@@ -342,8 +392,7 @@ class PartitionRows:
         in_memory = self._newest_in_memory(start, end)
         waiting = next(in_memory, None)
         prefix_bytes = len(self._prefix)
-        last = self._prefix + end if end else table_range(VALUE_TABLE, self.data_id)[1]
-        for row, record in self._engine.scan(self._prefix + start, last):
+        for row, record in self.rows_on_disk(start, end):
             key = row[prefix_bytes:]
             while waiting is not None and waiting[0] < key:
                 yield waiting
@@ -358,7 +407,7 @@ class PartitionRows:
         """Yield the same of the memory tables. The time depends on the keys that are read, not on all in the tables."""
         dirty = self.dirty
         flushing = self.flushing
-        for key, _ in groupby(merge(*flushing.runs.between(start, end), *dirty.sort_keys().between(start, end))):
+        for key, _ in groupby(merge(*self.runs_in_memory(start, end))):
             table = dirty if key in dirty.newest else flushing
             yield key, table.version_at(table.newest[key])
 
