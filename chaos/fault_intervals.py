@@ -6,9 +6,9 @@ from itertools import count
 
 from chaos.recording import FaultInterval
 from chaos.schedules import ScheduledFault
+from kvstore.faults import ClientWeather, Fault, Heal, Partition, Weather
+from kvstore.faults.conditions import NO_NETWORK_FAULTS, counterpart
 from kvstore.sim.cluster import name_of
-from kvstore.sim.conditions import NO_NETWORK_FAULTS, counterpart
-from kvstore.sim.faults import ClientWeather, Fault, Heal, Partition, Weather
 
 NETWORK_FAULT_NAMES = {
     "delay_us_max": "delay",

@@ -5,7 +5,7 @@
     [[fault]]
     at = 2.5                        # seconds since the clients began
     until = 6.0                     # when it is reverted; default: when everything is healed at the end
-    do = "Partition"                # name of a fault in kvstore/sim/faults.py, followed by its fields
+    do = "Partition"                # name of a fault in kvstore/faults, followed by its fields
     shape = "isolated"
     links = [["n1", "n2"], ["n2", "n1"], ["n1", "n3"], ["n3", "n1"]]
 
@@ -28,9 +28,9 @@ from typing import Any, NamedTuple, TypeGuard, get_args, get_type_hints
 import msgspec
 
 from kvstore.core.errors import ConfigError
+from kvstore.faults import Fault
+from kvstore.faults.conditions import counterpart
 from kvstore.server.config_file import read_text
-from kvstore.sim.conditions import counterpart
-from kvstore.sim.faults import Fault
 
 FAULT_TYPES: dict[str, type] = {kind.__name__: kind for kind in get_args(Fault)}
 _COMMON_FIELDS = ("at", "until", "do")

@@ -14,17 +14,18 @@ Layers of the codebase. A package imports only itself and packages of lower laye
 layer, never a higher layer. Layers 0 to 3 and `kvstore.sim` do no I/O: they import no asyncio, sockets, threads,
 clocks, random numbers, grpc or lmdb. I/O is done behind five interfaces: `kvstore/storage/lmdb_engine/`,
 `kvstore/tls/`, `kvstore/transport/`, `kvstore/server/` and `kvstore/client/`. Three layers have an inner order:
-`kvstore.wire` is above `kvstore.node` and `kvstore.transport` above `kvstore.tls`, `kvstore.local` is below the rest of
-layer 5, and `cluster` is above `chaos`.
-Those that do I/O find the differences between operating systems in `kvstore.system`, which imports only layer 0.
+`kvstore.node` is below the rest of layer 3 and `kvstore.tls` below `kvstore.transport`, `kvstore.local` is below the
+gateways, and `cluster` is above `chaos`. Packages that do I/O find the differences between operating systems in
+`kvstore.system`, which imports only layer 0.
 
     7  chaos · bench · cluster                          fault-injection tests · benchmarks · scripts, example clusters
     6  kvstore.cli · kvstore.testing                    command line and shell · test support for applications
-    5  kvstore.local · kvstore.gateway                  real nodes on this machine · Redis protocol, HTTP API, page
+    5  kvstore.local · kvstore.embedded                 real nodes on this machine · a node in the application
+       kvstore.gateway                                  Redis protocol, HTTP API, page
        kvstore.deploy · kvstore.benchmark               installation on real hosts · load generator
     4  kvstore.server · kvstore.client · kvstore.sim    node process: asyncio, gRPC · client · simulated cluster
     3  kvstore.node · kvstore.wire                      a whole node without I/O · encoding of messages
-       kvstore.tls · kvstore.transport                  certificates · gRPC channels
+       kvstore.tls · kvstore.transport · kvstore.faults certificates · gRPC channels · faults that tests inject
     2  kvstore.replication.raft · .multileader · .leaderless · kvstore.txn      protocols, independent of each other
     1  kvstore.storage · kvstore.placement · kvstore.replication                shared by all replication modes
     0  kvstore.core                                     ids, clocks, versions, commands, errors, CRDTs
@@ -103,7 +104,7 @@ if TYPE_CHECKING:
     from kvstore.core.merge_functions.functions import merge_function as merge_function
     from kvstore.core.vector_clocks import VectorClock as VectorClock
     from kvstore.core.versions import Version as Version
-    from kvstore.local import embedded
+    from kvstore.embedded import database as embedded
 
     open, open_async = embedded.open_database, embedded.open_database_async
 
@@ -162,7 +163,7 @@ _DEFINED_IN = {
     "timeout": "kvstore.client.deadlines",
 }
 _EMBEDDED = {"open": "open_database", "open_async": "open_database_async"}
-"""Names of `kvstore.local.embedded`. They are left out of `__all__`: `import *` would replace the built-in `open`."""
+"""Names of the embedded database. They are left out of `__all__`: `import *` would replace the built-in `open`."""
 _MODULES = ("codecs", "edits", "errors")
 
 __all__ = ["__version__", *sorted([*_DEFINED_IN, *_MODULES])]
@@ -176,7 +177,7 @@ def __getattr__(name: str) -> Any:
     elif name == "__version__":
         value = import_module("kvstore.system.build").version()
     elif name in _EMBEDDED:
-        value = getattr(import_module("kvstore.local.embedded"), _EMBEDDED[name])
+        value = getattr(import_module("kvstore.embedded.database"), _EMBEDDED[name])
     elif name in _DEFINED_IN:
         value = getattr(import_module(_DEFINED_IN[name]), name)
     else:

@@ -1,4 +1,4 @@
-"""Programs that import public names from the modules of version 0.1.0 keep working."""
+"""Programs that import public names from the modules of past releases keep working."""
 
 import subprocess
 import sys
@@ -35,6 +35,11 @@ RELEASED = {
 @pytest.mark.parametrize(("name", "module"), RELEASED.items())
 def test_a_released_path_gives_the_same_object(name: str, module: str) -> None:
     assert getattr(import_module(module), name) is getattr(kvstore, name)
+
+
+def test_faults_keep_the_path_that_the_manual_showed():
+    program = "from kvstore.sim import faults; from kvstore.faults import Crash; assert faults.Crash is Crash"
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 def test_a_former_module_can_be_the_first_import() -> None:

@@ -3,10 +3,10 @@
 import click
 
 from kvstore.core.ids import GroupId
+from kvstore.faults.units import SECOND, Micros
 from kvstore.node.requests.messages import AdminResult, Answer, CreateKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
-from kvstore.sim.scheduler import SECOND, Micros
 
 SETTLING_TIME: Micros = 3 * SECOND
 REQUEST_TIMEOUT_MS = 60_000

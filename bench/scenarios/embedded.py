@@ -9,7 +9,7 @@ import click
 from bench.harness.workload import VALUE_BYTES, OperationSource, as_loaded
 from bench.load import exit_on_failure, folder_option, output_option, print_figures
 from bench.scenarios.baseline import HEAD, Cost, Meter, cells_of, fdatasync_append, fdatasync_overwrite
-from kvstore.local.embedded import Database
+from kvstore.embedded.database import Database
 
 
 def measure_all(folder: Path, key_count: int, seconds: float) -> Iterator[Cost]:

@@ -17,12 +17,12 @@ from bench.harness.sim_cluster import REQUEST_TIMEOUT_MS, SimulationFailed, star
 from bench.load import store_folder
 from kvstore.benchmark.latencies import Latencies
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived
 from kvstore.node.requests.messages import Answer, Found, ReadRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
-from kvstore.sim.scheduler import MILLI, SECOND, Micros
 
 SCENARIOS = {
     "calm": "all nodes are healthy",

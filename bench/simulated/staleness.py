@@ -27,14 +27,14 @@ from bench.load import store_folder
 from bench.simulated.pbs_model import MODELS, REPLICAS, DelayModel, Prediction, of_ours
 from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.ids import NodeId
+from kvstore.faults import NetworkFaults
+from kvstore.faults.units import MILLI, Micros
 from kvstore.node.config import LeaderlessConfig, RaftConfig
 from kvstore.node.effects import Addressed
 from kvstore.node.requests.messages import Answer, Found, ReadRequest, WriteRequest, Written
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Store, Stored
 from kvstore.sim.cluster import SimSettings
-from kvstore.sim.faults import NetworkFaults
-from kvstore.sim.scheduler import MILLI, Micros
 
 SHARES = (0.9, 0.99, 0.999)
 """Reads begin at once, and when these shares are predicted to be consistent."""

@@ -35,13 +35,8 @@ from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
-from kvstore.local.cluster import ProcessCluster
-from kvstore.local.embedded import open_database_async
-from kvstore.placement.cluster_plan import Member
-from kvstore.placement.nodes import MembershipState
-from kvstore.sim.catalog import parse_choices
-from kvstore.sim.conditions import counterpart
-from kvstore.sim.faults import (
+from kvstore.embedded.database import open_database_async
+from kvstore.faults import (
     AddNode,
     Crash,
     Fault,
@@ -53,6 +48,11 @@ from kvstore.sim.faults import (
     Weather,
     between,
 )
+from kvstore.faults.catalog import parse_choices
+from kvstore.faults.conditions import counterpart
+from kvstore.local.cluster import ProcessCluster
+from kvstore.placement.cluster_plan import Member
+from kvstore.placement.nodes import MembershipState
 
 REPLICAS: Final = 3
 PAUSE_S: Final = 2.0

@@ -9,6 +9,6 @@
     recorder.py       records what it did to a simulated cluster, and replays it
     limits.py         how much damage to disks replication must cover
 
-The faults themselves are in `kvstore/sim/faults.py`, their names in `kvstore/sim/catalog.py`, sequences of them in
+The faults themselves are in `kvstore/faults`, their names in `kvstore/faults/catalog.py`, sequences of them in
 `chaos/scenarios`.
 """

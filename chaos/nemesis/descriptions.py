@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from chaos.fault_intervals import display_name, intervals_of
 from chaos.schedules import ScheduledFault
-from kvstore.sim.faults import (
+from kvstore.faults import (
     AddNode,
     BitRot,
     CancelSplit,
@@ -43,7 +43,7 @@ from kvstore.sim.faults import (
     WipeDisk,
     between,
 )
-from kvstore.sim.scheduler import TRUE_RATE
+from kvstore.faults.units import TRUE_RATE
 
 
 def describe(fault: Fault) -> str:

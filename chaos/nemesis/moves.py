@@ -5,7 +5,7 @@ from random import Random
 from typing import Final
 
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim.faults import MoveReplicas
+from kvstore.faults import MoveReplicas
 
 SHAPES: Final[dict[str, tuple[str, ...]]] = {
     "leader": ("replace", "replace several", "reorder", "add", "remove"),

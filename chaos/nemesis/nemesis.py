@@ -20,8 +20,8 @@ from chaos.runner.cluster import Testbed
 from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim.catalog import FAULTS, Choice, ClusterState
-from kvstore.sim.faults import ClientWeather, Fault, NetworkFaults, Partition, WipeDisk
+from kvstore.faults import ClientWeather, Fault, NetworkFaults, Partition, WipeDisk
+from kvstore.faults.catalog import FAULTS, Choice, ClusterState
 
 Leaders = Callable[[], Awaitable[Mapping[GroupId, NodeId]]]
 PauseClients = Callable[[], AbstractAsyncContextManager[bool]]

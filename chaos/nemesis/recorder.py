@@ -13,10 +13,10 @@ from chaos.simulation.step_events import EventBus
 from chaos.simulation.traffic import Traffic
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.faults import BitRot, CancelSplit, Fault, LeaderTransfer, LoseNode, RestoreDisk, Stop, WipeDisk
+from kvstore.faults.units import Micros
 from kvstore.node.requests.messages import Acks, ReadLevel, ReadRequest, Request, WriteRequest
 from kvstore.sim.cluster import Simulator
-from kvstore.sim.faults import BitRot, CancelSplit, Fault, LeaderTransfer, LoseNode, RestoreDisk, Stop, WipeDisk
-from kvstore.sim.scheduler import Micros
 
 REQUEST_TIMEOUT_MS = 1_000
 NO_NODE = NodeId("")

@@ -26,9 +26,7 @@ from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import Traffic, tolerates_repeats
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.sim.catalog import ClusterState, parse_choices
-from kvstore.sim.conditions import Conditions, counterpart
-from kvstore.sim.faults import (
+from kvstore.faults import (
     BitRot,
     CopyDisk,
     Crash,
@@ -46,7 +44,9 @@ from kvstore.sim.faults import (
     WipeDisk,
     isolated,
 )
-from kvstore.sim.scheduler import MILLI, SECOND, Micros
+from kvstore.faults.catalog import ClusterState, parse_choices
+from kvstore.faults.conditions import Conditions, counterpart
+from kvstore.faults.units import MILLI, SECOND, Micros
 
 BIT_ROT_TABLES: Final = (b"v", b"v", b"h", b"o", b"m", b"l", b"b", b"g", b"vhomlbg")
 """Tables in which bits flip. Without a single leader only values (`v`) are damaged: other replicas have them, and

@@ -19,7 +19,7 @@ from chaos.simulation.config.run_config import KEYSPACE
 from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import REPEAT_SPLITS_UNTIL, Traffic
 from kvstore.core.ids import METADATA_GROUP, NodeId
-from kvstore.sim.faults import (
+from kvstore.faults import (
     CancelSplit,
     ClientWeather,
     Crash,

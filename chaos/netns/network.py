@@ -20,10 +20,10 @@ from chaos.netns.traffic_control import cut_links, queue_commands, remaining_fau
 from chaos.runner.live_cluster import LiveTestbed
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import NodeId
+from kvstore.faults import ClientWeather, Fault, Heal, Mend, Partition, Weather
 from kvstore.local.cluster import NodeLocation, ProcessCluster
 from kvstore.local.injected_faults import InjectedFaults
 from kvstore.local.topology import Topology
-from kvstore.sim.faults import ClientWeather, Fault, Heal, Mend, Partition, Weather
 
 # The process prints a line when the namespace exists, and then waits for the end of its stdin, a pipe held only by us.
 _HOLD_COMMAND = ("unshare", "--net", "sh", "-c", "echo there && exec cat")

@@ -10,8 +10,8 @@ from typing import Final
 
 from chaos.netns.layout import CLIENTS, NetworkLayout
 from kvstore.core.ids import NodeId
+from kvstore.faults import Link, NetworkFaults
 from kvstore.local.injected_faults import REAL_DELAY_US, InjectedFaults
-from kvstore.sim.faults import Link, NetworkFaults
 
 DEFAULT_BAND: Final = 1
 """The queue at an interface for all senders without network faults."""

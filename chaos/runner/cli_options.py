@@ -7,7 +7,7 @@ from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.run_config import MODIFIERS, RunPlan
 from chaos.workloads.registry import WORKLOADS
 from kvstore.core.errors import ConfigError
-from kvstore.sim.catalog import FAULT_SETS, FAULTS
+from kvstore.faults.catalog import FAULT_SETS, FAULTS
 
 
 def show_menu(context: click.Context, parameter: click.Parameter, value: str) -> str:

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.ids import NodeId
-from kvstore.sim.faults import Fault
+from kvstore.faults import Fault
 
 
 class Testbed(Protocol):

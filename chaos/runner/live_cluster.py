@@ -8,8 +8,8 @@ from chaos.runner.synchronous_worker import SynchronousWorker
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.sync.client import Client
 from kvstore.core.ids import NodeId
+from kvstore.faults import Fault
 from kvstore.local.cluster import ProcessCluster
-from kvstore.sim.faults import Fault
 
 TIMEOUT_S = 3.0
 LOG_BYTES = 600

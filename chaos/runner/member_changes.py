@@ -13,9 +13,9 @@ from chaos.workloads.workload import LEADER
 from kvstore.client.aio.cluster_admin import obstacles
 from kvstore.core.errors import KvError, NotYetAvailable
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.faults import LoseNode, MemberFault, MoveReplicas, SplitFault
 from kvstore.placement.cluster_plan import ClusterPlan
 from kvstore.placement.nodes import MembershipState
-from kvstore.sim.faults import LoseNode, MemberFault, MoveReplicas, SplitFault
 
 if TYPE_CHECKING:
     from chaos.runner.run import Run

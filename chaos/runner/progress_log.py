@@ -12,8 +12,8 @@ from chaos.reporting.progress import ProgressDisplay
 from chaos.runner.run import Run
 from chaos.schedules import ScheduledFault
 from chaos.workloads.workload import LEADER
-from kvstore.sim.conditions import counterpart
-from kvstore.sim.faults import Fault, Heal
+from kvstore.faults import Fault, Heal
+from kvstore.faults.conditions import counterpart
 
 REPORT_DELAY_S: Final = 1.0
 """Seconds after the end of a fault until its effect is reported; by then clients have found the new leader."""

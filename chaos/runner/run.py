@@ -25,7 +25,7 @@ from chaos.workloads.workload import LEADER, READER, Workload, check_leaders_agr
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError, NotReady, RequestFailed
 from kvstore.core.ids import NodeId
-from kvstore.sim.faults import Heal, SplitKeyspace
+from kvstore.faults import Heal, SplitKeyspace
 
 QUIET_PHASE_S: Final = 3.0
 """Seconds for which clients continue after the healing, so that no earlier request is still under way."""

@@ -19,8 +19,8 @@ from chaos.schedules import Schedule
 from chaos.workloads.registry import kind_for
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from chaos.workloads.workload import PARTITIONS as USUAL_PARTITIONS
-from kvstore.sim.catalog import FAULTS, NETWORK_FAULTS, PARTITIONS, Choice, parse_choices
-from kvstore.sim.faults import ClockDrift, ClockJump, MemberFault, MoveReplicas, SplitKeyspace
+from kvstore.faults import ClockDrift, ClockJump, MemberFault, MoveReplicas, SplitKeyspace
+from kvstore.faults.catalog import FAULTS, NETWORK_FAULTS, PARTITIONS, Choice, parse_choices
 
 SEARCH_TIMEOUT_S: Final = 60.0
 """Limit in real time, for all searches of a run together."""

@@ -9,10 +9,10 @@ from kvstore.client.config import Target
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import NodeId
+from kvstore.faults import Fault
+from kvstore.faults.units import SECOND, Micros
 from kvstore.server.admin.api import AdminApi
 from kvstore.sim.cluster import Simulator
-from kvstore.sim.faults import Fault
-from kvstore.sim.scheduler import SECOND, Micros
 from kvstore.testing.sim_cluster import AsyncSimClient
 from kvstore.testing.sim_transport import SimTransport
 from kvstore.testing.virtual_loop import VirtualLoop

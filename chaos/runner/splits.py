@@ -9,7 +9,7 @@ from chaos.nemesis.moves import CANCELLED_SHARE
 from chaos.nemesis.nemesis import FaultInjector
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError
-from kvstore.sim.faults import CancelSplit, SplitKeyspace
+from kvstore.faults import CancelSplit, SplitKeyspace
 
 SPLITS: Final = 4
 """How often a run doubles the partitions, if the other faults let it."""

@@ -9,8 +9,7 @@ from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.simulation.config.run_config import RunConfig
 from chaos.simulation.step_events import StepEvent
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.sim.cluster import Simulator
-from kvstore.sim.faults import (
+from kvstore.faults import (
     ClientWeather,
     Crash,
     Fault,
@@ -25,7 +24,8 @@ from kvstore.sim.faults import (
     WipeDisk,
     isolated,
 )
-from kvstore.sim.scheduler import MILLI, SECOND, Micros
+from kvstore.faults.units import MILLI, SECOND, Micros
+from kvstore.sim.cluster import Simulator
 
 
 @dataclass(frozen=True, slots=True)

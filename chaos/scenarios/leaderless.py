@@ -16,8 +16,8 @@ from chaos.simulation.config.run_config import RunConfig
 from chaos.simulation.traffic import QUIET_KEYS, Traffic
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NodeId
+from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.sim.cluster import Simulator
-from kvstore.sim.scheduler import MILLI, SECOND, Micros
 
 ROUND_MAX: Micros = SECOND
 COLLECTION_TIMEOUTS: tuple[Micros, ...] = (0, SECOND, 8 * SECOND, 8 * SECOND)

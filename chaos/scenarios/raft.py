@@ -17,9 +17,9 @@ from chaos.simulation.config.run_config import RunConfig
 from chaos.simulation.step_events import EventBus, StepEvent
 from chaos.simulation.traffic import Traffic
 from kvstore.core.ids import METADATA_GROUP, NodeId
+from kvstore.faults import LeaderTransfer, Partition, Restart, between
+from kvstore.faults.units import MILLI, Micros
 from kvstore.sim.cluster import Simulator
-from kvstore.sim.faults import LeaderTransfer, Partition, Restart, between
-from kvstore.sim.scheduler import MILLI, Micros
 
 # --- scenarios --------------------------------------------------------------------------------------------------------
 

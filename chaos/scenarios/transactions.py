@@ -10,7 +10,7 @@ from collections.abc import Callable
 from chaos.scenarios.context import ScenarioContext, ScenarioSteps, Trigger
 from chaos.simulation.step_events import StepEvent
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim.faults import LeaderTransfer
+from kvstore.faults import LeaderTransfer
 
 
 def anchor_of(context: ScenarioContext, event: StepEvent) -> GroupId | None:

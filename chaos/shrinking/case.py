@@ -21,7 +21,7 @@ from chaos.simulation.config.run_config import Load, RunConfig
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
 from kvstore.core.errors import ConfigError
-from kvstore.sim.scheduler import SECOND
+from kvstore.faults.units import SECOND
 
 
 class Simulated(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
 from chaos.shrinking.case import Case
 from chaos.simulation.run import SimulationRun
-from kvstore.sim.scheduler import SECOND
+from kvstore.faults.units import SECOND
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from chaos.recording import FaultInterval
 from chaos.schedules import ScheduledFault
 from chaos.shrinking.case import Case
 from chaos.simulation.run import SimulationRun
-from kvstore.sim.scheduler import SECOND
+from kvstore.faults.units import SECOND
 
 LINES = 25
 OPERATIONS = 12

@@ -29,9 +29,9 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.core.errors import KvError
+from kvstore.faults import Crash, Heal, Restart
+from kvstore.faults.units import MILLI, SECOND
 from kvstore.sim.cluster import Simulator
-from kvstore.sim.faults import Crash, Heal, Restart
-from kvstore.sim.scheduler import MILLI, SECOND
 
 CONCURRENT_RUNS: Final = 4
 """Number of scenarios that run at the same time."""

@@ -33,9 +33,9 @@ from kvstore.core.crdt import state as crdt
 from kvstore.core.errors import KvError, Unavailable
 from kvstore.core.hybrid_clock import last_stamp_at
 from kvstore.core.ids import Millis, NodeId
+from kvstore.faults import ClockJump
 from kvstore.node.leader.group.closed_timestamps import AHEAD_MS
 from kvstore.placement.hashing import partition_of
-from kvstore.sim.faults import ClockJump
 from kvstore.testing.sim_cluster import SimCluster
 
 BANKS: Final = ("bank1", "bank2")

@@ -20,8 +20,7 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.records import Record
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
-from kvstore.placement.keyspaces import Partition
-from kvstore.sim.faults import (
+from kvstore.faults import (
     ClientWeather,
     ClockDrift,
     CopyDisk,
@@ -35,8 +34,9 @@ from kvstore.sim.faults import (
     between,
     isolated,
 )
+from kvstore.faults.units import MILLI, TRUE_RATE
+from kvstore.placement.keyspaces import Partition
 from kvstore.sim.machine import NullObserver
-from kvstore.sim.scheduler import MILLI, TRUE_RATE
 
 T = TypeVar("T")
 Drill = Callable[[SimTestbed], Coroutine[Any, Any, None]]

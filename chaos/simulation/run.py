@@ -45,10 +45,11 @@ from chaos.simulation.config.transaction_config import draw_transaction_config
 from chaos.simulation.drills import run_drill
 from chaos.simulation.traffic import Traffic, tolerates_repeats
 from kvstore.core import format_levels
+from kvstore.faults import ClientWeather
+from kvstore.faults.units import MILLI, SECOND
 from kvstore.sim.cluster import Simulator
-from kvstore.sim.faults import ClientWeather
 from kvstore.sim.machine import NodeFailed
-from kvstore.sim.scheduler import MILLI, SECOND, Trace
+from kvstore.sim.scheduler import Trace
 
 SETUP_SECONDS = 60
 AFTER_LAST_SPLIT = 2 * SECOND

@@ -49,9 +49,9 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.session_token import UNKNOWN_WRITES
+from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.node.requests.messages import HandOverRequest
 from kvstore.placement.keyspaces import Keyspace, Settings
-from kvstore.sim.scheduler import MILLI, SECOND, Micros
 
 NEVER_VALID_ERRORS: Final = (
     "InvalidRequest", "MalformedFrame", "WrongPartition", "UnknownKeyspace", "Corruption", "ConflictError", "WrongType",

@@ -163,7 +163,7 @@ def require_database(settings: GlobalOptions) -> None:
 
 def open_folder(where: str) -> Connection:
     """Open an embedded database. Raises ConfigError for a folder with other content, Unavailable if it is open."""
-    from kvstore.local import embedded
+    from kvstore.embedded import database as embedded
 
     folder = Path(where).expanduser()
     try:
@@ -184,7 +184,7 @@ def open_folder(where: str) -> Connection:
 
 def open_read_only_folder(where: str) -> Connection | None:
     """Open a copy of an embedded database if its folder cannot be written; else return None. Raises KvError."""
-    from kvstore.local.embedded_copy import is_read_only_database, open_copy
+    from kvstore.embedded.read_only import is_read_only_database, open_copy
 
     folder = Path(where).expanduser()
     if not is_read_only_database(folder):

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from kvstore.cli.context import CommandRefused
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.text_format import format_names, seconds_from
-from kvstore.sim.distances import Distance
+from kvstore.faults.distances import Distance
 
 
 def distances_of(text: str | None, zones: Collection[str]) -> list[Distance]:

@@ -9,14 +9,11 @@ Start reading at `cluster.py`.
     ports.py            free ports
     process.py          one process: start, identification, signals, health checks
     parent_watchdog.py  a process that ends a cluster when the process that created it is gone
-    fault_injector.py   applies the faults of kvstore/sim/faults.py
+    fault_injector.py   applies the faults of kvstore/faults
     injected_faults.py  the active faults that nodes apply to themselves
     fault_store.py      stores them and sends them to nodes
     network_report.py   describes them in words
     own_cluster.py      lets the page of a node show and change them
-    embedded.py         a node in this process, without ports; it may be an offline leader of a cluster
-    embedded_channel.py the way of a calling thread to that node
-    embedded_copy.py    reads a database in a read-only folder
 
 Signals are only sent to processes that were started and recorded here. A process is identified by its id together with
 its start time.
@@ -24,4 +21,4 @@ its start time.
 
 from kvstore.system import require_posix
 
-require_posix("an embedded database, a local cluster or a simulated one")
+require_posix("a local cluster or a simulated one")

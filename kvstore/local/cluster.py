@@ -48,9 +48,9 @@ from kvstore.node.config.variables import PREFIX
 from kvstore.server.monitoring.logs import BYTES_MAX
 
 if TYPE_CHECKING:
+    from kvstore.faults import Fault
+    from kvstore.faults.distances import Distance
     from kvstore.local.injected_faults import InjectedFaults
-    from kvstore.sim.distances import Distance
-    from kvstore.sim.faults import Fault
 
 READY_S_MAX = 60.0
 """Seconds for a node to become ready. The limit is generous, so that a slow machine does not cause errors."""
@@ -366,7 +366,7 @@ class ProcessCluster:
         self.change_faults(lambda conditions: conditions.set_repair_paused(is_paused))
 
     def inject(self, fault: "Fault") -> None:
-        """Inject any fault of `kvstore/sim/faults.py`, as described in `kvstore/local/fault_injector.py`. Does not wait
+        """Inject any fault of `kvstore/faults`, as described in `kvstore/local/fault_injector.py`. Does not wait
         for nodes to start or stop.
 
         Raises InvalidRequest for a fault that is not possible.

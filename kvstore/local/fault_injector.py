@@ -1,4 +1,4 @@
-"""Applies the faults of `kvstore/sim/faults.py` to real processes. Applying a fault twice has no further effect.
+"""Applies the faults of `kvstore/faults` to real processes. Applying a fault twice has no further effect.
 
 Crash             SIGKILL. Unsynced writes survive in the kernel, so `torn` has no effect; nor has `in_step`, as the
                   process may be at any point
@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import grpc
 
+from kvstore import faults as kinds
 from kvstore.core.errors import InvalidRequest, NotConnected, Unavailable
 from kvstore.core.ids import GroupId
 from kvstore.local import member_changes
@@ -38,7 +39,6 @@ from kvstore.local.cluster_files import NodeRecord
 from kvstore.local.injected_faults import InjectedFaults
 from kvstore.placement.cluster_plan import Leave, Replace
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, locked
-from kvstore.sim import faults as sim_faults
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
 from kvstore.transport.credentials import CallMetadata
@@ -130,62 +130,62 @@ if TYPE_CHECKING:
     from kvstore.local.cluster import ProcessCluster
 
 
-def inject(cluster: "ProcessCluster", fault: sim_faults.Fault) -> None:
+def inject(cluster: "ProcessCluster", fault: kinds.Fault) -> None:
     """Apply a fault. Raises InvalidRequest if that is not possible or a node does not exist."""
     match fault:
-        case sim_faults.Crash(nodes=nodes):
+        case kinds.Crash(nodes=nodes):
             _kill(cluster, nodes)
-        case sim_faults.Stop(node=node):
+        case kinds.Stop(node=node):
             if _runs(cluster, node):
                 with suppress(InvalidRequest):  # the process has ended meanwhile, here and below
                     cluster.begin_stop(node)
-        case sim_faults.Restart(nodes=nodes):
+        case kinds.Restart(nodes=nodes):
             _start(cluster, nodes)
-        case sim_faults.Pause(node=node) | sim_faults.Suspend(node=node):
+        case kinds.Pause(node=node) | kinds.Suspend(node=node):
             if _runs(cluster, node):
                 with suppress(InvalidRequest):
                     cluster.pause(node)
-        case sim_faults.Resume(node=node):
+        case kinds.Resume(node=node):
             _resume(cluster, node)
-        case sim_faults.WipeDisk(node=node):
+        case kinds.WipeDisk(node=node):
             _kill(cluster, [node])
             cluster.wipe(node)
-        case sim_faults.CopyDisk(node=node):
+        case kinds.CopyDisk(node=node):
             _copy(cluster, node)
-        case sim_faults.RestoreDisk(node=node):
+        case kinds.RestoreDisk(node=node):
             _kill(cluster, [node])
             _restore_data(cluster.data_path(node))
-        case sim_faults.BitRot(node=node, tables=tables):
+        case kinds.BitRot(node=node, tables=tables):
             if _runs(cluster, node):
                 raise InvalidRequest(
                     f"{node} is running: bits can only be flipped while no process writes to the disk; stop the node"
                 )
             _flip_bit(cluster.data_path(node), tables, Random())
-        case sim_faults.LeaderTransfer(group=group, to=to):
+        case kinds.LeaderTransfer(group=group, to=to):
             running = [each for each in cluster.record.nodes if each.listens]
             with suppress(Unavailable):  # a group without a leader has nothing to transfer
                 transfer_leader(running, group, to)
-        case sim_faults.MoveReplicas(group=group, replicas=replicas):
+        case kinds.MoveReplicas(group=group, replicas=replicas):
             member_changes.move_replicas(cluster.record.nodes, group, replicas)
-        case sim_faults.AddNode(node=node):
+        case kinds.AddNode(node=node):
             if node not in cluster.nodes:
                 cluster.add_node(node, wait=False)
-        case sim_faults.RemoveNode(node=node):
+        case kinds.RemoveNode(node=node):
             member_changes.commit(cluster.record.nodes, Leave(node))
-        case sim_faults.LoseNode(node=node, successor=successor):
+        case kinds.LoseNode(node=node, successor=successor):
             if successor not in cluster.nodes:
                 _kill(cluster, [node])
                 cluster.retire(node)
                 cluster.add_node(successor, cluster.node(node).zone, wait=False)
-        case sim_faults.ReplaceNode(node=node, successor=successor):
+        case kinds.ReplaceNode(node=node, successor=successor):
             member_changes.commit(cluster.record.nodes, Replace(node, successor))
-        case sim_faults.Drain(node=node) | sim_faults.Undrain(node=node):
-            member_changes.drain(cluster.record.nodes, node, is_drained=isinstance(fault, sim_faults.Drain))
-        case sim_faults.SplitKeyspace(keyspace=keyspace, partitions=partitions, hash_tags=hash_tags):
+        case kinds.Drain(node=node) | kinds.Undrain(node=node):
+            member_changes.drain(cluster.record.nodes, node, is_drained=isinstance(fault, kinds.Drain))
+        case kinds.SplitKeyspace(keyspace=keyspace, partitions=partitions, hash_tags=hash_tags):
             member_changes.split(cluster.record.nodes, keyspace, partitions, hash_tags=hash_tags)
-        case sim_faults.CancelSplit(keyspace=keyspace):
+        case kinds.CancelSplit(keyspace=keyspace):
             member_changes.cancel_split(cluster.record.nodes, keyspace)
-        case sim_faults.Heal():
+        case kinds.Heal():
             cluster.change_faults(InjectedFaults.heal)
             for name in cluster.nodes:
                 _resume(cluster, name)

@@ -14,8 +14,7 @@ import msgspec
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
-from kvstore.sim.distances import Distance, Distances
-from kvstore.sim.faults import (
+from kvstore.faults import (
     ClientWeather,
     ClockDrift,
     ClockJump,
@@ -32,7 +31,8 @@ from kvstore.sim.faults import (
     Weather,
     between,
 )
-from kvstore.sim.scheduler import TRUE_RATE
+from kvstore.faults.distances import Distance, Distances
+from kvstore.faults.units import TRUE_RATE
 from kvstore.v1 import testing_pb2 as pb
 
 NODE_FILE = "faults"

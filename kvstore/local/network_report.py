@@ -4,9 +4,9 @@ from collections.abc import Iterator, Sequence
 from itertools import permutations
 
 from kvstore.core.ids import NodeId
+from kvstore.faults import Link, NetworkFaults
+from kvstore.faults.units import MILLI
 from kvstore.local.injected_faults import REAL_DELAY_US, InjectedFaults
-from kvstore.sim.faults import Link, NetworkFaults
-from kvstore.sim.scheduler import MILLI
 
 
 def network_faults(faults: InjectedFaults, nodes: Sequence[NodeId]) -> list[str]:

@@ -9,7 +9,6 @@ version.
                              random streams; the clocks of a machine (offset, jump and drift), and its timer
     network.py               messages between machines, and between clients and nodes: delay, loss, reordering,
                              repetition, corruption, partitions, limited bandwidth
-    distances.py             round trips between zones, shared with clusters of real processes
     disk.py                  a disk whose fsync takes time, and which loses what is not synced
     data_file.py             what the node reads of it: the rows of the journal are not visible at once
     machine.py               a computer: its clocks, disk and links, and the node process that runs on it
@@ -18,9 +17,6 @@ version.
     joining.py               the requests of a machine that joins
     step_lines.py            a step as lines of the trace
     offline_machine.py       a machine with an offline leader
-    faults.py                the vocabulary of faults, shared with clusters of real processes
-    conditions.py            the usual conditions of a cluster, and the fault that undoes each fault
-    catalog.py               the faults that can be selected by name
 
 Random numbers come in streams, one per concern ("network", "disk n1", "node n2 start 3"), each seeded by the text of
 seed and name: one more draw in a node does not change the network.

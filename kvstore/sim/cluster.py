@@ -7,25 +7,7 @@ from typing import TYPE_CHECKING, assert_never
 
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.node.config import (
-    ClusterConfig,
-    LeaderlessConfig,
-    LimitsConfig,
-    ListenConfig,
-    MemberConfig,
-    MultileaderConfig,
-    NodeConfig,
-    RaftConfig,
-    ReplacementConfig,
-    SelfConfig,
-    StorageConfig,
-)
-from kvstore.node.effects import FrameArrived, LinkLost
-from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, PlanRequest, SplitRequest
-from kvstore.node.requests.messages import Answer, Request, TransferRequest
-from kvstore.placement.cluster_plan import DrainNode, Leave, Replace
-from kvstore.placement.ring import Ring
-from kvstore.sim.faults import (
+from kvstore.faults import (
     AddNode,
     BitRot,
     CancelSplit,
@@ -63,11 +45,30 @@ from kvstore.sim.faults import (
     Weather,
     WipeDisk,
 )
+from kvstore.faults.units import MILLI, SECOND, TRUE_RATE, Micros
+from kvstore.node.config import (
+    ClusterConfig,
+    LeaderlessConfig,
+    LimitsConfig,
+    ListenConfig,
+    MemberConfig,
+    MultileaderConfig,
+    NodeConfig,
+    RaftConfig,
+    ReplacementConfig,
+    SelfConfig,
+    StorageConfig,
+)
+from kvstore.node.effects import FrameArrived, LinkLost
+from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, PlanRequest, SplitRequest
+from kvstore.node.requests.messages import Answer, Request, TransferRequest
+from kvstore.placement.cluster_plan import DrainNode, Leave, Replace
+from kvstore.placement.ring import Ring
 from kvstore.sim.joining import keep_joining
 from kvstore.sim.machine import Machine, NullObserver, Observer
 from kvstore.sim.member_changes import cancel_split, commit_change
 from kvstore.sim.network import ClientNetwork, Network
-from kvstore.sim.scheduler import MILLI, SECOND, TRUE_RATE, Micros, RandomStreams, Scheduler, SimClock, Trace
+from kvstore.sim.scheduler import RandomStreams, Scheduler, SimClock, Trace
 
 if TYPE_CHECKING:
     from kvstore.sim.offline_machine import OfflineMachine

@@ -8,9 +8,10 @@ from random import Random
 from msgspec import Struct
 
 from kvstore.core.errors import StorageFull
+from kvstore.faults.units import MILLI, Micros
 from kvstore.node.failpoints import AFTER_COMMIT, AFTER_JOURNAL_SYNC, BEFORE_COMMIT, BEFORE_JOURNAL_SYNC
 from kvstore.sim.data_file import DataFile
-from kvstore.sim.scheduler import MILLI, Micros, Scheduler, between
+from kvstore.sim.scheduler import Scheduler, between
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 

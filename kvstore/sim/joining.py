@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from kvstore.faults.units import MILLI
 from kvstore.node.effects import MemberListArrived
 from kvstore.node.requests.messages import AdminResult, Answer, Failure
 from kvstore.placement.member_list import MemberList
 from kvstore.sim.machine import Machine
-from kvstore.sim.scheduler import MILLI
 
 if TYPE_CHECKING:
     from kvstore.sim.cluster import Simulator

@@ -11,6 +11,8 @@ from typing import NamedTuple, Protocol
 from kvstore.core.errors import Corruption, NotConnected
 from kvstore.core.format_levels import FIRST_LEVEL, Feature
 from kvstore.core.ids import Incarnation, Millis, NodeId
+from kvstore.faults import CrashAt, StallAt
+from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import (
     Addressed,
@@ -41,10 +43,9 @@ from kvstore.node.storage.older_disk import recover_if_older
 from kvstore.placement.member_list import MemberList
 from kvstore.placement.ring import Ring
 from kvstore.sim.disk import Disk
-from kvstore.sim.faults import CrashAt, StallAt
 from kvstore.sim.network import Network
 from kvstore.sim.recorded_environment import Failpoint, RecordedEnvironment, find_failpoint
-from kvstore.sim.scheduler import MILLI, SECOND, Micros, RandomStreams, Scheduler, SimClock, WakeUpTimer
+from kvstore.sim.scheduler import RandomStreams, Scheduler, SimClock, WakeUpTimer
 from kvstore.sim.step_lines import describe_step
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine

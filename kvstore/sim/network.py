@@ -16,10 +16,11 @@ from random import Random
 
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import Incarnation, NodeId
+from kvstore.faults import ClientWeather, Link, NetworkFaults, Partition
+from kvstore.faults.distances import Distances
+from kvstore.faults.units import SECOND, Micros
 from kvstore.node.effects import Addressed, FrameArrived, LinkLost
-from kvstore.sim.distances import Distances
-from kvstore.sim.faults import ClientWeather, Link, NetworkFaults, Partition
-from kvstore.sim.scheduler import SECOND, Micros, Scheduler, between, happens
+from kvstore.sim.scheduler import Scheduler, between, happens
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame, encode_frames
 
 HELD_FRAMES_MAX = 200

@@ -8,6 +8,7 @@ when a connection begins and ends, and translates between the two sides' numbers
 from collections.abc import Callable, Sequence
 
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.faults.units import MILLI, SECOND, TRUE_RATE, Micros
 from kvstore.node.config import ClusterConfig, NodeConfig, SelfConfig
 from kvstore.node.effects import (
     Addressed,
@@ -31,7 +32,7 @@ from kvstore.placement.ring import Ring
 from kvstore.replication.multileader.messages import Message
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine, Observer
-from kvstore.sim.scheduler import MILLI, SECOND, TRUE_RATE, Micros, SimClock
+from kvstore.sim.scheduler import SimClock
 
 RECONNECT_INTERVAL: Micros = 50 * MILLI
 REQUEST_TIMEOUT_MS = 1_000

@@ -14,11 +14,8 @@ from random import Random
 from typing import Any
 
 from kvstore.core.ids import Instant, Millis
+from kvstore.faults.units import MILLI, SECOND, TRUE_RATE, Micros
 
-Micros = int
-"""Virtual time in microseconds since the start of the run."""
-SECOND = 1_000_000
-MILLI = 1_000
 _Entry = tuple[Micros, int, Callable[..., None], tuple[Any, ...]]
 _HASH_BATCH = 2_048
 """Events that are collected before they are hashed."""
@@ -131,8 +128,6 @@ def between(rng: Random, low: int, high: int) -> int:
 
 # ── clocks of a machine ───────────────────────────────────────────────────────────────────────────────────────────────
 
-TRUE_RATE = 1_000_000
-"""The rate of a correct clock: microseconds it advances in a true second."""
 WALL_EPOCH: Micros = 1_750_000_000 * TRUE_RATE
 """The time of a correct wall clock at the start of the run."""
 

@@ -12,11 +12,11 @@ from kvstore.client.deadlines import Duration
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
-from kvstore.sim.catalog import FAULTS, NETWORK_FAULTS, PARTITIONS, ClusterState, parse_choices
-from kvstore.sim.conditions import Conditions
-from kvstore.sim.distances import Distance
-from kvstore.sim.faults import ClientWeather, Fault, Heal, NetworkFaults, Weather, between
-from kvstore.sim.scheduler import MILLI
+from kvstore.faults import ClientWeather, Fault, Heal, NetworkFaults, Weather, between
+from kvstore.faults.catalog import FAULTS, NETWORK_FAULTS, PARTITIONS, ClusterState, parse_choices
+from kvstore.faults.conditions import Conditions
+from kvstore.faults.distances import Distance
+from kvstore.faults.units import MILLI
 
 T = TypeVar("T")
 RUN_TIMEOUT_S = 300.0
@@ -115,7 +115,7 @@ class Cluster(ABC):
 
     # The annotation stays the union of fault classes, from which programs read the vocabulary of schedules.
     def inject(self, fault: Fault) -> tuple[Fault, ...]:  # type: ignore[misc]
-        """Inject a fault now: an object of `kvstore.sim.faults`, or a name of the fault table.
+        """Inject a fault now: an object of `kvstore.faults`, or a name of the fault table.
 
             cluster.inject("loss")
             (crash,) = cluster.inject("kill")
@@ -132,7 +132,7 @@ class Cluster(ABC):
         if isinstance(given, Fault):
             return (given,)
         if not isinstance(given, str):
-            raise InvalidRequest(f"{given!r} is no fault: pass a name such as 'loss', or one of kvstore.sim.faults")
+            raise InvalidRequest(f"{given!r} is no fault: pass a name such as 'loss', or one of kvstore.faults")
         try:
             (choice,) = parse_choices([given])
         except ValueError as error:

@@ -23,14 +23,14 @@ from kvstore.client.rpc.transport import Listener, Transport
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, NotConnected
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.faults import Fault
+from kvstore.faults.catalog import ClusterState
+from kvstore.faults.conditions import Conditions
+from kvstore.faults.distances import Distance
+from kvstore.faults.units import SECOND
 from kvstore.local import cluster, clusters, injected_faults
 from kvstore.local.cluster_files import FAULTS
 from kvstore.local.topology import Topology
-from kvstore.sim.catalog import ClusterState
-from kvstore.sim.conditions import Conditions
-from kvstore.sim.distances import Distance
-from kvstore.sim.faults import Fault
-from kvstore.sim.scheduler import SECOND
 from kvstore.testing.cluster import RUN_TIMEOUT_S, Cluster, Node, Side, Stuck, nodes_of
 from kvstore.v1 import kv_pb2 as pb
 

@@ -23,18 +23,7 @@ from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import ClientId, Instant, NodeId
 from kvstore.core.merge_functions.functions import BUILT_IN, MergeFunction
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
-from kvstore.local.topology import Topology
-from kvstore.node.config import NodeConfig
-from kvstore.node.config.founders import description_of
-from kvstore.node.config.schema import as_table, build, check_known
-from kvstore.node.members.identity import Identity
-from kvstore.node.node import Node as RunningNode
-from kvstore.sim import cluster as simulator
-from kvstore.sim.catalog import ClusterState
-from kvstore.sim.cluster import Simulator
-from kvstore.sim.conditions import Conditions
-from kvstore.sim.distances import Distance
-from kvstore.sim.faults import (
+from kvstore.faults import (
     ClientWeather,
     Crash,
     Fault,
@@ -49,6 +38,17 @@ from kvstore.sim.faults import (
     WipeDisk,
     between,
 )
+from kvstore.faults.catalog import ClusterState
+from kvstore.faults.conditions import Conditions
+from kvstore.faults.distances import Distance
+from kvstore.local.topology import Topology
+from kvstore.node.config import NodeConfig
+from kvstore.node.config.founders import description_of
+from kvstore.node.config.schema import as_table, build, check_known
+from kvstore.node.members.identity import Identity
+from kvstore.node.node import Node as RunningNode
+from kvstore.sim import cluster as simulator
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import Trace
 from kvstore.storage.engine import Engine

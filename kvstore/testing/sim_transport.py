@@ -17,6 +17,7 @@ from typing import Generic, TypeVar
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, NotConnected, OutcomeUnknown
 from kvstore.core.ids import Instant, NodeId
+from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.node.config import NodeConfig
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import Answer, Failure, Request
@@ -26,7 +27,7 @@ from kvstore.server.sessions.session import check_hello
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.sim.network import NO_DELAY
-from kvstore.sim.scheduler import MILLI, SECOND, Micros, between
+from kvstore.sim.scheduler import between
 from kvstore.testing.virtual_loop import PLAIN_TEST_HINT, VirtualLoop
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_reply

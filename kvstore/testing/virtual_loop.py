@@ -17,7 +17,8 @@ from typing import Any, TypeVar
 
 from kvstore.client.deadlines import Clocks, clocks
 from kvstore.core.errors import ClientClosed
-from kvstore.sim.scheduler import SECOND, WALL_EPOCH, Micros, Scheduler
+from kvstore.faults.units import SECOND, Micros
+from kvstore.sim.scheduler import WALL_EPOCH, Scheduler
 from kvstore.testing.cluster import RUN_TIMEOUT_S, Stuck
 
 T = TypeVar("T")

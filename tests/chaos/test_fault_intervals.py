@@ -3,8 +3,7 @@
 from chaos.fault_intervals import intervals_of
 from chaos.schedules import ScheduledFault
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim.conditions import NO_NETWORK_FAULTS
-from kvstore.sim.faults import (
+from kvstore.faults import (
     ClientWeather,
     Crash,
     Heal,
@@ -17,6 +16,7 @@ from kvstore.sim.faults import (
     between,
     isolated,
 )
+from kvstore.faults.conditions import NO_NETWORK_FAULTS
 
 N1, N2, N3 = (NodeId(name) for name in ("n1", "n2", "n3"))
 ISOLATED = isolated(N1, [N1, N2, N3])

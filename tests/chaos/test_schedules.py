@@ -10,7 +10,7 @@ from chaos import schedules
 from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim.faults import BitRot, Crash, Heal, LeaderTransfer, Mend, NetworkFaults, Pause, Restart, Weather, halves
+from kvstore.faults import BitRot, Crash, Heal, LeaderTransfer, Mend, NetworkFaults, Pause, Restart, Weather, halves
 
 N1, N2, N3 = (NodeId(name) for name in ("n1", "n2", "n3"))
 HALVES = halves([N1, N2, N3], Random(1))

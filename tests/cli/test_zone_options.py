@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.cli.context import CommandRefused
 from kvstore.cli.zone_options import distances_of, leader_zone_settings
-from kvstore.sim.distances import Distances
+from kvstore.faults.distances import Distances
 
 ZONES = {"z1", "z2", "z3"}
 

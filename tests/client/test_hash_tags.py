@@ -10,12 +10,12 @@ from kvstore import errors
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.core import format_levels
+from kvstore.faults import Partition
 from kvstore.node.metadata import request_planning
 from kvstore.node.metadata.commands import keyspaces
 from kvstore.node.metadata.commands.apply import encode_change
 from kvstore.placement.keyspaces import MODES, Settings
 from kvstore.server.admin.api import AdminApi
-from kvstore.sim.faults import Partition
 from kvstore.testing import SimCluster
 
 ANN = {b"{ann}:%d" % number: b"%d" % number for number in range(8)}

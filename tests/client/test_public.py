@@ -37,7 +37,7 @@ def test_every_public_name_is_there() -> None:
     for name in kvstore.__all__:
         assert getattr(kvstore, name) is not None, name
     assert {"Client", "AsyncClient", "connect", "timeout", "codecs", "errors", "open"} <= set(dir(kvstore))
-    assert kvstore.open.__module__ == "kvstore.local.embedded" and "open" not in kvstore.__all__
+    assert kvstore.open.__module__ == "kvstore.embedded.database" and "open" not in kvstore.__all__
     for name in kvstore.client.__all__:
         assert getattr(kvstore.client, name) is getattr(kvstore, name)
     with pytest.raises(AttributeError, match="no attribute 'nonsense'"):

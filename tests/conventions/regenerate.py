@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[2]
 PYPROJECT = ROOT / "pyproject.toml"
 sys.path.insert(0, str(ROOT))  # for a start as a script
 
-from tests.conventions import sync_client  # noqa: E402
+from kvstore.client.sync import generator  # noqa: E402
 
 PACKAGE = Path("kvstore", "v1")
 INIT = '"""Generated from proto/kvstore/v1 by tests/conventions/regenerate.py: never edited, never read by people."""\n'
@@ -25,7 +25,7 @@ INIT = '"""Generated from proto/kvstore/v1 by tests/conventions/regenerate.py: n
 def generate(target: Path) -> None:
     """Write all generated code below a folder that is laid out as this repository."""
     generate_messages(target)
-    sync_client.generate(target)
+    generator.generate(target)
 
 
 def generate_messages(target: Path) -> None:
@@ -55,7 +55,7 @@ def for_oldest_protobuf(code: str) -> str:
 
 def contents(root: Path) -> dict[Path, bytes]:
     """Every generated file below a folder by its path."""
-    paths = [*(root / PACKAGE).glob("*.py*"), *sync_client.generated(root)]
+    paths = [*(root / PACKAGE).glob("*.py*"), *generator.generated(root)]
     return {path.relative_to(root): path.read_bytes() for path in sorted(paths) if path.is_file()}
 
 

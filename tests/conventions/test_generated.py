@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.conventions import regenerate, sync_client
+from kvstore.client.sync import generator
+from tests.conventions import regenerate
 
 ROOT = Path(__file__).parents[2]
 
@@ -95,18 +96,18 @@ class Lock(Handle, Generic[V]):
 def test_how_methods_are_translated() -> None:
     (planted,) = ast.parse(PLANTED).body
     assert isinstance(planted, ast.ClassDef)
-    assert sync_client.ClassTranslator(planted, {}).source() == TRANSLATED.strip()
+    assert generator.ClassTranslator(planted, {}).source() == TRANSLATED.strip()
 
 
 def test_exceptions_of_the_translation_name_what_exists() -> None:
     """After a renaming they would have no effect."""
-    classes = {node.name: node for module in sync_client.SOURCES.values() for node in sync_client.classes_of(module)}
+    classes = {node.name: node for module in generator.SOURCES.values() for node in generator.classes_of(module)}
     methods = {(name, each.name) for name, node in classes.items() for each in node.body if hasattr(each, "name")}
-    assert {*sync_client.INTERNAL, *sync_client.COPIED} <= {name for _, name in methods}
-    assert {(kind, name) for kind, names in sync_client.BY_HAND.items() for name in names} <= methods
-    assert sync_client.FUNCTIONS.keys() <= methods and sync_client.BASES.keys() <= classes.keys()
+    assert {*generator.INTERNAL, *generator.COPIED} <= {name for _, name in methods}
+    assert {(kind, name) for kind, names in generator.BY_HAND.items() for name in names} <= methods
+    assert generator.FUNCTIONS.keys() <= methods and generator.BASES.keys() <= classes.keys()
 
 
 def test_examples_are_true() -> None:
-    failed, tried = doctest.testmod(sync_client)
+    failed, tried = doctest.testmod(generator)
     assert tried and not failed

@@ -21,11 +21,11 @@ LAYERS = (  # lowest layer first; packages of one layer do not import each other
     ("kvstore.storage", "kvstore.placement", "kvstore.replication"),
     ("kvstore.replication.raft", "kvstore.replication.multileader", "kvstore.replication.leaderless", "kvstore.txn"),
     ("kvstore.node",),
-    ("kvstore.tls",),
+    ("kvstore.tls", "kvstore.faults"),
     ("kvstore.transport",),
     ("kvstore.wire",),  # above the node, whose requests and effects it encodes; the node handles no encoded messages
     ("kvstore.server", "kvstore.client", "kvstore.sim"),
-    ("kvstore.local",),
+    ("kvstore.local", "kvstore.embedded"),
     ("kvstore.gateway", "kvstore.deploy", "kvstore.benchmark"),  # the page changes the faults of a local cluster
     ("kvstore.cli", "kvstore.testing"),
     ("kvstore", "chaos", "bench"),

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from kvstore.core.errors import KvError
-from kvstore.sim.faults import ClientWeather, NetworkFaults
+from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 from tests.support.examples.scripts import import_script
 

@@ -22,7 +22,7 @@ from kvstore.core.errors import (
     WrongMode,
     WrongType,
 )
-from kvstore.sim.faults import ClientWeather, NetworkFaults
+from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 from tests.support.examples.scripts import FOLDER
 

@@ -13,17 +13,17 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
+from kvstore import faults
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.faults import Fault, NetworkFaults
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.cluster_files import NodeRecord, config_file
 from kvstore.local.fault_injector import set_faults, transfer_leader
 from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
 from kvstore.server.storage.verify import verify_directory
-from kvstore.sim import faults
-from kvstore.sim.faults import Fault, NetworkFaults
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, testing_pb2, testing_pb2_grpc
 
 pytestmark = pytest.mark.cluster

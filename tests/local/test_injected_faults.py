@@ -6,9 +6,7 @@ import pytest
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
-from kvstore.local import injected_faults
-from kvstore.local.injected_faults import InjectedFaults
-from kvstore.sim.faults import (
+from kvstore.faults import (
     ClientWeather,
     ClockDrift,
     ClockJump,
@@ -23,6 +21,8 @@ from kvstore.sim.faults import (
     Weather,
     isolated,
 )
+from kvstore.local import injected_faults
+from kvstore.local.injected_faults import InjectedFaults
 from kvstore.v1 import testing_pb2 as pb
 
 N1, N2, N3 = NODES = [NodeId(f"n{number}") for number in (1, 2, 3)]

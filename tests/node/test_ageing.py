@@ -7,7 +7,7 @@ import pytest
 
 import kvstore
 from kvstore.core.errors import StorageFull
-from kvstore.sim.faults import ClockJump
+from kvstore.faults import ClockJump
 from kvstore.testing import SimCluster
 from tests.support.node.disks import MIB, log_bytes, table_bytes
 from tests.support.node.leaderless_moves import Moving

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.sim.faults import NetworkFaults, Weather
+from kvstore.faults import NetworkFaults, Weather
 from kvstore.testing import SimCluster
 
 PAIRS = {f"k{number}": bytes([number]) * 20_000 for number in range(100)}

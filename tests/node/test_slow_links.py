@@ -5,8 +5,8 @@ from contextlib import contextmanager
 
 import pytest
 
+from kvstore.faults import NetworkFaults, SlowDisk, Weather
 from kvstore.node.snapshots.throttle import PART_BYTES_MIN, MoveThrottle, PartSize
-from kvstore.sim.faults import NetworkFaults, SlowDisk, Weather
 from kvstore.testing import SimCluster
 
 

@@ -7,8 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core.ids import Millis
+from kvstore.faults.units import TRUE_RATE
 from kvstore.sim import scheduler as module
-from kvstore.sim.scheduler import TRUE_RATE, WALL_EPOCH, SimClock
+from kvstore.sim.scheduler import WALL_EPOCH, SimClock
 
 RATES = st.integers(TRUE_RATE // 2, TRUE_RATE * 2)
 

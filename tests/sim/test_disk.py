@@ -4,8 +4,9 @@ from random import Random
 
 import pytest
 
+from kvstore.faults.units import SECOND
 from kvstore.sim.disk import Disk
-from kvstore.sim.scheduler import SECOND, Scheduler, Trace
+from kvstore.sim.scheduler import Scheduler, Trace
 from kvstore.storage.engine import DiskBatch
 
 

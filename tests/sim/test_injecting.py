@@ -5,10 +5,7 @@ import pytest
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.node.failpoints import POINTS
-from kvstore.node.requests.messages import Answer, Failure, WriteRequest, Written
-from kvstore.sim.cluster import SimSettings, Simulator
-from kvstore.sim.faults import (
+from kvstore.faults import (
     ClientWeather,
     ClockDrift,
     CrashAt,
@@ -23,8 +20,11 @@ from kvstore.sim.faults import (
     Weather,
     WipeDisk,
 )
+from kvstore.faults.units import SECOND
+from kvstore.node.failpoints import POINTS
+from kvstore.node.requests.messages import Answer, Failure, WriteRequest, Written
+from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.machine import Machine
-from kvstore.sim.scheduler import SECOND
 from tests.support.sim.raw_client import RawCall, RawClient, RawClientBehavior
 
 

@@ -6,6 +6,8 @@ import msgspec
 import pytest
 
 from kvstore.core.ids import METADATA_GROUP, Incarnation, NodeId
+from kvstore.faults import CopyDisk, Crash, Heal, Restart, RestoreDisk, WipeDisk
+from kvstore.faults.units import MILLI, SECOND
 from kvstore.node.effects import NODE_LEVEL, Forward, FrameArrived, MemberListArrived
 from kvstore.node.metadata.commands.cluster import SetNode
 from kvstore.node.requests.cluster_requests import JoinRequest, PlanRequest
@@ -20,9 +22,7 @@ from kvstore.placement.cluster_plan import CommitPlan, Replace, StageChange
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo, OfflineLeader
 from kvstore.sim.cluster import SimSettings, Simulator
-from kvstore.sim.faults import CopyDisk, Crash, Heal, Restart, RestoreDisk, WipeDisk
 from kvstore.sim.joining import keep_joining
-from kvstore.sim.scheduler import MILLI, SECOND
 
 
 def wait(sim, holds):

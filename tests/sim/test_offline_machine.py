@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvstore.sim.faults import Crash, Heal, Restart
-from kvstore.sim.scheduler import MILLI
+from kvstore.faults import Crash, Heal, Restart
+from kvstore.faults.units import MILLI
 from tests.support.offline_bond import Bond
 from tests.support.seeds import heavy_after
 

@@ -5,14 +5,14 @@ from random import Random
 
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import NodeId
+from kvstore.faults import NetworkFaults
+from kvstore.faults.units import SECOND
 from kvstore.node.config import KIB, MultileaderConfig, StorageConfig
 from kvstore.node.requests.messages import CreateKeyspaceRequest, WriteRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
-from kvstore.sim.faults import NetworkFaults
 from kvstore.sim.machine import Machine, NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
-from kvstore.sim.scheduler import SECOND
 
 PARTITIONS = 2
 

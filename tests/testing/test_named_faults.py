@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.errors import InvalidRequest, KvError
-from kvstore.sim.catalog import FAULT_SETS, FAULTS
+from kvstore.faults.catalog import FAULT_SETS, FAULTS
 from kvstore.testing import SimCluster
 
 

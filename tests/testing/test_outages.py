@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 
 from kvstore.core.errors import DeadlineExceeded
-from kvstore.sim.faults import ClientWeather, NetworkFaults
+from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 
 ELECTION_S_MAX = 0.9

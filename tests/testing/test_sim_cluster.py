@@ -12,9 +12,9 @@ import kvstore
 from kvstore import AsyncClient
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, LockHeld, UnknownKeyspace
 from kvstore.core.ids import METADATA_GROUP
+from kvstore.faults import LeaderTransfer
+from kvstore.faults.units import SECOND
 from kvstore.server.admin.api import AdminApi
-from kvstore.sim.faults import LeaderTransfer
-from kvstore.sim.scheduler import SECOND
 from kvstore.testing import SimCluster, Stuck, sim_transport
 
 ROOT = Path(__file__).parents[2]
@@ -187,8 +187,8 @@ def test_all_client_methods_work() -> None:
 PROGRAM = """
 import asyncio
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.sim.faults import LeaderTransfer
-from kvstore.sim.scheduler import SECOND
+from kvstore.faults import LeaderTransfer
+from kvstore.faults.units import SECOND
 from kvstore.testing import SimCluster
 
 async def main(db):

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.errors import DeadlineExceeded, KvError, NotConnected
 from kvstore.core.ids import NodeId
-from kvstore.sim.faults import ClientWeather, NetworkFaults
+from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 
 

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvstore.sim.scheduler import SECOND, Scheduler, Trace
+from kvstore.faults.units import SECOND
+from kvstore.sim.scheduler import Scheduler, Trace
 from kvstore.testing.cluster import Stuck
 from kvstore.testing.virtual_loop import VirtualLoop
 

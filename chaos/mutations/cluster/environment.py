@@ -8,8 +8,9 @@ from google.protobuf.message import DecodeError
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import Instant
+from kvstore.faults.units import MILLI, Micros
 from kvstore.sim.disk import Disk
-from kvstore.sim.scheduler import MILLI, Micros, SimClock
+from kvstore.sim.scheduler import SimClock
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.v1 import peer_pb2 as pb

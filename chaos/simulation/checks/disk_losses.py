@@ -8,10 +8,10 @@ from chaos.simulation.checks.oracle import Violation
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, NodeId
 from kvstore.core.voter_status import VoterStatus
+from kvstore.faults.units import MILLI, Micros
 from kvstore.node.requests.messages import Answer, Failure
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
-from kvstore.sim.scheduler import MILLI, Micros
 from kvstore.storage.keys import VALUE, value_prefix
 
 POLL_INTERVAL: Final = 20 * MILLI

@@ -22,15 +22,15 @@ from chaos.simulation.traffic import Traffic
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.errors import KvError
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.faults import Crash, Heal, Restart, SplitKeyspace, WipeDisk
+from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.node import Node
 from kvstore.node.requests.cluster_requests import PlanRequest
 from kvstore.node.requests.messages import AdminResult, Answer
 from kvstore.placement.cluster_plan import ClearPlan, ClusterPlan, ShowPlan
 from kvstore.placement.nodes import MembershipState
-from kvstore.sim.faults import Crash, Heal, Restart, SplitKeyspace, WipeDisk
 from kvstore.sim.machine import Machine
-from kvstore.sim.scheduler import MILLI, SECOND, Micros
 from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import STATE_TABLES
 

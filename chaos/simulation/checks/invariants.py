@@ -49,6 +49,7 @@ from kvstore.core.transaction_messages import (
     decode_any,
 )
 from kvstore.core.voter_status import VoterStatus
+from kvstore.faults.units import MILLI, TRUE_RATE, Micros
 from kvstore.node.effects import Effects
 from kvstore.node.leader.rows.meta_rows import load_meta
 from kvstore.node.leader.serving.partition import LeaderPartition
@@ -77,7 +78,6 @@ from kvstore.replication.quorum import majority
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
-from kvstore.sim.scheduler import MILLI, TRUE_RATE, Micros
 from kvstore.storage import entry_log, group_metadata
 from kvstore.storage.group_metadata import NO_DATA, GroupMetadata
 from kvstore.storage.keys import log_key

@@ -20,6 +20,7 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.causality import Versions, decode, encode, may_expire
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.faults.units import MILLI, SECOND
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -28,7 +29,6 @@ from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.merkle import Tree
 from kvstore.replication.multileader.conflict_policies import build_versions
 from kvstore.sim.machine import Machine
-from kvstore.sim.scheduler import MILLI, SECOND
 
 PAGE = 1_000
 Records = tuple[tuple[bytes, bytes], ...]

@@ -20,6 +20,7 @@ from kvstore.core.crdt.state import EMPTY_EXPIRES
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import ClientId, GroupId, NodeId, OperationId
+from kvstore.faults.units import Micros
 from kvstore.node.effects import Effects
 from kvstore.node.requests.messages import (
     Acks,
@@ -37,7 +38,6 @@ from kvstore.placement.replica_change import ReplicaSet
 from kvstore.replication.quorum import majority
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
-from kvstore.sim.scheduler import Micros
 
 _FOUND = msgspec.msgpack.Decoder(list[bytes | None])
 

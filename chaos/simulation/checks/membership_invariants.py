@@ -14,12 +14,12 @@ from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.split_invariants import SplitHistory
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.voter_status import VoterStatus
+from kvstore.faults.units import Micros
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.sim.machine import Machine
-from kvstore.sim.scheduler import Micros
 from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import log_range
 

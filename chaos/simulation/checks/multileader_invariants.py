@@ -28,6 +28,7 @@ from kvstore.core.crdt.deltas import decode as decode_delta
 from kvstore.core.crdt.maps import Fields, merged_fields
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import ClientId, GroupId, Index, NodeId, OperationId
+from kvstore.faults.units import Micros
 from kvstore.node.effects import Effects
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests.messages import Answer, Found, Request, WriteRequest, Written
@@ -43,7 +44,6 @@ from kvstore.replication.multileader.conflict_policies import (
 from kvstore.replication.multileader.log import LoggedStep
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
-from kvstore.sim.scheduler import Micros
 
 _FOUND = msgspec.msgpack.Decoder(list[bytes | None])
 STEPS = 1_000_000

@@ -16,13 +16,13 @@ from chaos.simulation.checks.disk_losses import was_flipped
 from chaos.simulation.checks.oracle import Violation
 from kvstore.core.commands import Status, decode_batch, decode_results
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.faults.units import Micros
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.messages import Answer, Found, WriteRequest, Written
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.split import Split
 from kvstore.sim.machine import Machine
-from kvstore.sim.scheduler import Micros
 from kvstore.storage.group_metadata import load_all_metadata, load_metadata
 from kvstore.storage.keys import VALUE, log_range, table_range
 from kvstore.storage.split_records import load_split_records

@@ -18,10 +18,10 @@ from chaos.simulation.config.run_config import (
     draw_storage,
     with_expiring_values,
 )
+from kvstore.faults import NetworkFaults
 from kvstore.node.config import LeaderlessConfig, LimitsConfig
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
-from kvstore.sim.faults import NetworkFaults
 
 LEADERLESS_FAULT_KINDS = (
     "partition",

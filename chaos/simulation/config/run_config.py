@@ -10,11 +10,11 @@ from random import Random
 
 from chaos.workloads.workload import RequestMix
 from kvstore.core import format_levels
+from kvstore.faults import NetworkFaults
+from kvstore.faults.units import SECOND, TRUE_RATE
 from kvstore.node.config import KIB, MIB, LimitsConfig, RaftConfig, StorageConfig
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
-from kvstore.sim.faults import NetworkFaults
-from kvstore.sim.scheduler import SECOND, TRUE_RATE
 
 KEYSPACE = "sim"
 FAULT_KINDS = (

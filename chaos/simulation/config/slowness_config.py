@@ -5,8 +5,8 @@ from random import Random
 from typing import Final
 
 from chaos.simulation.config.run_config import RunConfig
+from kvstore.faults import NetworkFaults
 from kvstore.node.config import RaftConfig
-from kvstore.sim.faults import NetworkFaults
 
 SLOWNESS_STREAM: Final = "slowness 1504"
 """Label of the random stream. With this number, few seeds of the corpus and of the table of mutants changed."""

@@ -13,7 +13,7 @@ from kvstore.cli.verbs.local import cluster_of, local_command
 from kvstore.core.text_format import seconds_from
 
 if TYPE_CHECKING:
-    from kvstore.sim.faults import NetworkFaults
+    from kvstore.faults import NetworkFaults
 
 DELAY_S_MAX = 60.0
 REORDER_WINDOW_S = 0.03

@@ -18,6 +18,7 @@ from prometheus_client.registry import Collector
 
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import Millis
+from kvstore.faults.units import TRUE_RATE
 from kvstore.server.fault_injection.client_faults import ClientFaultInterceptor
 from kvstore.server.fault_injection.disk import FailpointEnvironment, Failpoints, FaultyDisk
 from kvstore.server.fault_injection.message_faults import FaultyConnections
@@ -26,9 +27,6 @@ from kvstore.server.process.clock import Clock
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import testing_pb2 as pb
 from kvstore.v1 import testing_pb2_grpc
-
-_TRUE_RATE = 1_000_000
-"""The rate of a true clock: microseconds it advances in a true second."""
 
 log = logging.getLogger("kvstore.server.testing")
 
@@ -50,7 +48,7 @@ class NodeFaultInjector(Collector):
         self._points = Failpoints()
         self._links = FaultyConnections(runtime.peer_connections, rng, self.counts)
         self._disk = FaultyDisk(runtime.engine, runtime.journal, self._points, rng)
-        self._clocks = (0, _TRUE_RATE)
+        self._clocks = (0, TRUE_RATE)
         runtime.metrics.registry.register(self)
         log.warning("testing.faults is on: any client that can reach the client port can inject faults into this node")
         file = Path(runtime.config.node.data).with_name(FILE)
@@ -74,7 +72,7 @@ class NodeFaultInjector(Collector):
         self._disk.fail_next(faults.failing_fsync)
         self._disk.set_full(faults.disk_full)
         self._runtime.node.replicas.set_repair_paused(faults.pauses_repair)
-        clocks = (faults.wall_offset_ms, faults.clock_rate or _TRUE_RATE)
+        clocks = (faults.wall_offset_ms, faults.clock_rate or TRUE_RATE)
         if clocks != self._clocks:
             self._clocks = clocks
             self._runtime.set_clock(_FaultyClock(self._runtime.clock, *clocks))
@@ -119,10 +117,10 @@ class _FaultyClock(Clock):
         self._wall_offset_ms, self._rate = wall_offset_ms, rate
 
     def monotonic(self) -> Millis:
-        return Millis(self._base + (super().monotonic() - self._since) * self._rate // _TRUE_RATE)
+        return Millis(self._base + (super().monotonic() - self._since) * self._rate // TRUE_RATE)
 
     def wall(self) -> Millis:
         return Millis(max(0, super().wall() + self._wall_offset_ms))
 
     def seconds_until(self, when: Millis) -> float:
-        return super().seconds_until(when) * _TRUE_RATE / self._rate
+        return super().seconds_until(when) * TRUE_RATE / self._rate

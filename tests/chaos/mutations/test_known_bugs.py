@@ -7,9 +7,9 @@ from kvstore.core.causality import encode_context
 from kvstore.core.change_feed import log_position
 from kvstore.core.commands import Command
 from kvstore.core.errors import FeedCompacted, InvalidRequest, LockLost
+from kvstore.faults import Crash, Restart, SlowDisk
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.requests.messages import Failure, FeedRequest, Written
-from kvstore.sim.faults import Crash, Restart, SlowDisk
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import log_key
 from kvstore.testing import SimCluster

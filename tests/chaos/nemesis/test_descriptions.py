@@ -6,11 +6,9 @@ import pytest
 
 from chaos import schedules
 from chaos.nemesis.descriptions import describe
+from kvstore import faults
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim import faults
-from kvstore.sim.catalog import FAULTS, ClusterState
-from kvstore.sim.conditions import counterpart
-from kvstore.sim.faults import (
+from kvstore.faults import (
     BitRot,
     ClockDrift,
     ClockJump,
@@ -25,6 +23,8 @@ from kvstore.sim.faults import (
     SlowDisk,
     between,
 )
+from kvstore.faults.catalog import FAULTS, ClusterState
+from kvstore.faults.conditions import counterpart
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 

@@ -2,11 +2,11 @@
 
 from chaos.nemesis.limits import FaultLimits, has_all_replicas
 from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.faults import BitRot, Crash, Mend, Restart, WipeDisk, isolated
+from kvstore.faults.units import SECOND
 from kvstore.node.requests.messages import Answer, CreateKeyspaceRequest, Failure, Request, WriteRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
-from kvstore.sim.faults import BitRot, Crash, Mend, Restart, WipeDisk, isolated
-from kvstore.sim.scheduler import SECOND
 
 
 def formed() -> Simulator:

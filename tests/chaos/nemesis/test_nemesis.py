@@ -7,7 +7,7 @@ from chaos.nemesis.nemesis import FaultInjector, follow_schedule
 from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import NotConnected
 from kvstore.core.ids import NodeId
-from kvstore.sim.faults import ClientWeather, Fault, Heal, NetworkFaults, SlowDisk
+from kvstore.faults import ClientWeather, Fault, Heal, NetworkFaults, SlowDisk
 from tests.support.chaos.one_node import OneNode
 
 MENDED = SlowDisk(NodeId("n1"), 0, 0)

@@ -10,9 +10,9 @@ from chaos.simulation.config.run_config import RunConfig
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
 from kvstore.core.ids import NodeId
+from kvstore.faults import WipeDisk
+from kvstore.faults.units import SECOND
 from kvstore.sim.cluster import SimSettings
-from kvstore.sim.faults import WipeDisk
-from kvstore.sim.scheduler import SECOND
 
 
 def config_with(mode: str, kinds: tuple[str, ...] = ()) -> RunConfig:

@@ -12,10 +12,10 @@ from chaos.runner.command import live
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import NodeId
+from kvstore.faults import Mend, isolated
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
-from kvstore.sim.faults import Mend, isolated
 
 pytestmark = pytest.mark.cluster
 

@@ -5,8 +5,8 @@ import pytest
 from chaos.netns.layout import CLIENTS, NetworkLayout
 from chaos.netns.traffic_control import cut_links, netem_options, queue_commands, remaining_faults, rule_commands
 from kvstore.core.ids import NodeId
+from kvstore.faults import ClientWeather, Mend, NetworkFaults, Partition, Weather, isolated
 from kvstore.local.injected_faults import InjectedFaults
-from kvstore.sim.faults import ClientWeather, Mend, NetworkFaults, Partition, Weather, isolated
 
 N1, N2, N3 = NODES = [NodeId(f"n{number}") for number in (1, 2, 3)]
 LAYOUT = NetworkLayout("198.18.7", tuple(NODES))

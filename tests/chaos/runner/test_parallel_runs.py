@@ -13,7 +13,7 @@ from chaos.workloads.crdt import Carts
 from chaos.workloads.register import Registers
 from chaos.workloads.workload import LEADER, MULTILEADER, WorkloadConfig
 from kvstore.core.ids import NodeId
-from kvstore.sim.faults import Pause
+from kvstore.faults import Pause
 from tests.support.chaos.one_node import OneNode
 
 

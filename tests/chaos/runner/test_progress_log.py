@@ -17,8 +17,8 @@ from chaos.runner.run import Run
 from chaos.workloads.register import Registers
 from chaos.workloads.workload import LEADER, WorkloadConfig
 from kvstore.core.ids import NodeId
-from kvstore.sim.conditions import counterpart
-from kvstore.sim.faults import Heal, Pause
+from kvstore.faults import Heal, Pause
+from kvstore.faults.conditions import counterpart
 from tests.support.chaos.one_node import OneNode
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))

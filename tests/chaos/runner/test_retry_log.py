@@ -8,8 +8,8 @@ import pytest
 from chaos.mutations.rules import RULES
 from chaos.runner.retry_log import RetryLog
 from chaos.runner.sim_cluster import SimTestbed
+from kvstore.faults import Crash, Pause
 from kvstore.sim.cluster import SimSettings, Simulator
-from kvstore.sim.faults import Crash, Pause
 
 
 async def write_to_paused_node(testbed, then_crash):

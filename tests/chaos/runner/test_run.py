@@ -17,7 +17,7 @@ from chaos.runner.run import Run, RunResult
 from chaos.workloads.registry import workload_for
 from chaos.workloads.workload import WorkloadConfig
 from kvstore.core.errors import NotReady
-from kvstore.sim.faults import Heal, Pause, WipeDisk
+from kvstore.faults import Heal, Pause, WipeDisk
 from tests.support.chaos.one_node import OneNode, UnclosedClient
 
 OPERATIONS = 300

@@ -15,9 +15,9 @@ from chaos.simulation.config.run_config import KEYSPACE, RunConfig, draw_config
 from chaos.simulation.config.transaction_config import draw_transaction_config
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun
+from kvstore.faults.units import SECOND
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
-from kvstore.sim.scheduler import SECOND
 
 ALL = (*RAFT_SCENARIOS, *LEADERLESS_SCENARIOS, *TRANSACTION_SCENARIOS)
 

@@ -11,7 +11,7 @@ from chaos.shrinking.case import Case, read, to_toml
 from chaos.simulation.run import config_of
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim.faults import Crash, Restart
+from kvstore.faults import Crash, Restart
 
 N1 = NodeId("n1")
 

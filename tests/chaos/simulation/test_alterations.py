@@ -11,10 +11,10 @@ from chaos.simulation.alterations import draw_settings
 from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
+from kvstore.faults.units import SECOND
 from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.placement.alteration import quorums_overlap
 from kvstore.sim.cluster import SimSettings
-from kvstore.sim.scheduler import SECOND
 
 
 def altering(mode):

@@ -19,6 +19,8 @@ from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
 from kvstore.core.format_levels import Feature
 from kvstore.core.log_entries import LOG_START, Entry
+from kvstore.faults import AddNode, LoseNode, MoveReplicas, RemoveNode, ReplaceNode
+from kvstore.faults.units import SECOND
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.placement.keyspaces import Settings
@@ -26,8 +28,6 @@ from kvstore.placement.nodes import MembershipState
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.configuration_log import ConfigurationLog, encode_configuration
 from kvstore.sim.cluster import SimSettings
-from kvstore.sim.faults import AddNode, LoseNode, MoveReplicas, RemoveNode, ReplaceNode
-from kvstore.sim.scheduler import SECOND
 
 NODES = ("n1", "n2", "n3", "n4")
 

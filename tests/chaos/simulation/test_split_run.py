@@ -17,12 +17,12 @@ from chaos.simulation.command import sim
 from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
+from kvstore.faults import CancelSplit, SplitKeyspace
+from kvstore.faults.units import MILLI, SECOND
 from kvstore.node.requests.messages import Receipt, Written
 from kvstore.node.split.copies import SplitCopies
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
-from kvstore.sim.faults import CancelSplit, SplitKeyspace
-from kvstore.sim.scheduler import MILLI, SECOND
 
 ONE_SPLIT = {500: SplitKeyspace(KEYSPACE, 2, hash_tags=True)}
 

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from kvstore.errors import KvError
+from kvstore.faults import Partition
 from kvstore.local import clusters
-from kvstore.sim.faults import Partition
 from kvstore.testing import LocalCluster
 from tests.support.cli.fake_client import CommandLine
 

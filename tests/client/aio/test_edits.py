@@ -20,8 +20,8 @@ from kvstore.core.errors import (
     WrongType,
 )
 from kvstore.core.vectors import vector_of
+from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.node.leader.state import edit_commands
-from kvstore.sim.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 
 

@@ -11,7 +11,7 @@ import kvstore
 from kvstore.client.sync.loop_thread import _CoroutineCall
 from kvstore.client.sync.transaction import Transaction
 from kvstore.errors import KvError, LockHeld, LockLost
-from kvstore.sim.faults import ClientWeather, NetworkFaults
+from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 
 STEP_S = 0.02

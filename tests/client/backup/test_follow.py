@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvstore import errors, list_backups
-from kvstore.sim.faults import CopyDisk, RestoreDisk
+from kvstore.faults import CopyDisk, RestoreDisk
 from kvstore.testing import SimCluster
 from tests.support.client.backups import MODES, restored
 

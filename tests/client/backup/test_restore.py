@@ -12,7 +12,7 @@ from kvstore.client.backup.restore import RestoreRun, _in_requests, fitted_setti
 from kvstore.core import format_levels
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.merge_functions.functions import BUILT_IN, merge_function
-from kvstore.sim.faults import ClockJump
+from kvstore.faults import ClockJump
 from kvstore.testing import SimCluster
 
 UNION = next(f"merge:{each}" for each in BUILT_IN if "json-union" in str(each))

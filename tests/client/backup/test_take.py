@@ -9,7 +9,7 @@ from kvstore import errors, list_backups
 from kvstore.client.backup import pages
 from kvstore.client.rpc.connection_pool import call_node
 from kvstore.core import format_levels
-from kvstore.sim.faults import ClockJump, CopyDisk, RestoreDisk, SlowDisk
+from kvstore.faults import ClockJump, CopyDisk, RestoreDisk, SlowDisk
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2
 from tests.support.client.backups import MODES, kinds, restored

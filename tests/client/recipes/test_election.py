@@ -7,7 +7,7 @@ import pytest
 
 from kvstore import Leader, codecs
 from kvstore.errors import ClientClosed, InvalidRequest, LockHeld, LockLost
-from kvstore.sim.faults import ClientWeather, NetworkFaults
+from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 
 

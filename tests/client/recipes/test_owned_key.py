@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.client.recipes.owned_key import OwnedKey
 from kvstore.errors import DeadlineExceeded, LockLost
-from kvstore.sim.faults import ClientWeather, NetworkFaults
+from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 
 ONE_WAY_S = 0.15

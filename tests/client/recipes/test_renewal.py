@@ -11,7 +11,7 @@ import pytest
 import kvstore
 from kvstore import codecs
 from kvstore.errors import DeadlineExceeded, InvalidRequest, LockHeld, LockLost
-from kvstore.sim.faults import ClientWeather, NetworkFaults
+from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.testing import LocalCluster, SimCluster
 
 

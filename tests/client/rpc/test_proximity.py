@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.proximity import SURVEY_INTERVAL_S
-from kvstore.sim.faults import NetworkFaults, SlowDisk, Weather
+from kvstore.faults import NetworkFaults, SlowDisk, Weather
 from kvstore.testing import SimCluster
 
 

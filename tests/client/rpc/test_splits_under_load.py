@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from kvstore.sim.faults import NetworkFaults, Weather, between
+from kvstore.faults import NetworkFaults, Weather, between
 from kvstore.testing import SimCluster
 
 both_modes = pytest.mark.parametrize("mode", ["leaderless", "multileader"])

@@ -19,13 +19,13 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionCounter
+from kvstore.client.sync import generator
 from kvstore.client.sync.batch import Batch
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.lock import Lock
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.transaction import Transaction, TransactionCounter
 from kvstore.core.errors import ClientClosed, ConflictError, DeadlineExceeded, NotConnected, PreconditionFailed
-from tests.conventions import sync_client
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.fake_leaderless import FakeLeaderlessCluster
 from tests.support.client.real_node import served
@@ -329,7 +329,7 @@ def public(kind: type) -> dict[str, Any]:
 @pytest.mark.parametrize(("asynchronous", "synchronous"), PAIRS)
 def test_sync_and_async_clients_have_the_same_methods(asynchronous: type, synchronous: type) -> None:
     # What the synchronous face is made from.
-    inner = sync_client.INTERNAL
+    inner = generator.INTERNAL
     attributes = {"failed", "versions"}  # of an AsyncBatch: they are there when it is made
     blocking = {"mapping", "to_arrow", "write_arrow"}
     assert set(public(asynchronous)) - inner == set(public(synchronous)) - blocking - attributes

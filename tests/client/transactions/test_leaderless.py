@@ -14,10 +14,10 @@ from kvstore.client.transactions import attempt
 from kvstore.core import format_levels
 from kvstore.core.causality import encode_context
 from kvstore.core.vector_clocks import TRANSACTION_ACTOR
+from kvstore.faults import MoveReplicas
 from kvstore.node.leaderless import kept_tombstones
 from kvstore.node.leaderless.publisher import Publisher
 from kvstore.replication.leaderless.replica import LeaderlessReplica
-from kvstore.sim.faults import MoveReplicas
 from kvstore.testing import SimCluster
 
 STRATEGIES = ["optimistic", "pessimistic"]

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvstore.core.errors import TransactionConflict
-from kvstore.sim.faults import ClockJump, NetworkFaults, Weather, between
+from kvstore.faults import ClockJump, NetworkFaults, Weather, between
 from kvstore.testing import SimCluster
 
 KEYS = [b"key:%d" % i for i in range(12)]

@@ -9,7 +9,7 @@ from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import OperationExpired, OutcomeUnknown, TransactionConflict
 from kvstore.core.limits import OUTCOME_WINDOW_MS
-from kvstore.sim.faults import ClockJump
+from kvstore.faults import ClockJump
 from kvstore.testing import SimCluster
 
 KEYS = [f"k{number}" for number in range(8)]

@@ -17,7 +17,7 @@ import kvstore.testing
 from kvstore.client.backup.prune import PruneResult
 from kvstore.client.backup.results import BackupInfo, BackupProgress, RestoreResult
 from kvstore.client.backup.schedule import BackupSchedule
-from kvstore.local.embedded import Database
+from kvstore.embedded.database import Database
 from tests.conventions.reference.markdown import fenced, inline, prose
 from tests.conventions.reference.source import Field, alias_in, definition_in, definition_of, fields_of
 
@@ -26,7 +26,7 @@ This page lists the functions and classes of the client; the [Python guide](../g
 Most reads and writes are methods of [`Space`](#space), which `Client` and `Session` inherit. Each class whose name
 begins with `Async` has the methods of its synchronous twin, as coroutines. [Errors](errors.md) have their own page.
 
-Import names from `kvstore` and `kvstore.testing`, faults from `kvstore.sim.faults`, and gRPC stubs from `kvstore.v1`.
+Import names from `kvstore` and `kvstore.testing`, faults from `kvstore.faults`, and gRPC stubs from `kvstore.v1`.
 Other modules are internal."""
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 ALIASES = {

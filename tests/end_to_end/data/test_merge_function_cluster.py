@@ -7,8 +7,8 @@ import pytest
 
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
+from kvstore.embedded.database import open_database
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.embedded import open_database
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 from tests.support.network_sides import beside

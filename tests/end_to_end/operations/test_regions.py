@@ -6,9 +6,9 @@ import time
 
 import pytest
 
+from kvstore.faults.distances import Distance
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
-from kvstore.sim.distances import Distance
 from kvstore.testing import LocalCluster
 
 

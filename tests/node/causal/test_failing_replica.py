@@ -3,9 +3,9 @@
 import pytest
 
 from kvstore.core.commands import PutBatch, encode
+from kvstore.faults import ClockJump
 from kvstore.node.members.peer_clocks import PeerClocks
 from kvstore.node.requests.messages import Failure, WriteRequest
-from kvstore.sim.faults import ClockJump
 from tests.support.node.leaderless_moves import Moving
 from tests.support.node.multileader import answer
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvstore.client.rpc.routing import ClusterMap
-from kvstore.sim.faults import ClientWeather, NetworkFaults, Weather, between
+from kvstore.faults import ClientWeather, NetworkFaults, Weather, between
 from kvstore.testing import SimCluster
 
 both_modes = pytest.mark.parametrize("mode", ["leaderless", "multileader"])

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.errors import LockHeld
-from kvstore.sim.faults import ClockJump
+from kvstore.faults import ClockJump
 from kvstore.testing import SimCluster
 
 AHEAD_MS = 2 * 3_600_000

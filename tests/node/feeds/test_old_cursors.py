@@ -8,8 +8,8 @@ import pytest
 
 from kvstore import EventKind
 from kvstore.errors import FeedCompacted
+from kvstore.faults import ClockJump
 from kvstore.node.feeds.later_removals import LaterRemovals
-from kvstore.sim.faults import ClockJump
 from kvstore.testing import SimCluster
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.sim.faults import FullDisk, RoomyDisk
+from kvstore.faults import FullDisk, RoomyDisk
 from kvstore.testing import SimCluster
 
 RECORDS = {f"{number}": bytes(20_000) for number in range(600)}

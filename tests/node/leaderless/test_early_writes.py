@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.sim.faults import NetworkFaults, Weather, between
+from kvstore.faults import NetworkFaults, Weather, between
 from kvstore.testing import SimCluster
 
 

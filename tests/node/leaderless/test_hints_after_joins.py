@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.sim.faults import Mend, Partition, between
+from kvstore.faults import Mend, Partition, between
 from kvstore.testing import SimCluster
 
 

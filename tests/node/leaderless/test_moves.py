@@ -6,8 +6,8 @@ from msgspec import msgpack, structs
 from chaos.mutations.rules import RULES
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import InvalidRequest
+from kvstore.faults import CopyDisk, Restart, RestoreDisk
 from kvstore.node.requests.cluster_requests import RestorePageRequest
-from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import delete_metadata, load_metadata, put_metadata

@@ -3,8 +3,8 @@
 import pytest
 
 from kvstore.core.ids import Instant
+from kvstore.faults import ClockJump
 from kvstore.node.members.peer_clocks import SET_BACK_AFTER_MS, PeerClocks
-from kvstore.sim.faults import ClockJump
 from kvstore.testing import SimCluster
 
 HOUR_MS, YEAR_MS = 3_600_000, 365 * 24 * 3_600_000

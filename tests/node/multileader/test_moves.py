@@ -5,8 +5,8 @@ import pytest
 from kvstore.core.change_feed import decode_records
 from kvstore.core.errors import OperationExpired
 from kvstore.core.hybrid_clock import stamp_at
+from kvstore.faults import Mend, Partition, between
 from kvstore.node.requests.messages import FeedRequest, OutcomeRequest
-from kvstore.sim.faults import Mend, Partition, between
 from kvstore.sim.machine import NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
 from tests.support.node.leaderless_moves import Moving

@@ -5,10 +5,10 @@ from functools import partial
 import pytest
 
 from kvstore.core.causality import Sibling
+from kvstore.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
 from kvstore.replication.multileader.change_sets import Change, Commit, decode_commit, encode_commit
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
 from kvstore.replication.multileader.kept_log import without_deleted_values
-from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
 from kvstore.sim.machine import NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
 from kvstore.testing import SimCluster

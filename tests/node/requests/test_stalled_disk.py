@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvstore.sim.faults import SlowDisk
+from kvstore.faults import SlowDisk
 from kvstore.testing import SimCluster
 
 STALL_US = 40_000_000

@@ -4,10 +4,10 @@ import pytest
 
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import Corruption
+from kvstore.faults import Crash, FullDisk, Heal
 from kvstore.node.effects import FrameArrived
 from kvstore.placement.split import SplitStage
 from kvstore.replication.leaderless.messages import Store
-from kvstore.sim.faults import Crash, FullDisk, Heal
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix
 from kvstore.storage.split_records import load_split_records

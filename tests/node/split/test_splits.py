@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from kvstore.core.errors import OperationExpired
+from kvstore.faults import SlowDisk
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest
-from kvstore.sim.faults import SlowDisk
 from tests.support.node.splitting import SplittingCluster
 
 both_modes = pytest.mark.parametrize("mode", ["leaderless", "multileader"])

@@ -11,12 +11,12 @@ import pytest
 from chaos.simulation.run import SimulationRun, config_of
 from kvstore.core.commands import encode
 from kvstore.core.errors import Overloaded
+from kvstore.faults.units import SECOND
 from kvstore.node.requests.cluster_requests import RestorePageRequest
 from kvstore.node.requests.messages import AdminResult
 from kvstore.placement.keyspaces import MODES
 from kvstore.replication.leaderless.messages import Fetch
 from kvstore.replication.leaderless.replica import LeaderlessReplica
-from kvstore.sim.scheduler import SECOND
 from kvstore.storage.keys import ARCHIVE, HISTORY, LOG, VALUE
 from kvstore.testing import SimCluster
 from tests.support.node.cold_disks import use_cold_disks

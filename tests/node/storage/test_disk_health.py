@@ -3,8 +3,8 @@
 import pytest
 
 from kvstore.core.errors import KvError, StorageFull
-from kvstore.sim.faults import FullDisk, RoomyDisk, SlowDisk
-from kvstore.sim.scheduler import SECOND
+from kvstore.faults import FullDisk, RoomyDisk, SlowDisk
+from kvstore.faults.units import SECOND
 from kvstore.testing import SimCluster
 
 VALUE = b"v" * 1_000

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvstore.core.errors import PreconditionFailed
-from kvstore.sim.faults import CopyDisk, RestoreDisk
+from kvstore.faults import CopyDisk, RestoreDisk
 from kvstore.testing import SimCluster
 
 FIRST = {b"first %d" % number: b"1" for number in range(40)}

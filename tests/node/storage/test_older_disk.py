@@ -5,9 +5,9 @@ from copy import deepcopy
 import pytest
 
 from kvstore.core.ids import NodeId
+from kvstore.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
 from kvstore.node.requests.messages import Found, ReadRequest, Written
 from kvstore.node.storage.older_disk import accept
-from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
 from kvstore.testing import SimCluster
 from tests.support.node.three_nodes import SteppedCluster
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.sim.faults import CopyDisk, RestoreDisk
+from kvstore.faults import CopyDisk, RestoreDisk
 from kvstore.testing import SimCluster
 
 both_modes = pytest.mark.parametrize("mode", ["leaderless", "multileader"])

@@ -9,6 +9,8 @@ from msgspec.structs import replace
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
+from kvstore.faults import CopyDisk, Crash, Restart, RestoreDisk, Stop
+from kvstore.faults.units import SECOND
 from kvstore.node.effects import REPLACED, DiskSeen, NodeHeartbeat, Stopping
 from kvstore.node.members.failure_detector import PhiAccrualDetector
 from kvstore.node.members.identity import Identity
@@ -26,8 +28,6 @@ from kvstore.node.status.health import recovers_from_older_disk
 from kvstore.node.storage.peer_disks import SAVE_INTERVAL_MS, PeerDisks
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
-from kvstore.sim.faults import CopyDisk, Crash, Restart, RestoreDisk, Stop
-from kvstore.sim.scheduler import SECOND
 from kvstore.storage.disk_history import DiskHistory
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import PEER_DISKS

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.causality import decode
 from kvstore.core.errors import QuorumNotMet
-from kvstore.sim.faults import FullDisk
+from kvstore.faults import FullDisk
 from kvstore.testing import SimCluster
 from tests.support.leaderless.cluster import LeaderlessCluster
 

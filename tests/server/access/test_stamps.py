@@ -8,8 +8,8 @@ from kvstore.core.commands import Command, Kind, encode
 from kvstore.core.errors import ClockTooFarAhead, NotReady
 from kvstore.core.hybrid_clock import stamp_at, wall_of
 from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest
+from kvstore.faults import ClockJump
 from kvstore.node.requests.messages import PageRequest, ReadLevel, ReadRequest, WriteRequest
-from kvstore.sim.faults import ClockJump
 from kvstore.v1 import admin_pb2
 from tests.support.server.gated_simulation import GatedCluster
 from tests.support.server.locked_cluster import may

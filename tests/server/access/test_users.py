@@ -10,7 +10,7 @@ import pytest
 from kvstore import AsyncClient
 from kvstore.core.errors import ConfigError, InvalidRequest, NotReady, PermissionDenied, Unauthenticated
 from kvstore.core.rights import Grant, Right
-from kvstore.local.embedded import open_database_async
+from kvstore.embedded.database import open_database_async
 from kvstore.node.config import AuthConfig, RaftConfig
 from kvstore.server.access import authentication, passwords
 from kvstore.server.access.authentication import Credentials, parse_authorization

@@ -2,11 +2,11 @@
 
 from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
 from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.faults.units import SECOND
 from kvstore.node.config import LeaderlessConfig, RaftConfig, StorageConfig
 from kvstore.node.requests.messages import CreateKeyspaceRequest, Failure, WriteRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
-from kvstore.sim.scheduler import SECOND
 
 
 class Checked:

@@ -8,8 +8,8 @@ from typing import Any
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
-from kvstore.local.embedded import AsyncDatabase
-from kvstore.sim.faults import Fault, WipeDisk
+from kvstore.embedded.database import AsyncDatabase
+from kvstore.faults import Fault, WipeDisk
 
 
 class UnclosedClient:

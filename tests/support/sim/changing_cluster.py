@@ -13,8 +13,8 @@ from contextlib import suppress
 from random import Random
 
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, OutcomeUnknown
+from kvstore.faults import Heal
 from kvstore.placement.move_plan import voters_for
-from kvstore.sim.faults import Heal
 from kvstore.testing import SimCluster
 
 MODES = ("leader", "leaderless", "multileader")

@@ -10,9 +10,10 @@ from dataclasses import dataclass
 
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.faults.units import MILLI, Micros
 from kvstore.node.requests.messages import AdminResult, Answer, DataRequest, Failure, ReadLevel, ReadRequest, Request
 from kvstore.sim.cluster import Simulator
-from kvstore.sim.scheduler import MILLI, Micros, happens
+from kvstore.sim.scheduler import happens
 from kvstore.wire.client_messages import encode_call, encode_reply
 
 ADMIN_REQUEST_BYTES = 100

@@ -6,9 +6,9 @@ from chaos.mutations.rules import RULES
 from chaos.simulation.checks.disk_losses import was_flipped
 from chaos.simulation.checks.oracle import Violation
 from kvstore.core.errors import Corruption
+from kvstore.faults import Restart, SlowDisk, WipeDisk
+from kvstore.faults.units import SECOND
 from kvstore.node.requests.messages import Failure
-from kvstore.sim.faults import Restart, SlowDisk, WipeDisk
-from kvstore.sim.scheduler import SECOND
 from tests.support.chaos.checked_cluster import Checked
 
 

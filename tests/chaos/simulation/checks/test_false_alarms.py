@@ -10,10 +10,10 @@ from kvstore.core.causality import Sibling
 from kvstore.core.commands import Kind
 from kvstore.core.errors import Corruption
 from kvstore.core.voter_status import VoterStatus
+from kvstore.faults import BitRot, Crash, Pause, Restart, WipeDisk, isolated
+from kvstore.faults.units import SECOND
 from kvstore.node.requests.messages import DropKeyspaceRequest, ReadRequest
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
-from kvstore.sim.faults import BitRot, Crash, Pause, Restart, WipeDisk, isolated
-from kvstore.sim.scheduler import SECOND
 from tests.support.chaos.checked_cluster import Checked
 
 

@@ -5,7 +5,7 @@ from collections import Counter
 from chaos.simulation.config.run_config import FAULT_KINDS, draw_config
 from chaos.simulation.config.slowness_config import SLOW_FAULT_KINDS
 from chaos.simulation.run import config_of
-from kvstore.sim.scheduler import TRUE_RATE
+from kvstore.faults.units import TRUE_RATE
 
 CONFIGS = [draw_config(seed) for seed in range(400)]
 

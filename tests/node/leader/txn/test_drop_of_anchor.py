@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import ChangeIncomplete, NotReady, TransactionConflict
 from kvstore.core.transaction_messages import DecisionForgotten, PrepareRequest
+from kvstore.faults import NetworkFaults, Weather
 from kvstore.node.leader.txn.drop_fence import check_drop_fence
 from kvstore.node.metadata import abandoned_drops
 from kvstore.node.metadata.commands.recovery import recovered
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.server.admin import drop_keyspace
-from kvstore.sim.faults import NetworkFaults, Weather
 from kvstore.testing import SimCluster
 
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvstore.sim.faults import NetworkFaults, Weather
+from kvstore.faults import NetworkFaults, Weather
 from kvstore.testing import SimCluster
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.errors import DuplicateValue
-from kvstore.sim.faults import ClockJump
+from kvstore.faults import ClockJump
 from kvstore.testing import SimCluster
 
 

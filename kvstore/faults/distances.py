@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from kvstore.core.errors import InvalidRequest
-from kvstore.sim.scheduler import MILLI, Micros
+from kvstore.faults.units import MILLI, Micros
 
 ROUND_TRIP_MS_MAX: Final = 2_000
 

@@ -40,7 +40,7 @@ from kvstore.core.errors import (
     WrongMode,
 )
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.local.embedded_channel import EmbeddedChannel
+from kvstore.embedded.channel import EmbeddedChannel
 from kvstore.node.config import MergeConfig, NodeConfig
 from kvstore.node.requests.messages import Answer, CreateKeyspaceRequest, Failure
 from kvstore.placement.keyspaces import Keyspace

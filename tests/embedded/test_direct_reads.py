@@ -13,7 +13,7 @@ import kvstore
 from kvstore.client import codecs
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, EmptyKey, UnknownKeyspace
 from kvstore.core.ids import GroupId
-from kvstore.local.embedded import Database, EmbeddedTransport
+from kvstore.embedded.database import Database, EmbeddedTransport
 from kvstore.node.config import StorageConfig
 
 

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
+from kvstore import faults
 from kvstore.core.ids import NodeId
-from kvstore.sim import faults
-from kvstore.sim.faults import Link, Partition
+from kvstore.faults import Link, Partition
 
 NODES = [NodeId(f"n{number}") for number in range(1, 6)]
 

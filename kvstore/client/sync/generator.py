@@ -19,7 +19,7 @@ from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PACKAGE = Path("kvstore", "client", "sync")
 MARK = '"""Generated from kvstore/client/'
 FIRST_LINE = MARK + '{}.py by tests/conventions/regenerate.py: do not edit."""\n'

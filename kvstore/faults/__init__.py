@@ -2,6 +2,13 @@
 
 Schedule files name them by their class names, which therefore do not change. A lasting fault is undone by its
 counterpart (Crash by Restart, Pause by Resume, …) or, together with all others, by Heal.
+
+    catalog.py     the faults that can be selected by name
+    conditions.py  the usual conditions of a cluster, and the fault that undoes each fault
+    distances.py   round trips between zones
+    units.py       the units of their times and clock rates
+
+`kvstore.sim` applies faults to simulated nodes, and `kvstore.local` to real ones. The tests are in `tests/faults`.
 """
 
 from dataclasses import dataclass, fields, replace
@@ -10,8 +17,8 @@ from random import Random
 from typing import Self
 
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.faults.units import Micros
 from kvstore.node.failpoints import POINTS as POINTS
-from kvstore.sim.scheduler import Micros
 
 Link = tuple[NodeId, NodeId]
 """Sender and receiver: each direction is cut on its own."""

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from kvstore.sim.faults import (
+from kvstore.faults import (
     ClientWeather,
     ClockDrift,
     ClockJump,
@@ -28,7 +28,7 @@ from kvstore.sim.faults import (
     Weather,
     WipeDisk,
 )
-from kvstore.sim.scheduler import TRUE_RATE
+from kvstore.faults.units import TRUE_RATE
 
 NO_NETWORK_FAULTS = NetworkFaults()
 FSYNC_US = (200, 3_000)

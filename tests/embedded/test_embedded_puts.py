@@ -17,8 +17,8 @@ from kvstore.core.errors import (
     PreconditionFailed,
     ValueTooLarge,
 )
-from kvstore.local.embedded import Database
-from kvstore.local.embedded_channel import EmbeddedChannel
+from kvstore.embedded.channel import EmbeddedChannel
+from kvstore.embedded.database import Database
 from kvstore.local.process import wait_until
 from kvstore.node.requests.messages import Failure
 from kvstore.server.runtime import NodeRuntime
@@ -75,7 +75,7 @@ def test_single_requests_are_direct_calls(db):
 
 @pytest.mark.parametrize("sync_s", [0, 0.02])
 def test_a_late_answer_reaches_the_dispatcher(db, disk, monkeypatch, sync_s):
-    monkeypatch.setattr("kvstore.local.embedded_channel.WAIT_S", 0)
+    monkeypatch.setattr("kvstore.embedded.channel.WAIT_S", 0)
     disk.before = lambda: time.sleep(sync_s)
     assert [db.increment("key") for _ in range(5)] == [1, 2, 3, 4, 5]
 
@@ -89,7 +89,7 @@ def test_an_attempt_with_an_unknown_outcome_is_repeated_with_its_operation_id(db
 
     exchange = EmbeddedChannel.exchange
     monkeypatch.setattr(EmbeddedChannel, "exchange", with_doubt)
-    monkeypatch.setattr("kvstore.local.embedded_channel.WAIT_S", 30)
+    monkeypatch.setattr("kvstore.embedded.channel.WAIT_S", 30)
     assert db.increment("key") == 1
     assert db.write("key", b"value").receipt.repeated
 

@@ -1,4 +1,4 @@
-"""Catalog of faults: maps names on the command line to the faults of `kvstore/sim/faults.py`."""
+"""Catalog of faults: maps names on the command line to the faults of `kvstore/faults`."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -7,9 +7,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.node.failpoints import POINTS
-from kvstore.sim.conditions import HEALTHY, Conditions, counterpart
-from kvstore.sim.faults import (
+from kvstore.faults import (
     ClientWeather,
     ClockDrift,
     ClockJump,
@@ -35,7 +33,9 @@ from kvstore.sim.faults import (
     majority_ring,
     one_way,
 )
-from kvstore.sim.scheduler import MILLI, TRUE_RATE
+from kvstore.faults.conditions import HEALTHY, Conditions, counterpart
+from kvstore.faults.units import MILLI, TRUE_RATE
+from kvstore.node.failpoints import POINTS
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ import pytest
 from chaos import schedules
 from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim.catalog import FAULT_SETS, FAULTS, ClusterState, parse_choices
+from kvstore.faults.catalog import FAULT_SETS, FAULTS, ClusterState, parse_choices
 
 NODES = [NodeId(f"n{number}") for number in range(1, 6)]
 

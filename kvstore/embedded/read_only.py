@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from kvstore.core.errors import ConfigError, KvError
-from kvstore.local.embedded import OPEN_S_MAX, Database
+from kvstore.embedded.database import OPEN_S_MAX, Database
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE
 from kvstore.server.storage.verify import locked_for_reading
 

@@ -6,7 +6,7 @@ import pytest
 
 import kvstore
 from kvstore.cli.connection import connect
-from kvstore.local import embedded
+from kvstore.embedded import database as embedded
 from tests.support.cli.fake_client import CommandLine
 
 
