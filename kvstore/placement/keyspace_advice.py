@@ -6,7 +6,7 @@ does not make a cluster unhealthy.
 
 from typing import Final
 
-from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT
+from kvstore.core.limits import REPLICAS_DEFAULT
 from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.core.staged_names import is_intents
 from kvstore.core.text_format import format_count, format_names
@@ -14,6 +14,7 @@ from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.placement.cluster_plan import Advice
 from kvstore.placement.keyspaces import REDIS_CHANNELS, Keyspace
 from kvstore.placement.ring import Ring
+from kvstore.placement.ring_plan import partitions_for
 from kvstore.placement.split import Split
 
 NAMES_MAX: Final = 5
@@ -77,7 +78,7 @@ def _more_partitions(keyspaces: list[Keyspace], nodes: int) -> Advice:
     first, *others = keyspaces
     partitions = format_count(len(first.partitions), "partition")
     usable = len(first.partitions) * first.settings.replicas
-    wanted = max(PARTITIONS_DEFAULT, 1 << (nodes - 1).bit_length())
+    wanted = partitions_for(nodes)
     text = f"keyspace {first.name} has {partitions}, and can use only {usable} of {nodes} nodes{_likewise(others)}"
     if first.settings.mode != "leader":
         return Advice(
@@ -87,8 +88,9 @@ def _more_partitions(keyspaces: list[Keyspace], nodes: int) -> Advice:
         )
     return Advice(
         text,
-        f"Create a keyspace NEW with the same settings and --partitions {wanted}, stop the writers, and copy the keys:",
-        f"kvstore -k {first.name} export | kvstore -k NEW import -",
+        f"To keep its name, stop the writers, back it up, and restore it with --replace --partitions {wanted}. For a "
+        f"shorter stop, create a keyspace NEW with the same settings and --partitions {wanted}, and switch to a copy:",
+        f"kvstore keyspace copy {first.name} NEW --follow",
     )
 
 

@@ -24,6 +24,7 @@ import msgspec
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
+from kvstore.core.limits import PARTITIONS_DEFAULT
 from kvstore.placement.balancing import (
     AssignmentTable,
     Candidate,
@@ -296,13 +297,51 @@ def groups_on(groups: Iterable[CarrierGroup], nodes: Collection[NodeId]) -> list
     return [group for group in groups if set(group.replicas) == set(nodes)]
 
 
-def choose_groups(groups: Sequence[CarrierGroup], partitions: int, nodes: int) -> list[tuple[CarrierGroup, int]]:
-    """Return the groups for a new keyspace, out of those with its number of replicas, and how many partitions each
-    gets. Groups with few partitions come first.
+def partitions_for(nodes: int) -> int:
+    """Return the number of partitions with which every node of a cluster can lead one.
+
+    >>> [partitions_for(nodes) for nodes in (3, 8, 9, 27, 100)]
+    [8, 8, 16, 32, 128]
     """
-    chosen = sorted(groups, key=lambda group: (group.size, group.id))
-    del chosen[1 if len(chosen[0].replicas) == nodes else partitions :]
-    return list(zip(chosen, divide(partitions, len(chosen)), strict=True))
+    return max(PARTITIONS_DEFAULT, 1 << (nodes - 1).bit_length())
+
+
+def choose_groups(
+    groups: Sequence[CarrierGroup], partitions: int, nodes: Collection[NodeInfo], other_load: NodeLoad
+) -> list[tuple[CarrierGroup, int]]:
+    """Return the groups for a new keyspace, out of those with its number of replicas, and how many partitions each
+    gets. `nodes` are those that may hold replicas.
+
+    Each next group is the one whose leader's machine, and then whose nodes, have the least of this keyspace so far.
+    The load of other keyspaces decides between equals.
+    """
+    weights = {node.id: node.weight for node in nodes}
+    machines: dict[tuple[str, str], list[NodeId]] = {}
+    for node in nodes:
+        machines.setdefault(machine_of(node), []).append(node.id)
+    on_same_machine = {name: names for names in machines.values() for name in names}
+
+    def load_on(group: CarrierGroup, load: NodeLoad) -> tuple[float, float]:
+        leader = group.replicas[0]
+        machine = on_same_machine[leader]
+        on_machine = sum(load.leaders[node] for node in machine) / sum(weights[node] for node in machine)
+        on_leader = load.leaders[leader] / weights[leader]
+        on_replicas = sum(load.replicas[node] / weights[node] for node in group.replicas)
+        return on_machine, round(on_leader + on_replicas, 9)  # rounding errors must not decide
+
+    is_on_all_nodes = len(groups[0].replicas) == len(nodes)
+    count = 1 if is_on_all_nodes else min(partitions, len(groups))
+
+    # `min` returns the first of equal groups, so this order breaks its ties.
+    candidates = sorted(groups, key=lambda group: (group.size, load_on(group, other_load), group.id))
+    own_load = NodeLoad()
+    chosen = []
+    for share in divide(partitions, count):
+        group = min(candidates, key=lambda group: load_on(group, own_load))
+        candidates.remove(group)
+        own_load.add_group(group.replicas, share)
+        chosen.append((group, share))
+    return chosen
 
 
 def plan_groups(nodes: Collection[NodeInfo], replicas: int) -> tuple[tuple[NodeId, ...], ...]:

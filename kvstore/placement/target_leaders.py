@@ -2,14 +2,16 @@
 
 Groups on the same nodes have different leaders, because a hand-over names its target by the leader. If there are more
 such groups than nodes, the surplus ones are merged into others. Leaders are balanced by the operations of their
-partitions.
+partitions, and between equal nodes by those of their machines.
 """
 
 from collections import Counter
 from collections.abc import Iterable
+from statistics import fmean
 from typing import Final
 
 from kvstore.core.ids import NodeId
+from kvstore.placement.failure_domains import machine_of
 from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import BUSY_OPERATIONS, GROUPS_PER_NODE_MAX, TOLERANCE, Bundle, Goal, Item
 
@@ -26,6 +28,10 @@ class LeaderChoice:
         self._rates = goal.partition_rates(ring)
         self._load = {bundle: self._load_of(bundle.items) for bundle in bundles if bundle.is_shared}
         self._led: dict[NodeId, float] = dict.fromkeys(ring.nodes, 0.0)
+        self._machines: dict[tuple[str, str], list[NodeId]] = {}
+        for node in ring.nodes.values():
+            if node.is_member:
+                self._machines.setdefault(machine_of(node), []).append(node.id)
         self._siblings: dict[frozenset[NodeId], list[Bundle]] = {}
         self.merged: dict[Bundle, Bundle] = {}
         """Bundles that join the group of another one in the end."""
@@ -35,6 +41,13 @@ class LeaderChoice:
 
     def _level(self, node: NodeId, more: float = 0.0) -> float:
         return (self._led[node] + more) / self._ring.nodes[node].weight
+
+    def _least_loaded(self, nodes: Iterable[NodeId], more: float = 0.0) -> NodeId:
+        def order(node: NodeId) -> tuple[float, float]:
+            machine = self._machines.get(machine_of(self._ring.nodes[node]), [node])
+            return self._level(node, more), fmean(map(self._level, machine))
+
+        return min(nodes, key=order)
 
     def _free(self, bundle: Bundle) -> list[NodeId]:
         """Return the nodes of a bundle that lead no group on the same nodes."""
@@ -62,7 +75,7 @@ class LeaderChoice:
                 rest.append(bundle)
         for bundle in rest:
             if free := self._free(bundle):
-                self._add(bundle, min(free, key=lambda node: self._level(node, self._load[bundle])))
+                self._add(bundle, self._least_loaded(free, self._load[bundle]))
             else:
                 sibling = self.merged[bundle] = min(self._siblings[frozenset(bundle.row)], key=self._load.__getitem__)
                 self._load[sibling] += self._load[bundle]
@@ -79,7 +92,7 @@ class LeaderChoice:
             leader, load = bundle.row[0], self._load[bundle]
             if better := [node for node in self._free(bundle) if self._is_better(leader, node, load)]:
                 self._led[leader] -= load
-                self._lead(bundle, min(better, key=self._level))
+                self._lead(bundle, self._least_loaded(better))
                 return True
         return False
 
@@ -97,7 +110,8 @@ class LeaderChoice:
                 continue
             if counts[size] >= GROUPS_PER_NODE_MAX * len(self._nodes) or self._has_dead_node(bundle):
                 continue
-            node, items = min(idle, key=self._level), bundle.choose(bundle.cost / 2)
+            node = self._least_loaded(idle)
+            items = bundle.choose(bundle.cost / 2)
             load = self._load_of(items)
             if len(items) < len(bundle.items) and self._is_better(leader, node, load) and self._may_split(bundle):
                 part = bundle.split_off(items)

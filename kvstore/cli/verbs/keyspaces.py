@@ -383,7 +383,8 @@ COMMANDS = (
             Option(
                 "partitions",
                 kind=ArgumentType.NUMBER,
-                help="number of partitions, a power of two (default 8; without a leader 1 if every node has a replica)",
+                help="a power of two (default: one for each node, at least 8; in the modes leaderless and multileader "
+                "1 if every node has a replica)",
             ),
             Option(
                 "hash_tags",

@@ -359,7 +359,7 @@ class LimitsConfig(Section):
     """Partitions outside shared Raft groups, of all keyspaces. Each costs its replicas some work, even if idle.
 
     The default is two keyspaces of 256 partitions besides the default keyspace. Three nodes on two busy cores stopped
-    answering at 1,032.
+    answering at 1,032. The limit doubles above 8 nodes, again above 16, and so on, as the default of a keyspace does.
     """
     keyspace_partitions_max: Annotated[int, Meta(ge=1, le=PARTITIONS_MAX)] = 256
     """Partitions of one new keyspace. This limit and the one above do not affect keyspaces that exist."""

@@ -42,6 +42,7 @@ from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.ring_plan import partitions_for
 from kvstore.replication.raft.effects import Damaged, Effects, ProposalRequested, ReadRequested, Received
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
@@ -86,6 +87,7 @@ class MetadataGroup(RaftGroup):
         engine: Engine,
         cluster: ClusterId,
         founders: tuple[NodeInfo, ...],
+        nodes_per_founder: int,
         rng: Random,
         partition_limits: LimitsConfig,
         on_change: Callable[[StepOutput, Index], None],
@@ -99,6 +101,7 @@ class MetadataGroup(RaftGroup):
         self._partition_limits = partition_limits
         self._cluster = cluster
         self._founders = founders
+        self._nodes_per_founder = nodes_per_founder
         self._on_change = on_change
         self._state: MetadataState | None = None
         self._latest = Metadata()
@@ -326,12 +329,17 @@ class MetadataGroup(RaftGroup):
             timeline = TimelineId(self._rng.randrange(1, 1 << 32))
             self._propose(out, NO_HANDLE, FormCluster(self._cluster, timeline, self._founders))
         elif is_being_founded(self._latest) and self._has_settled_level:
-            settings = with_defaults(Settings(DEFAULT_KEYSPACE, replicas=0), self._latest.nodes)
-            self.change(out, NO_HANDLE, CreateKeyspaceRequest(settings, if_absent=True))
+            self.change(out, NO_HANDLE, CreateKeyspaceRequest(self._default_keyspace(), if_absent=True))
         elif self._latest.voters or raft.configurations.latest.payload:
             # The members have changed since the founding, or a recovery has made this node the only voter.
             self.members.keep_learners(out, (node.id for node in self._latest.nodes if node.is_member))
         return False
+
+    def _default_keyspace(self) -> Settings:
+        """Return its settings. The further nodes on the machines of the founders join later, but count already."""
+        founders = self._latest.nodes
+        partitions = partitions_for(len(founders) * self._nodes_per_founder)
+        return with_defaults(Settings(DEFAULT_KEYSPACE, replicas=0, partitions=partitions), founders)
 
     def on_damage(self, out: StepOutput, error: Corruption) -> None:
         """Handle a damaged row. The whole state is in memory: it is written again."""

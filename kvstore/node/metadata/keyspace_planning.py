@@ -19,7 +19,7 @@ from kvstore.node.metadata.commands.keyspaces import CreateInGroups, new_groups
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import REPLICAS_MAX, Settings, check_settings, with_default_quorums
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.ring_plan import NodeLoad, choose_groups, groups_for, plan_rows
+from kvstore.placement.ring_plan import NodeLoad, choose_groups, groups_for, partitions_for, plan_rows
 
 
 def _default_replicas(mode: str, nodes: Collection[NodeInfo]) -> int:
@@ -45,14 +45,19 @@ def with_defaults(requested: Settings, nodes: Collection[NodeInfo]) -> Settings:
     return settings
 
 
-def default_partitions(mode: str, replicas: int, nodes: Collection[NodeInfo]) -> int:
+def default_partitions(mode: str, replicas: int, nodes: Collection[NodeInfo], limits: LimitsConfig) -> int:
     """Return the number of partitions of a keyspace that does not choose one. `replicas` 0 is the default, too.
 
     Without a leader, each partition has replicas of its own, which cost time. So one is best if every node stores it.
     """
     nodes = [node for node in nodes if node.may_hold_replicas]
+    wanted = partitions_for(len(nodes))
+    if mode == "leader":
+        return wanted
+
     is_everywhere = (replicas or _default_replicas(mode, nodes)) >= len(nodes)
-    return 1 if mode != "leader" and is_everywhere else PARTITIONS_DEFAULT
+    largest_allowed = 1 << (limits.keyspace_partitions_max.bit_length() - 1)
+    return 1 if is_everywhere else min(wanted, largest_allowed)
 
 
 def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsConfig) -> None:
@@ -92,8 +97,11 @@ def check_own_partitions(wanted: int, state: Metadata, limits: LimitsConfig, *, 
             "limits.keyspace_partitions_max and limits.partitions_max on every node",
             limit=most,
         )
+
+    # The limit rises with the default number of partitions, so that as many keyspaces fit into a larger cluster.
+    nodes = sum(node.may_hold_replicas for node in state.nodes)
+    most = limits.partitions_max * partitions_for(nodes) // PARTITIONS_DEFAULT
     existing = len(_own_replica_sets(state)) - replaced
-    most = limits.partitions_max
     if existing + wanted > most:
         raise InvalidRequest(
             f"{wanted} partitions: the keyspaces of this cluster have {existing} already, and may have {most} "
@@ -108,20 +116,27 @@ def _own_replica_sets(state: Metadata) -> list[tuple[NodeId, ...]]:
     return [each.replicas for keyspace in keyspaces for each in keyspace.partitions if not each.carrier]
 
 
-def plan_own_replicas(state: Metadata, settings: Settings) -> tuple[tuple[NodeId, ...], ...]:
-    """Plan the partitions of a keyspace that no shared group carries."""
+def _present_load(state: Metadata) -> NodeLoad:
     load = NodeLoad(_own_replica_sets(state))
     for group in state.groups:
         load.add_group(group.replicas, group.size)
+    return load
+
+
+def plan_own_replicas(state: Metadata, settings: Settings) -> tuple[tuple[NodeId, ...], ...]:
+    """Plan the partitions of a keyspace that no shared group carries."""
+    load = _present_load(state)
     return plan_rows(state.nodes, partitions=settings.partitions, replicas=settings.replicas, other_load=load).rows
 
 
 def plan_in_groups(state: Metadata, settings: Settings, *, if_absent: bool) -> CreateInGroups:
     """Plan a keyspace in leader mode at format level 2. Raises InvalidRequest if there are too few nodes."""
     changing = {change.group for change in state.changes}
-    groups, plan = groups_for(
-        [each for each in state.groups if each.id not in changing], state.nodes, settings.replicas
-    )
-    groups += new_groups(state.next_group + settings.partitions, plan)
-    chosen = choose_groups(groups, settings.partitions, sum(node.may_hold_replicas for node in state.nodes))
-    return CreateInGroups(settings, tuple((group.id, count) for group, count in chosen), plan, if_absent)
+    settled = [group for group in state.groups if group.id not in changing]
+    groups, new_rows = groups_for(settled, state.nodes, settings.replicas)
+    groups += new_groups(state.next_group + settings.partitions, new_rows)
+
+    nodes = [node for node in state.nodes if node.may_hold_replicas]
+    chosen = choose_groups(groups, settings.partitions, nodes, _present_load(state))
+    shares = tuple((group.id, count) for group, count in chosen)
+    return CreateInGroups(settings, shares, new_rows, if_absent)

@@ -74,7 +74,7 @@ def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: Limi
 
 def _with_intents(state: Metadata, change: CreateKeyspace | AlterKeyspace, limits: LimitsConfig) -> Change:
     """Add the keyspace of intents to a change that turns transactions on."""
-    intents = settings_of_intents(change.settings)
+    intents = settings_of_intents(change.settings, sum(node.may_hold_replicas for node in state.nodes))
     if not change.settings.has_intents or state.keyspaces.get(intents.name) is not None:
         return change
     require_level(Feature.LEADERLESS_TRANSACTIONS, state.level)

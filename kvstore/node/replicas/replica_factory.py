@@ -140,6 +140,7 @@ class ReplicaFactory:
             engine=self._engine,
             cluster=ClusterId(self._config.cluster.id),
             founders=founders_of(self._config),
+            nodes_per_founder=self._config.node.processes,
             rng=self._rng,
             partition_limits=self._config.limits,
             on_change=on_change,

@@ -30,6 +30,7 @@ from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.staged_names import check_not_intents
 from kvstore.core.text_format import format_names, quoted
+from kvstore.node.config import LimitsConfig
 from kvstore.node.effects import DiskCondition
 from kvstore.node.metadata.keyspace_planning import default_partitions
 from kvstore.node.metadata.state import check_founded
@@ -165,9 +166,7 @@ class AdminApi(AccessApi, BackupApi):
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
         check_founded(self._host.node.replicas.metadata)
         self._check_hash_tags(request)
-        settings = _decode_settings(
-            request, tuple(node for node in self._ring().nodes.values() if node.may_hold_replicas)
-        )
+        settings = _decode_settings(request, tuple(self._ring().nodes.values()), self._host.node.config.limits)
         # At level 1 the mark could not be removed.
         if request.is_incomplete and Feature.ALTERING_KEYSPACES.is_at(self._ring().level):
             settings = msgspec.structs.replace(settings, is_incomplete=True)
@@ -427,12 +426,12 @@ class AdminApi(AccessApi, BackupApi):
         return ring
 
 
-def _decode_settings(request: pb.CreateKeyspaceRequest, nodes: tuple[NodeInfo, ...]) -> Settings:
+def _decode_settings(request: pb.CreateKeyspaceRequest, nodes: tuple[NodeInfo, ...], limits: LimitsConfig) -> Settings:
     """Return the requested settings, with defaults for fields that are not set."""
     given = {field.name: value for field, value in request.ListFields() if field.name in PUBLIC_SETTINGS}
     given["name"] = request.name
     given["replicas"] = request.replicas  # the metadata leader replaces 0
-    partitions = request.partitions or default_partitions(request.mode or "leader", request.replicas, nodes)
+    partitions = request.partitions or default_partitions(request.mode or "leader", request.replicas, nodes, limits)
     return Settings(partitions=partitions, **given)
 
 

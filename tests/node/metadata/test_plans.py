@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
 from kvstore.node.metadata import plan_executor
 from kvstore.node.metadata.commands.cluster import RaiseLevel
-from kvstore.node.metadata.commands.keyspaces import CreateGroups, DropKeyspace
+from kvstore.node.metadata.commands.keyspaces import CreateGroups, CreateInGroups, DropKeyspace
 from kvstore.node.metadata.commands.plans import SetPlan
 from kvstore.node.requests.cluster_requests import NodeReport
 from kvstore.node.status.members import lost_partitions_problems
@@ -28,6 +28,7 @@ from kvstore.placement.cluster_plan import (
     StageChange,
 )
 from kvstore.placement.failure_domains import FailureDomains
+from kvstore.placement.keyspaces import Settings
 from kvstore.placement.move_plan import voters_for
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from tests.support.node.model_cluster import MB, ModelCluster
@@ -499,8 +500,12 @@ def two_halves(mode, *, zones=1):
     cluster.create("busy", mode=mode, replicas=3)
     pile_up(cluster, "busy", ("n1", "n2", "n3"))
     if mode == "leader":
-        cluster.apply(CreateGroups((("n4", "n5", "n6"),) * 8))  # a new keyspace gets the empty groups
-    cluster.create("idle", mode=mode, replicas=3)
+        cluster.apply(CreateGroups((("n4", "n5", "n6"),) * 8))
+        shares = tuple((group.id, 1) for group in cluster.metadata.groups[-8:])
+        cluster.sizes[cluster.metadata.next_keyspace] = 10 * MB
+        cluster.apply(CreateInGroups(Settings("idle"), shares))
+    else:
+        cluster.create("idle", mode=mode, replicas=3)
     pile_up(cluster, "idle", ("n4", "n5", "n6"))
     assert len(set(cluster.held().values())) == 1
     cluster.begun.clear()

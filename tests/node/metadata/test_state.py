@@ -25,7 +25,6 @@ from kvstore.node.metadata.commands.keyspaces import CreateKeyspace, DropKeyspac
 from kvstore.node.metadata.commands.offline_leaders import AdmitLeader, ForgetLeader
 from kvstore.node.metadata.keyspace_planning import (
     check_partition_limits,
-    default_partitions,
     plan_in_groups,
     with_defaults,
 )
@@ -294,13 +293,3 @@ def test_partitions_in_shared_groups_have_a_limit_of_their_own() -> None:
     with pytest.raises(InvalidRequest, match="have 131072 already, and may have 131072 together"):
         check_partition_limits(Settings("more", partitions=1), state, limits)
     check_partition_limits(Settings("carts", "leaderless", partitions=256), state, limits)
-
-
-def test_a_keyspace_without_a_leader_has_one_partition_if_every_node_stores_it() -> None:
-    nodes = FORMED.nodes
-    assert [default_partitions(mode, len(nodes), nodes) for mode in ("leader", "leaderless", "multileader")] == [
-        8,
-        1,
-        1,
-    ]
-    assert default_partitions("leaderless", len(nodes) - 1, nodes) == 8

@@ -3,14 +3,19 @@
 The two are created, renamed and dropped in one step, so that no ring has only one of them (`core/intents.py`).
 """
 
+from typing import Final
+
 import msgspec
 
 from kvstore.core.intents import INTENT_BYTES_MAX
-from kvstore.core.limits import PARTITIONS_DEFAULT
 from kvstore.core.staged_names import intents_name
 from kvstore.core.transaction_messages import DURATION_MS_MAX
 from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, CreateInGroups, CreateKeyspace
 from kvstore.placement.keyspaces import Settings
+from kvstore.placement.ring_plan import partitions_for
+
+INHERITED_PARTITIONS_MAX: Final = 32
+"""A leader sweeps one partition of intents at each heartbeat, so a small cluster must not have many more."""
 
 
 class EnableTransactions(msgspec.Struct, frozen=True, tag="enable transactions"):
@@ -20,12 +25,14 @@ class EnableTransactions(msgspec.Struct, frozen=True, tag="enable transactions")
     intents: CreateInGroups
 
 
-def settings_of_intents(owner: Settings) -> Settings:
+def settings_of_intents(owner: Settings, nodes: int) -> Settings:
     """The history shows a commit whether an intent has come and gone since its transaction read the key."""
+    # It cannot be split like its owner, so it gets the default of leader mode even if the owner has one partition.
+    inherited = min(owner.partitions, INHERITED_PARTITIONS_MAX)
     return Settings(
         intents_name(owner.name),
         replicas=owner.replicas,
-        partitions=min(owner.partitions, PARTITIONS_DEFAULT),
+        partitions=max(inherited, partitions_for(nodes)),
         value_bytes_max=INTENT_BYTES_MAX,
         history_seconds=DURATION_MS_MAX // 1000,
     )
