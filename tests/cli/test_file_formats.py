@@ -179,6 +179,7 @@ def test_a_table_without_a_header_is_named() -> None:
     assert pairs(b"from,to\n/a,/b\n") == [("from", "to"), ("/a", "/b")]
     assert "first row was taken as data (from, to)" in notes(b"from,to\n/a,/b\n")
     assert pairs(b"sensor:1;21,5\nsensor:2;3,25\n") == [("sensor:1", "21,5"), ("sensor:2", "3,25")]
+    assert pairs(b"a,1,\nb,2,\n") == pairs(b"a, 1\nb, 2\n") == [("a", "1"), ("b", "2")]
     assert pairs(b"a,1\nkey,value\n") == [("a", "1"), ("key", "value")], "a row after data is data"
     for text in (b"key,name\na,1\n", b"one\ntwo\n", b"key,key,value\na,b,c\n"):
         with pytest.raises(CommandRefused):
@@ -379,3 +380,91 @@ def test_comments_and_fences_around_json_lines_are_left_out() -> None:
     pair, bad = read(text.encode())
     assert pair == Pair(2, b"a", b"1")
     assert isinstance(bad, BadLine) and "NaN and Infinity are no numbers" in bad.reason
+
+
+NAMES = [("u1", "Lovelace, Ada"), ("oslo", "59.91,10.75")]
+TABBED = "".join(f"{key}\t{value}\n" for key, value in NAMES).encode()
+
+
+@pytest.mark.parametrize("name", ["pairs.tsv", "pairs.TAB", "pairs.txt", "-"])
+def test_tabs_separate_although_values_have_commas(name: str) -> None:
+    assert pairs(TABBED, name=name) == NAMES
+
+
+def test_the_extension_decides_between_commas_and_tabs() -> None:
+    assert pairs(b'a,"x\ty"\n') == [("a", "x\ty")]
+    assert pairs(b"a,x\ty\nb,x\tz\n", name="a.csv") == [("a", "x\ty"), ("b", "x\tz")]
+    assert pairs(b"a,x\ty\nb,x\tz\n", name="a.tsv") == [("a,x", "y"), ("b,x", "z")]
+
+
+@pytest.mark.parametrize(("separator", "word"), [(b"\t", "tab"), (b";", "semicolon")])
+def test_two_fitting_separators_are_not_guessed(separator: bytes, word: str) -> None:
+    data = TABBED.replace(b"\t", separator)
+    with pytest.raises(CommandRefused) as refused:
+        read(data, name="a.csv")
+    assert f"--separator {word}" in refused.value.remedy
+    assert pairs(data, name="a.csv", separator=word) == NAMES
+
+
+@pytest.mark.parametrize("first", ["1", "2", "7"])
+@pytest.mark.parametrize("separator", [",", ";", "\t"])
+def test_a_number_is_a_position(first: str, separator: str) -> None:
+    data = f"{first},Oslo,NO\n9,Lima,PE\n".replace(",", separator).encode()
+    assert pairs(data, key_column="1", value_column="2") == [(first, "Oslo"), ("9", "Lima")]
+    assert pairs(data, key_column="1", whole_rows=True) == [
+        (first, f'["{first}","Oslo","NO"]'),
+        ("9", '["9","Lima","PE"]'),
+    ]
+    with pytest.raises(CommandRefused, match="there is no column 4"):
+        read(data, key_column="1", value_column="4")
+
+
+def test_a_number_is_a_position_below_a_header_too() -> None:
+    assert pairs(b"city,3,2\nOslo,a,b\n", key_column="city", value_column="2") == [("Oslo", "a")]
+    assert pairs(b"1;Oslo;21,5\n2;Lima;3,0\n", key_column="2", value_column="3") == [("Oslo", "21,5"), ("Lima", "3,0")]
+
+
+def test_a_quotation_mark_does_not_swallow_tab_separated_rows() -> None:
+    data = b'a\t"Go, he said\nb\tplain\nc\tand went"\n'
+    (bad,) = (entry for entry in read(data) if isinstance(entry, BadLine))
+    assert bad.line == 1 and "--quote none" in bad.reason
+    assert pairs(data, quote="none") == [("a", '"Go, he said'), ("b", "plain"), ("c", 'and went"')]
+    assert pairs(data, name="a.tsv", quote='"') == [("a", "Go, he said\nb\tplain\nc\tand went")]
+    assert pairs(b'a\t"two\nlines"\n') == [("a", "two\nlines")]
+
+
+@pytest.mark.parametrize("journal", ["WAL", "DELETE"])
+def test_an_open_sqlite_database_gives_its_committed_rows(tmp_path: Path, journal: str) -> None:
+    file = tmp_path / "a ?#%.db"
+    with closing(sqlite3.connect(file, isolation_level=None)) as application:
+        application.executescript(f"""
+            PRAGMA journal_mode={journal};
+            CREATE TABLE kv (key, value);
+            INSERT INTO kv VALUES ('plan', 'free'), ('token', 'revoked');
+            PRAGMA wal_checkpoint;
+            UPDATE kv SET value = 'paid' WHERE key = 'plan';
+            DELETE FROM kv WHERE key = 'token';
+            BEGIN;
+            INSERT INTO kv VALUES ('uncommitted', '');
+        """)
+        data = file.read_bytes()
+        assert read(data, name=str(file)) == [Pair(1, b"plan", b"paid")]
+        assert ("-wal" in notes(data, name="-")) == (journal == "WAL")
+
+    assert read(file.read_bytes(), name=str(file)) == [Pair(1, b"plan", b"paid")]
+    assert list(tmp_path.iterdir()) == [file]
+
+
+def test_a_table_of_sqlite_is_chosen() -> None:
+    sql = b"CREATE TABLE a(id, n);\nCREATE TABLE b(id, n);\nINSERT INTO b VALUES (7, 'Ada');\n"
+    with pytest.raises(CommandRefused, match="more than one table") as refused:
+        read(sql, key_column="id", whole_rows=True)
+    assert "--table a" in refused.value.remedy
+    assert read(sql, key_column="2", value_column="id", records="B") == [Pair(1, b"Ada", b"7")]
+    with pytest.raises(CommandRefused, match="there is no table c: the tables are a, b"):
+        read(sql, records="c")
+
+
+def test_values_of_cloudflare_are_decoded() -> None:
+    data = b'[{"key": "a", "value": "YmFy", "base64": true}, {"key": "b", "value": "YmFy", "base64": false}]'
+    assert pairs(data) == [("a", "bar"), ("b", "YmFy")]

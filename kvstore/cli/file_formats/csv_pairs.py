@@ -8,12 +8,12 @@ cells have backslash escapes, and HGETALL is one long row.
 import csv
 import io
 import re
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import chain
-from typing import BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 import msgspec
 
@@ -27,13 +27,18 @@ from kvstore.cli.file_formats.pairs import (
     Pair,
     ReadOptions,
     expiry_from,
+    find_column,
     not_utf8,
+    position_of,
     quoted_names,
 )
 from kvstore.cli.file_formats.streams import HEAD_BYTES
 from kvstore.cli.formats import B64_BEGINS, bytes_from_csv, csv_bytes, csv_row, format_count, needs_csv_quotes
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.quoted_words import unquoted
+
+if TYPE_CHECKING:
+    from _csv import Reader
 
 # ── the output of redis-cli --csv ─────────────────────────────────────────────────────────────────────────────────────
 
@@ -91,6 +96,7 @@ SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars"}
 _NAMED = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";"}
 _SEPARATOR_LINE = re.compile(r'"?sep=(.)"?\s*', re.IGNORECASE | re.DOTALL)
 _DECIMAL_COMMAS = re.compile(r"(?:[^,]|(?<=\d),(?=\d))*")
+_OPENS_QUOTED_CELL = re.compile('[,;|]"')
 _HEADER_AT_MAX = 30
 """The header is one of the first rows of a file."""
 
@@ -104,15 +110,23 @@ class CsvLayout:
     """Lines up to the header, to be skipped."""
     names: tuple[str, ...] = ()
     """The header, if there is one."""
+    width: int = 2
+    """The number of cells of a row."""
     key: int = 0
     value: int | None = 1
     """None: the value is the whole row."""
     expires: int | None = None
     keyspace: int | None = None
-    quote: str = '"'
+    quote: str | None = '"'
+    """None: quotation marks are text."""
     has_blanks: bool = False
     """Whether a blank follows each separator."""
     notes: tuple[str, ...] = ()
+
+
+def _reader(lines: Iterable[str], separator: str, quote: str | None, **dialect: Any) -> "Reader":
+    quoting: Any = csv.QUOTE_MINIMAL if quote else csv.QUOTE_NONE
+    return csv.reader(lines, delimiter=separator, quotechar=quote, quoting=quoting, **dialect)
 
 
 @dataclass(slots=True)
@@ -124,8 +138,9 @@ class _Rows:
     """The number of lines up to the end of each row, and its cells."""
 
     @classmethod
-    def of(cls, lines: Sequence[str], separator: str) -> "_Rows":
-        found, reader = cls(separator), csv.reader(lines, delimiter=separator, skipinitialspace=True)
+    def of(cls, lines: Sequence[str], separator: str, quote: str | None) -> "_Rows":
+        found = cls(separator)
+        reader = _reader(lines, separator, quote, skipinitialspace=True)
         with suppress(csv.Error):  # the rows up to here count
             for row in reader:
                 if any(row):
@@ -133,57 +148,94 @@ class _Rows:
         return found
 
     @property
-    def pairs(self) -> int:
-        """The number of rows with two cells; 0 if most rows have others."""
-        count = sum(len(row) == 2 for _, row in self.rows)
-        return count if 2 * count >= len(self.rows) else 0
+    def width(self) -> int:
+        """The most common number of cells. Of equally common ones the first counts, but never that of a title."""
+        widths = Counter(len(row) for _, row in self.rows)
+        return max(widths, key=lambda width: (widths[width], width > 1), default=0)
+
+    @property
+    def regular_rows(self) -> int:
+        """The number of rows that have the most common number of cells."""
+        width = self.width
+        return sum(len(row) == width for _, row in self.rows)
+
+    @property
+    def splits_every_row(self) -> bool:
+        """Whether every row has the separator, and not just within a quoted cell of another separator."""
+        return bool(self.rows) and all(len(row) > 1 and not _OPENS_QUOTED_CELL.search(row[0]) for _, row in self.rows)
 
 
-def find_layout(lines: Sequence[str], options: ReadOptions) -> CsvLayout:
-    """Return the layout of a table that begins with these lines. Raises CommandRefused if the columns are not known."""
+def find_layout(lines: Sequence[str], options: ReadOptions, declared: str | None) -> CsvLayout:
+    """Return the layout of a table that begins with these lines. Raises CommandRefused if the columns are not known.
+
+    `declared` is `csv` or `tsv` if `--format` or the file's extension says so.
+    """
     first = next((number for number, line in enumerate(lines) if line.strip()), 0)
     separator = _NAMED.get(options.separator or "", options.separator)
-    if separator is None and options.format == "tsv":
-        separator = "\t"
     if lines and (found := _SEPARATOR_LINE.fullmatch(lines[first])):
-        separator, first = separator or found[1], first + 1
+        separator = separator or found[1]
+        first += 1
+    if separator is None and declared == "tsv":
+        separator = "\t"
     if separator is not None and (len(separator) != 1 or separator in '"\r\n'):
         raise CommandRefused(f"{separator!r} cannot separate columns", "--separator takes one character, or tab")
-    tables = [_Rows.of(lines[first:], one) for one in ([separator] if separator else SEPARATORS)]
+
+    quote = _quote_of(options, separator)
+    tables = [_Rows.of(lines[first:], one, quote) for one in ([separator] if separator else SEPARATORS)]
     for table in tables:
-        layout = _with_header(table, options)
+        layout = _with_header(table, options, quote)
         if layout is not None:
             header = lines[first + layout.lines_before - 1]
-            blanks = header.count(table.separator + " ") == header.count(table.separator)
+            blanks = _has_blanks(header, table.separator)
             return replace(layout, lines_before=first + layout.lines_before, has_blanks=blanks)
-    layout = _without_header(tables, lines[first:], options)
-    return replace(layout, lines_before=first + layout.lines_before)
+
+    table = tables[0] if separator else _choose_separator(tables, lines[first:], options, declared)
+    layout = _without_header(table, options)
+    blanks = table.separator != "\t" and _has_blanks("".join(lines[first:]), table.separator)
+    return replace(layout, lines_before=first + layout.lines_before, quote=quote, has_blanks=blanks)
 
 
-def _with_header(table: _Rows, options: ReadOptions) -> CsvLayout | None:
+def _has_blanks(text: str, separator: str) -> bool:
+    return text.count(separator + " ") == text.count(separator)
+
+
+def _quote_of(options: ReadOptions, separator: str | None) -> str | None:
+    if options.quote is None:
+        return '"'
+    if options.quote.lower() in ("none", ""):
+        return None
+    if len(options.quote) != 1 or options.quote in ("\r", "\n", " ", separator, *SEPARATORS):
+        raise CommandRefused(f"{options.quote!r} cannot quote cells", "--quote takes one character, or none")
+    return options.quote
+
+
+def _with_header(table: _Rows, options: ReadOptions, quote: str | None) -> CsvLayout | None:
     """Return the layout if one of the first rows names the columns of key and value."""
+    key_column = options.key_column or "key"
+    value_column = None if options.whole_rows else options.value_column or "value"
+    if all(position_of(column) is not None for column in (key_column, value_column) if column):
+        return None  # only a name can show that a row is the header
+
     for number, (line, row) in enumerate(table.rows[:_HEADER_AT_MAX]):
-        quote = "'" if all(len(cell) > 1 and cell[0] == cell[-1] == "'" for cell in row) else '"'
-        names = [cell.strip().strip("'" if quote == "'" else None) for cell in row]
-        lower = [name.lower() for name in names]
-        key = _column(lower, options.key_column, "key")
-        value = None if options.whole_rows else _column(lower, options.value_column, "value")
-        if key is None and lower[0] == "" and value and options.key_column in (None, "1"):  # the index of pandas
+        has_apostrophes = options.quote is None and all(len(cell) > 1 and cell[0] == cell[-1] == "'" for cell in row)
+        names = [cell.strip().strip("'" if has_apostrophes else None) for cell in row]
+        key = find_column(names, key_column)
+        value = None if value_column is None else find_column(names, value_column)
+        is_named_value = bool(value) and position_of(value_column) is None
+        if key is None and names[0] == "" and is_named_value and options.key_column is None:  # the index of pandas
             key = 0
-        if key is None or (value is None and not options.whole_rows):
+        if key is None or (value is None and value_column is not None):
             continue
+
         above = [cells for _, cells in table.rows[:number]]
         if any(len(cells) > max(key, value or 0) and cells[key] and cells[value or 0] for cells in above):
             return None  # there is data above, so this is data, too
         below = [cells for _, cells in table.rows[number + 1 :]]
-        layout = CsvLayout(table.separator, line, tuple(names), key, value, quote=quote)
+        layout = CsvLayout(
+            table.separator, line, tuple(names), len(names), key, value, quote="'" if has_apostrophes else quote
+        )
         return _described(layout, len(above), below, options)
     return None
-
-
-def _column(names: list[str], chosen: str | None, usual: str) -> int | None:
-    wanted = (chosen or usual).strip().lower()
-    return names.index(wanted) if names.count(wanted) == 1 else None
 
 
 def _described(layout: CsvLayout, above: int, below: list[list[str]], options: ReadOptions) -> CsvLayout:
@@ -204,45 +256,79 @@ def _described(layout: CsvLayout, above: int, below: list[list[str]], options: R
     return replace(layout, expires=expires, keyspace=keyspace, notes=tuple(notes))
 
 
-def _without_header(tables: list[_Rows], lines: Sequence[str], options: ReadOptions) -> CsvLayout:
+def _choose_separator(tables: list[_Rows], lines: Sequence[str], options: ReadOptions, declared: str | None) -> _Rows:
+    """Return the rows of a table without a header, split by its separator. Raises CommandRefused if two fit."""
+    commas, semicolons, tabs, bars = tables
+    if declared != "csv" and tabs.splits_every_row:
+        return tabs  # text often contains commas, and hardly ever tabs
+
+    # `max` returns the first of equals, so commas come first.
+    is_pair_expected = not (options.key_column or options.value_column)
+    best = max(tables, key=lambda one: (one.width > 1, one.regular_rows, is_pair_expected and one.width == 2))
+    if best is not commas or not commas.rows:
+        return best
+
+    # Spreadsheets also save files with other separators as `.csv`, and their cells may have unquoted commas.
+    rivals = [one for one in (tabs, semicolons, bars) if one.splits_every_row and one.regular_rows == len(one.rows)]
+    if rivals and all(map(_DECIMAL_COMMAS.fullmatch, lines)):
+        return rivals[0]
+    for rival in rivals:
+        if rival is not bars and all(rival.separator in row[0] for _, row in commas.rows):
+            name = SEPARATORS[rival.separator]
+            what = f"every row has both commas and {name}, and no header shows which of them separate the columns"
+            raise CommandRefused(what, f"add --separator {name[:-1]} or --separator comma", exit_code=REFUSED)
+    return commas
+
+
+def _without_header(table: _Rows, options: ReadOptions) -> CsvLayout:
     """Return the layout of a table without a header. Only one with two columns, or with columns chosen by number."""
-    table = max(tables, key=lambda one: one.pairs)  # the first of equals, so commas come first
-    others = [one for one in tables if one.separator != "," and one.pairs == len(one.rows)]
-    if table.separator == "," and others and all(map(_DECIMAL_COMMAS.fullmatch, lines)):
-        table = others[0]
-    if not table.pairs:
-        table = max(tables, key=lambda one: len(one.rows[0][1]) if one.rows else 0)
     if not table.rows:
         return CsvLayout(table.separator)
     line, row = table.rows[0]
-    is_usual = options.key_column in (None, "1") and options.value_column in (None, "2") and not options.whole_rows
-    if len(row) == 2 and not row[0] and is_usual:  # the index of pandas, and a column with any name
-        return CsvLayout(table.separator, line, tuple(row), notes=(f"keys are in column 1, values in {row[1]}",))
-    chosen = [options.key_column, "1" if options.whole_rows else options.value_column]
-    if all(name and name.isdecimal() and 0 < int(name) <= len(row) for name in chosen):
-        key, value = (int(name or 0) - 1 for name in chosen)
-        return CsvLayout(table.separator, key=key, value=None if options.whole_rows else value, notes=(_as_data(row),))
     columns = f"the columns are {quoted_names(row)}"
-    if any(chosen):
-        missing = options.key_column or options.value_column or "key"
-        raise CommandRefused(f"there is no column {missing}: {columns}",
-                             "give a name, or numbers if there is no header",
-                             exit_code=REFUSED)  # fmt: skip
-    if len(row) == 1 and not table.pairs:
-        what = "the file has one column: no comma, semicolon, tab or bar separates keys from values"
-        raise CommandRefused(
-            what, "name another separator with --separator; etcdctl get needs -w json", exit_code=REFUSED
-        )
-    if not table.pairs or {"key", "value"} & {cell.strip().lower() for cell in row}:
-        raise CommandRefused(f"the columns of key and value are not known: {columns}",
-                             "name them with --key-column and --value-column", exit_code=REFUSED)  # fmt: skip
-    return CsvLayout(table.separator, notes=(_as_data(row),))
+    if options.key_column or options.value_column or options.whole_rows:
+        return _by_position(table, options, columns)
+
+    if len(row) == 2 and not row[0]:  # the index of pandas, and a column with any name
+        return CsvLayout(table.separator, line, tuple(row), notes=(f"keys are in column 1, values in {row[1]}",))
+    if table.width == 1:
+        tried = "no comma, semicolon, tab or bar" if table.separator == "," else f"no {table.separator!r}"
+        what = f"the file has one column: {tried} separates keys from values"
+        remedy = "name another separator with --separator; etcdctl get needs -w json"
+        raise CommandRefused(what, remedy, exit_code=REFUSED)
+    has_pairs = table.width == 2 or not any(any(cells[2:]) for _, cells in table.rows)  # rows may end in separators
+    if not has_pairs or {"key", "value"} & {cell.strip().lower() for cell in row}:
+        what = f"the columns of key and value are not known: {columns}"
+        raise CommandRefused(what, "name them with --key-column and --value-column", exit_code=REFUSED)
+    return CsvLayout(table.separator, width=table.width, notes=(_as_data(row, "add --key-column and --value-column"),))
 
 
-def _as_data(row: list[str]) -> str:
+def _by_position(table: _Rows, options: ReadOptions, columns: str) -> CsvLayout:
+    """Return the layout of a table without a header whose columns the options choose."""
+
+    def position(column: str) -> int:
+        found = position_of(column)
+        if found is None or not 0 <= found < table.width:
+            remedy = f"give a name of the header, or a position from 1 to {table.width}"
+            raise CommandRefused(f"there is no column {column}: {columns}", remedy, exit_code=REFUSED)
+        return found
+
+    is_pair = table.width == 2 and not options.whole_rows
+    key = position(options.key_column or ("1" if is_pair and options.value_column == "2" else "key"))
+    value_column = options.value_column or ("2" if is_pair and key == 0 else "value")
+    value = None if options.whole_rows else position(value_column)
+
+    _, row = table.rows[0]
+    if is_pair and len(row) == 2 and not row[0] and key == 0:  # the index of pandas: no key is empty
+        return CsvLayout(table.separator, table.rows[0][0], tuple(row), key=key, value=value)
+    note = _as_data(row, "choose a column by its name")
+    return CsvLayout(table.separator, width=table.width, key=key, value=value, notes=(note,))
+
+
+def _as_data(row: list[str], remedy: str) -> str:
     return (
         f"there is no header with key and value, so the first row was taken as data ({quoted_names(row)[:60]}); "
-        "if it is a header, add --key-column and --value-column"
+        f"if it is a header, {remedy}"
     )
 
 
@@ -292,15 +378,19 @@ def _is_export(lines: list[str]) -> bool:
     )
 
 
-def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:
-    """Yield the pairs of a table in UTF-8. Raises CommandRefused if its columns are not known."""
+def read_csv(stream: BinaryIO, options: ReadOptions, declared: str | None = None) -> Entries:
+    """Yield the pairs of a table in UTF-8. Raises CommandRefused if its columns are not known.
+
+    `declared` is `csv` or `tsv` if `--format` or the file's extension says so.
+    """
     text = io.TextIOWrapper(stream, "utf-8", "surrogateescape", newline="")
     sample, length = list[str](), 0
     while len(sample) < _SAMPLE_LINES and length < HEAD_BYTES and (line := text.readline(CELL_CHARS_MAX)):
         sample.append(line)
         length += len(line)
     rest = iter(lambda: text.readline(CELL_CHARS_MAX), "")
-    if options.format is None:
+
+    if options.format is None and options.quote is None and declared != "tsv":
         if is_row_of_pairs(sample):
             yield Note(
                 "the file is one row: keys and values were taken in turn, as redis-cli --csv HGETALL writes them"
@@ -311,27 +401,41 @@ def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:
             sample, rest = list(plain_rows(sample)), plain_rows(rest)
         elif is_escaped or may_have_escapes(sample):
             yield Note("backslashes were kept as text, also in \\n and \\t")
+
     csv.field_size_limit(CELL_CHARS_MAX)
-    layout = find_layout(sample, options)
+    layout = find_layout(sample, options, declared)
     yield from map(Note, layout.notes)
-    lines = _Lines(chain(sample[layout.lines_before :], rest))
+    yield from _read_rows(_Lines(chain(sample[layout.lines_before :], rest)), layout, options)
+
+
+def _read_rows(lines: _Lines, layout: CsvLayout, options: ReadOptions) -> Entries:
     pair_of = _row_reader(layout, options)
-    reader = csv.reader(
-        lines, delimiter=layout.separator, quotechar=layout.quote, skipinitialspace=layout.has_blanks, strict=True
-    )
+    reader = _reader(lines, layout.separator, layout.quote, skipinitialspace=layout.has_blanks, strict=True)
+    # Many programs write tab-separated text without any quoting, so a quotation mark there may be part of a sentence.
+    may_be_unquoted = layout.separator == "\t" and options.quote is None
+    advice = "; if quotation marks are text, add --quote none" if may_be_unquoted else ""
+
     number = layout.lines_before + 1
     while True:
         lines.begin_row()
+        refusal = None
         try:
             row = next(reader)
         except StopIteration:
             return
         except csv.Error as error:
             if len(lines.row) > 1:
-                lines.unread_following_lines()
-                yield BadLine(number, "a quotation mark is not closed; the next line is read as a new row")
+                refusal = BadLine(number, f"a quotation mark is not closed; the next line is read as a new row{advice}")
             else:
-                yield BadLine(number, "not CSV", str(error))
+                refusal = BadLine(number, "not CSV", f"{error}{advice}")
+        else:
+            if may_be_unquoted and _are_whole_rows(lines.row, layout):
+                reason = f"a quoted cell spans lines that look like rows{advice}, and otherwise --quote '\"'"
+                refusal = BadLine(number, reason)
+
+        if refusal is not None:
+            yield refusal
+            lines.unread_following_lines()
             number += 1
             continue
         if any(row) and (len(row) > 1 or row[0].strip(" `")):
@@ -339,14 +443,20 @@ def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:
         number += len(lines.row)
 
 
+def _are_whole_rows(lines: list[str], layout: CsvLayout) -> bool:
+    """Return whether there are several lines, and each has the separators of a whole row."""
+    return len(lines) > 1 and all(line.count(layout.separator) >= layout.width - 1 for line in lines if line.strip())
+
+
 def _row_reader(layout: CsvLayout, options: ReadOptions) -> Callable[[int, list[str]], Pair | BadLine]:
     """Return the function that converts a row to a pair."""
-    width, needed = len(layout.names) or 2, max(layout.key, layout.value or 0) + 1
+    width = layout.width
+    needed = max(layout.key, layout.value or 0) + 1
     is_plain_tsv = layout.separator == "\t" and not layout.names
     source = "" if layout.expires is None else f"the column {layout.names[layout.expires]}"
 
     def pair_of(number: int, row: list[str]) -> Pair | BadLine:
-        if not needed <= len(row) <= max(width, needed):
+        if not needed <= len(row) <= width:
             expected = "2 cells, key and value" if width == 2 else f"{width} cells"
             quotes = ": text with the separator needs quotation marks" if len(row) > width else ""
             return BadLine(number, f"expected {expected}, got {len(row)}{quotes}")

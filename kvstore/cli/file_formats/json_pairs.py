@@ -13,6 +13,7 @@ Documents that other stores export are first converted to the fields key, value 
 
 etcd        {"key": "Zm9v", "create_revision": 2, "mod_revision": 2, "version": 1, "value": "YmFy"}, in base64
 Consul      {"key": "foo", "flags": 0, "value": "YmFy"}, the value in base64; the HTTP API begins names with capitals
+Cloudflare  {"key": "foo", "value": "YmFy", "base64": true}, from a bulk file of Workers KV
 Redis       {"db": 0, "key": "foo", "ttl": -1, "type": "string", "value": "bar", "size": 3}, from redis-dump
 MongoDB     {"_id": {"$oid": "65…"}, "name": "Ada"}: the key is the _id, the value the whole document
 CouchDB     {"id": "a", "key": "a", "value": {"rev": "1-…"}, "doc": {"_id": "a", …}}: the doc, as for MongoDB
@@ -300,6 +301,10 @@ def convert_export(fields: dict[str, Any]) -> tuple[dict[str, Any], str] | None:
     if {"key", "flags", "value"} == fields.keys() or {"Key", "Flags", "Value", "LockIndex"} <= fields.keys():
         key, value = fields.get("key", fields.get("Key")), fields.get("value", fields.get("Value"))
         return {"key": key, "value": {"b64": _base64(value or "")}}, "export of Consul"
+    if isinstance(fields.get("base64"), bool) and {"key", "value"} <= fields.keys():
+        value = {"b64": _base64(fields["value"])} if fields["base64"] else fields["value"]
+        others = {name: field for name, field in fields.items() if name != "base64"}
+        return others | {"value": value}, "pair of Cloudflare KV"
     if {"db", "key", "ttl", "type", "value"} <= fields.keys():
         return {name: fields[name] for name in ("key", "ttl", "value")}, f"{fields['type']} of Redis"
     if "_id" in fields:
@@ -322,7 +327,9 @@ def _base64(text: Any) -> str:
     try:
         base64.b64decode(text, validate=True)
     except (TypeError, ValueError, binascii.Error):
-        raise ValueError("the value is not base64, although the other fields are those of etcd or Consul") from None
+        raise ValueError(
+            "the value is not base64, although the other fields are those of a store that encodes it"
+        ) from None
     return str(text)
 
 

@@ -1,7 +1,7 @@
 """What the readers of all file formats share: the pairs that they yield, their options, the parser of expiry times."""
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime, timedelta
 from math import isfinite
@@ -74,6 +74,8 @@ class ReadOptions:
 
     format: str | None = None
     separator: str | None = None
+    quote: str | None = None
+    """The quotation mark of a table, or `none`."""
     encoding: str | None = None
     key_column: str | None = None
     value_column: str | None = None
@@ -81,7 +83,9 @@ class ReadOptions:
     """The value is the whole row or document as JSON."""
     key_format: str = "text"
     records: str | None = None
-    """The path of the list of documents in a JSON object; "." if each field of the object is a key."""
+    """The path of the list of documents in a JSON object; "." if each field of the object is a key. Of SQLite: the
+    table.
+    """
     no_expiry: bool = False
 
     @property
@@ -113,6 +117,21 @@ def not_utf8(line: int, data: bytes) -> BadLine:
     )
 
 
+def position_of(column: str | None) -> int | None:
+    """Return the index of a column that is chosen by its number, which counts from 1. Return None for a name."""
+    text = (column or "").strip()
+    return int(text) - 1 if re.fullmatch(r"[0-9]{1,9}", text) else None
+
+
+def find_column(names: Sequence[str], column: str) -> int | None:
+    """Return the index of the column with this number, or of the only one with this name in any case."""
+    position = position_of(column)
+    if position is not None:
+        return position if 0 <= position < len(names) else None
+    matching = [index for index, name in enumerate(names) if name.lower() == column.strip().lower()]
+    return matching[0] if len(matching) == 1 else None
+
+
 def quoted_names(names: Any) -> str:
     """Return names of columns or fields for a message."""
     return ", ".join(str(name) if name else "(unnamed)" for name in names)
@@ -124,7 +143,7 @@ INSTANTS = frozenset(
     ("expires", "expires_at", "expiresat", "expire_at", "expireat", "expire", "expiry", "expiration", "exptime")
 )
 """Names of fields with a time. Names are compared in lower case."""
-DURATIONS = {"ttl": 1.0, "ttl_seconds": 1.0, "ttl_s": 1.0, "ttl_ms": 0.001, "pttl": 0.001}
+DURATIONS = {"ttl": 1.0, "ttl_seconds": 1.0, "ttl_s": 1.0, "expiration_ttl": 1.0, "ttl_ms": 0.001, "pttl": 0.001}
 """Names of fields with the time left, and the unit of a plain number in seconds."""
 EXPIRY_NAMES = INSTANTS | DURATIONS.keys()
 

@@ -23,6 +23,8 @@ from kvstore.cli.file_formats.pairs import (
     Pair,
     ReadOptions,
     expiry_from,
+    find_column,
+    position_of,
     quoted_names,
 )
 from kvstore.cli.formats import json_bytes
@@ -86,11 +88,13 @@ def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
 
 def _roles_of(schema: Any, options: ReadOptions) -> dict[str, str]:
     """Return the columns with the key, the value, and as far as they exist the expiry, siblings and keyspace."""
-    names, by_lower = schema.names, {name.lower(): name for name in schema.names}
+    names = schema.names
+    by_lower = {name.lower(): name for name in names}
     wanted = {"key": options.key_column or "key"}
     if not options.whole_rows:
         wanted["value"] = options.value_column or "value"
-    roles = {role: name if name in names else by_lower.get(name.lower(), "") for role, name in wanted.items()}
+
+    roles = {role: _column_name(names, column) for role, column in wanted.items()}
     if not all(roles.values()) or len(set(names)) < len(names):
         what = f"the file needs the columns {' and '.join(wanted.values())}, each once; it has {quoted_names(names)}"
         raise CommandRefused(what, "name them with --key-column, and --value-column or --whole-rows", exit_code=REFUSED)
@@ -99,6 +103,14 @@ def _roles_of(schema: Any, options: ReadOptions) -> dict[str, str]:
         if name not in roles.values() and (is_siblings or lower == "keyspace" or lower in options.expiry_names):
             roles.setdefault("expires" if lower in options.expiry_names else lower, name)
     return roles
+
+
+def _column_name(names: list[str], column: str) -> str:
+    """Return the name of a chosen column; empty if there is none. Names of Parquet may differ only in case."""
+    if column in names and position_of(column) is None:
+        return column
+    index = find_column(names, column)
+    return "" if index is None else names[index]
 
 
 def _pair_of(number: int, row: dict[str, Any], roles: dict[str, str], options: ReadOptions) -> Pair:

@@ -37,7 +37,8 @@ def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entrie
         )
     head, stream = decompressed(stream)
     if head.startswith(sqlite_pairs.MAGIC):
-        return chain(options.unused("a SQLite database", _COLUMNS), sqlite_pairs.read_sqlite(stream, options))
+        pairs = sqlite_pairs.read_sqlite(head, stream, options, name)
+        return chain(options.unused("a SQLite database", _COLUMNS | {"records"}), pairs)
     is_parquet = head.startswith((b"PAR1\x15", b"PAR1\x19")) or name.lower().endswith(".parquet")
     if options.format == "parquet" or (options.format is None and is_parquet):
         from kvstore.cli.file_formats.parquet import read_parquet
@@ -63,12 +64,15 @@ def _overruled_encoding(head: bytes, options: ReadOptions) -> Entries:
 
 def _read_text(head: bytes, stream: BinaryIO, options: ReadOptions, name: str) -> Entries:
     if options.format is None and sqlite_pairs.is_sql(head):
-        return chain(options.unused("SQL", _COLUMNS | {"encoding"}), sqlite_pairs.read_sql(stream, options))
+        return chain(options.unused("SQL", _COLUMNS | {"encoding", "records"}), sqlite_pairs.read_sql(stream, options))
     if options.format is None and redis_commands.is_script(head):
         return chain(options.unused("commands of Redis", {"encoding"}), read_commands(stream))
-    form = options.format or _EXTENSIONS.get(_COMPRESSED.sub("", name).rpartition(".")[2].lower()) or _detect(head)
-    if form in ("csv", "tsv"):
-        return chain(options.unused("CSV", _COLUMNS | {"format", "encoding", "separator"}), read_csv(stream, options))
+
+    extension = _COMPRESSED.sub("", name).rpartition(".")[2].lower()
+    declared = options.format or _EXTENSIONS.get(extension)
+    if (declared or _detect(head)) in ("csv", "tsv"):
+        unused = options.unused("CSV", _COLUMNS | {"format", "encoding", "separator", "quote"})
+        return chain(unused, read_csv(stream, options, declared))
     return chain(options.unused("JSON", _COLUMNS | {"format", "encoding", "records"}), read_json(head, stream, options))
 
 

@@ -1,11 +1,13 @@
 """Reads SQLite databases, and the SQL that `sqlite3 FILE .dump` prints."""
 
 import re
+import shlex
 import shutil
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
-from tempfile import NamedTemporaryFile
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, BinaryIO
 
 import msgspec
@@ -20,6 +22,7 @@ from kvstore.cli.file_formats.pairs import (
     Pair,
     ReadOptions,
     expiry_from,
+    find_column,
     quoted_names,
 )
 from kvstore.cli.formats import json_bytes
@@ -27,19 +30,60 @@ from kvstore.cli.formats import json_bytes
 MAGIC = b"SQLite format 3\0"
 _SQL = re.compile(rb"\s*(?:--|/\*|PRAGMA\s|BEGIN\b|(?:CREATE|DROP)\s+TABLE\s|INSERT\s+INTO\s)", re.IGNORECASE)
 _STATEMENT_BYTES_MAX = 64 << 20
+_WRITE_VERSION_AT = 18
+_WAL_VERSION = b"\x02"
+"""This byte of the header marks a database in WAL mode."""
 
 
 def is_sql(head: bytes) -> bool:
     return _SQL.match(head) is not None
 
 
-def read_sqlite(stream: BinaryIO, options: ReadOptions) -> Entries:
-    """Yield the pairs of a database. Instead of lines, the rows are counted."""
-    with NamedTemporaryFile(prefix="kvstore-import-") as file:  # the library needs a file
-        shutil.copyfileobj(stream, file, 1 << 20)
-        file.flush()
-        with closing(sqlite3.connect(f"file:{file.name}?mode=ro&immutable=1", uri=True)) as db:
+def read_sqlite(head: bytes, stream: BinaryIO, options: ReadOptions, name: str) -> Entries:
+    """Yield the pairs of a database. Instead of lines, the rows are counted.
+
+    They are read from a copy, so that a long import holds no lock against the database's application.
+    """
+    path = _database_at(name)
+    is_in_wal_mode = head[_WRITE_VERSION_AT : _WRITE_VERSION_AT + 1] == _WAL_VERSION
+    with TemporaryDirectory(prefix="kvstore-import-") as folder:
+        copy = Path(folder, "copy.db")
+        # Without its log, a database in WAL mode is closed and whole. SQLite would leave a new log beside it.
+        if path is not None and (not is_in_wal_mode or Path(f"{path}-wal").exists()):
+            _copy_committed(path, copy)
+        else:
+            with copy.open("wb") as file:
+                shutil.copyfileobj(stream, file, 1 << 20)
+        if path is None and is_in_wal_mode:
+            yield Note(
+                "warning: the database is in WAL mode, so its latest commits may be in a file ending in -wal, which "
+                "was not read: give the path of the database itself"
+            )
+        with closing(sqlite3.connect(f"{copy.as_uri()}?mode=ro&immutable=1", uri=True)) as db:
             yield from _read_database(db, options)
+
+
+def _database_at(name: str) -> Path | None:
+    """Return the path of a database that SQLite can open; None for a pipe or a compressed file."""
+    path = Path(name).expanduser()
+    if name == "-" or not path.is_file():
+        return None
+    with path.open("rb") as file:
+        return path.resolve() if file.read(len(MAGIC)) == MAGIC else None
+
+
+def _copy_committed(path: Path, copy: Path) -> None:
+    """Copy one committed state of a database, which includes its write-ahead log. Raises CommandRefused."""
+    try:
+        with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as source:
+            # `backup` would wait for a lock without end, whereas a query gives up after five seconds.
+            source.execute("BEGIN")
+            source.execute("SELECT count(*) FROM sqlite_master").fetchall()
+            with closing(sqlite3.connect(copy)) as target:
+                source.backup(target)
+    except sqlite3.Error as error:
+        remedy = "if a program has locked it or has crashed, import a copy made by `sqlite3 FILE '.backup COPY'`"
+        raise CommandRefused(f"the SQLite database cannot be read: {error}", remedy, exit_code=REFUSED) from error
 
 
 def _read_database(db: sqlite3.Connection, options: ReadOptions) -> Entries:
@@ -83,35 +127,56 @@ def _statements(stream: BinaryIO) -> Iterator[str]:
 
 
 def _read_table(db: sqlite3.Connection, options: ReadOptions) -> Entries:
-    """Yield the pairs of the only table that has the columns of key and value."""
-    wanted = [(options.key_column or "key").lower()]
+    """Yield the pairs of the chosen table."""
+    wanted = [options.key_column or "key"]
     if not options.whole_rows:
-        wanted.append((options.value_column or "value").lower())
-    tables = {name: _columns(db, name) for (name,) in db.execute(
-        "SELECT name FROM sqlite_master WHERE type IN ('table', 'view') AND name NOT LIKE 'sqlite_%'")}  # fmt: skip
-    fitting = [name for name, columns in tables.items() if set(wanted) <= {column.lower() for column in columns}]
-    if len(fitting) != 1:
-        found = "; ".join(f"{name}: {quoted_names(columns)}" for name, columns in tables.items())
-        count = "more than one table has" if fitting else "no table has"
-        raise CommandRefused(f"{count} the columns {' and '.join(wanted)} ({found or 'there are no tables'})",
-                             "name them with --key-column and --value-column", exit_code=REFUSED)  # fmt: skip
-    names = [column.lower() for column in tables[fitting[0]]]
-    expires = next((at for at, name in enumerate(names) if name in options.expiry_names and name not in wanted), None)
+        wanted.append(options.value_column or "value")
+    table, columns = _choose_table(db, wanted, options.records)
+
+    names = [column.lower() for column in columns]
+    used = [index for column in wanted if (index := find_column(columns, column)) is not None]
+    expires = next((at for at, name in enumerate(names) if name in options.expiry_names and at not in used), None)
     source = "" if expires is None else f"the column {names[expires]}"
-    omitted = [name for at, name in enumerate(names) if name not in wanted and at != expires]
+    omitted = [name for at, name in enumerate(names) if at not in used and at != expires]
     if omitted and not options.whole_rows:
         yield Note(f"columns left out: {quoted_names(omitted)}")
-    for number, row in enumerate(db.execute(f"SELECT * FROM {_identifier(fitting[0])}"), start=1):
-        key, value = row[names.index(wanted[0])], None if options.whole_rows else row[names.index(wanted[1])]
+
+    for number, row in enumerate(db.execute(f"SELECT * FROM {_identifier(table)}"), start=1):
+        key = row[used[0]]
         try:
             if options.whole_rows:
                 cells = [json_bytes(cell) if isinstance(cell, bytes) else cell for cell in row]
-                value = msgspec.json.encode(dict(zip(tables[fitting[0]], cells, strict=True)))
+                value = msgspec.json.encode(dict(zip(columns, cells, strict=True)))
+            else:
+                value = row[used[1]]
             until = None if expires is None else expiry_from(names[expires], row[expires])
             name = options.key(key) if isinstance(key, str) else _bytes(key, "key")
             yield Pair(number, name, _bytes(value, "value"), until, expiry_source=source)
         except RECORD_ERRORS as error:
             yield BadLine.from_error(number, error)
+
+
+def _choose_table(db: sqlite3.Connection, wanted: list[str], chosen: str | None) -> tuple[str, list[str]]:
+    """Return the name and the columns of the chosen table, or of the only one with the wanted columns."""
+    query = "SELECT name FROM sqlite_master WHERE type IN ('table', 'view') AND name NOT LIKE 'sqlite_%'"
+    names = [name for (name,) in db.execute(query)]
+    candidates = [name for name in names if chosen is None or name.lower() == chosen.lower()]
+    if chosen is not None and not candidates:
+        what = f"there is no table {chosen}: the tables are {quoted_names(names) or 'none'}"
+        raise CommandRefused(what, "name one of them with --table", exit_code=REFUSED)
+
+    tables = {name: _columns(db, name) for name in candidates}
+    fitting = [name for name in tables if all(find_column(tables[name], column) is not None for column in wanted)]
+    if len(fitting) == 1:
+        return fitting[0], tables[fitting[0]]
+
+    columns = f"the columns {' and '.join(wanted)}"
+    if fitting:
+        what = f"more than one table has {columns}: {quoted_names(fitting)}"
+        raise CommandRefused(what, f"choose one, as in --table {shlex.quote(fitting[0])}", exit_code=REFUSED)
+    found = "; ".join(f"{name}: {quoted_names(tables[name])}" for name in tables)
+    what = f"{'no table has' if chosen is None else 'the table lacks'} {columns} ({found or 'there are no tables'})"
+    raise CommandRefused(what, "name them with --key-column and --value-column", exit_code=REFUSED)
 
 
 def _columns(db: sqlite3.Connection, table: str) -> list[str]:

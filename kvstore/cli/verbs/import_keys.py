@@ -341,7 +341,7 @@ def import_keys(context: Context, parsed: Parsed) -> CliResult:
         format=parsed.text("format"), separator=parsed.text("separator"), encoding=parsed.text("encoding"),
         key_column=parsed.text("key_column"), value_column=parsed.text("value_column"),
         whole_rows=parsed.flag("whole_rows"), key_format=context.settings.key_format,
-        records=parsed.text("records"), no_expiry=parsed.flag("no_expiry"),
+        quote=parsed.text("quote"), records=parsed.text("records"), no_expiry=parsed.flag("no_expiry"),
     )  # fmt: skip
     if options.whole_rows and options.value_column:
         raise CommandRefused("--whole-rows and --value-column exclude each other")
@@ -552,12 +552,18 @@ COMMANDS = (
                 choices=FORMATS,
                 help="how to read the file (default: by its content)",
             ),
-            Option("key_column", metavar="NAME", help="the column or field with the keys (default: key)"),
-            Option("value_column", metavar="NAME", help="the column or field with the values (default: value)"),
+            Option("key_column", metavar="NAME|N", help="the column or field with the keys (default: key)"),
+            Option("value_column", metavar="NAME|N", help="the column or field with the values (default: value)"),
             Option("whole_rows", kind=ArgumentType.FLAG, help="the value is the whole row or document, as JSON"),
             Option("no_expiry", kind=ArgumentType.FLAG, help="ignore expiry times: a column such as ttl is data"),
-            Option("records", metavar="FIELD", help="the list of documents in a JSON object; . for its fields"),
+            Option(
+                "records",
+                metavar="NAME",
+                aliases=("--table",),
+                help="the table of SQLite, or the list in a JSON object; . for its fields",
+            ),
             Option("separator", metavar="CHAR", help="what separates the columns of CSV, such as ; or tab"),
+            Option("quote", metavar="CHAR", help="what quotes the cells of CSV; none if quotation marks are text"),
             Option("encoding", metavar="NAME", help="the encoding of a file that is not Unicode, such as cp1252"),
             Option("dry_run", kind=ArgumentType.FLAG, help="read and check the file, write nothing"),
             Option("all_or_nothing", kind=ArgumentType.FLAG, help="write nothing if a line is refused"),
