@@ -12,6 +12,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.records import Receipt
 from kvstore.core.errors import KvError, NotFound, PreconditionFailed, TransactionConflict
+from kvstore.core.vector_clocks import VectorClock
 
 T = TypeVar("T")
 _RESULTS = (NotFound, PreconditionFailed)
@@ -25,6 +26,8 @@ class CallResult(NamedTuple):
 
     output: Hashable = None
     receipt: Receipt | None = None
+    clock: VectorClock | None = None
+    """The vector clock that was returned. Only reports use it."""
 
 
 @dataclass(slots=True)
@@ -116,7 +119,7 @@ class RecordingClient:
     def _record_end(self, handle: int, end: CallResult | KvError) -> CallResult | None:
         calls = self.calls
         if not isinstance(end, KvError):
-            calls.history.ok(handle, calls.now(), end.output, receipt_facts(end.receipt, self.keyspace))
+            calls.history.ok(handle, calls.now(), end.output, receipt_facts(end.receipt, self.keyspace, end.clock))
             calls.on_end(Outcome.OK, "")
             return end
         calls.errors[type(end).__name__] += 1
@@ -152,7 +155,7 @@ class RecordingClient:
         self.calls.history.ok(self.calls.history.invoke(self.name, kind, key, None, now), now, output)
 
 
-def receipt_facts(receipt: Receipt | None, keyspace: str) -> Hashable:
+def receipt_facts(receipt: Receipt | None, keyspace: str, clock: VectorClock | None = None) -> Hashable:
     """Return the facts of a receipt that matter to a reader of the history: which node replied, and how durable it
     is.
     """
@@ -167,5 +170,6 @@ def receipt_facts(receipt: Receipt | None, keyspace: str) -> Hashable:
         ("lease", receipt.by_lease),
         ("sloppy", receipt.sloppy),
         ("siblings", receipt.siblings),
+        ("clock", () if clock is None else tuple(clock.context.items())),
     )
     return tuple((name, value) for name, value in facts if value or name == "partition")

@@ -108,7 +108,7 @@ class CausalRegisters(Workload):
 
         async def read() -> CallResult:
             record = await me.db.read(key, read=quorum or None)
-            return CallResult(self._remember(me, key, record), record.receipt)
+            return CallResult(self._remember(me, key, record), record.receipt, record.clock)
 
         return await me.call("read", key, quorum or self.config.read_quorum, read())
 
@@ -186,9 +186,8 @@ class CausalRegisters(Workload):
         )
         assert written.version is not None, "a put has a version"
         self._keep_context(me, key, name, seen, written.version)
-        return CallResult(
-            (int(written.version.stamp), me.may_exist_twice(key, began, written.receipt)), written.receipt
-        )
+        output = (int(written.version.stamp), me.may_exist_twice(key, began, written.receipt))
+        return CallResult(output, written.receipt, written.version.clock)
 
     async def _delete(
         self, me: RecordingClient, kind: str, key: str, name: str, seen: ObservedVersions, quorum: WriteQuorum
@@ -203,9 +202,8 @@ class CausalRegisters(Workload):
                 raise OutcomeUnknown(operation=str(written.operation))
             raise NotFound(f"{key} does not exist")
         self._keep_context(me, key, name, seen, written.version)
-        return CallResult(
-            (int(written.version.stamp), me.may_exist_twice(key, began, written.receipt)), written.receipt
-        )
+        output = (int(written.version.stamp), me.may_exist_twice(key, began, written.receipt))
+        return CallResult(output, written.receipt, written.version.clock)
 
     async def _send(self, name: str, sending: Awaitable[Written]) -> Written:
         """Send a write, and keep the name of its operation."""
