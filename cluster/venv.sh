@@ -50,10 +50,11 @@ _kvstore_is_fresh() {
 }
 
 _kvstore_install() {
-    local kind="$1" what="." python
+    local kind="$1" what="." compile=--compile python
     local stamp="$kvstore_root/.venv/kvstore-stamp"
     if [ "$kind" = dev ] || grep -qsx 'kind dev' "$stamp"; then  # never step back from dev to run
         kind=dev what=".[dev]"
+        compile=--no-compile  # the tests import a small part of these packages, and Python compiles that on first use
     fi
     rm -f "$stamp"
     if ! _kvstore_python_works; then
@@ -68,7 +69,7 @@ _kvstore_install() {
     (
         # Unlike -c, these variables also hold for the build. pip splits them at spaces, so the path is relative.
         export PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt PIP_DISABLE_PIP_VERSION_CHECK=1
-        cd "$kvstore_root" && "$kvstore_bin/python" -m pip install -qq -e "$what"
+        cd "$kvstore_root" && "$kvstore_bin/python" -m pip install -qq "$compile" -e "$what"
     ) || status=$?
     rm -f "$installing"
     if [ "$status" -ne 0 ]; then

@@ -1,4 +1,4 @@
-"""Shared by all tests: the scheduling of real clusters, the settings of hypothesis, broken rules, the summary."""
+"""Shared by all tests: the scheduling of real clusters, the settings of hypothesis, broken rules, CPU times."""
 
 import gc
 import logging
@@ -28,6 +28,7 @@ pytest.register_assert_rewrite("tests.support.grid")
 hypothesis.settings.register_profile("explore", deadline=None, print_blob=True, derandomize=False)
 hypothesis.settings.register_profile("kvstore", deadline=None, print_blob=True, derandomize=True)
 hypothesis.settings.load_profile("kvstore")
+hypothesis.settings.register_profile("quick", hypothesis.settings.get_profile("kvstore"), max_examples=20)
 # `chaos mutants` needs only the first failure, not the smallest.
 hypothesis.settings.register_profile(
     "mutants", hypothesis.settings.get_profile("kvstore"), phases=["explicit", "generate"], report_multiple_bugs=False
@@ -109,14 +110,6 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: "Producer") -> "Sche
             return "cluster" if starts_real_nodes(path) else path
 
     return ClustersTogether(config, log)
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Name the checks of tests/run.sh that failed, so that a green last line cannot be misread."""
-    failed = os.environ.get("KVSTORE_FAILED_CHECKS")
-    if failed:
-        terminalreporter.section("failed before the tests", red=True)
-        terminalreporter.line(f"{failed}: see above; the exit status will be 1", red=True)
 
 
 @pytest.fixture

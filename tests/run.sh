@@ -1,14 +1,18 @@
 #!/usr/bin/env bash
 # Checks formatting, lint and types, and runs tests.
 #
-#     tests/run.sh            the quick suite of tests/quick.txt: about five minutes on two cores
-#     tests/run.sh --full     the suite that CI runs; one test installs and tries the oldest allowed dependencies
+#     tests/run.sh            the quick suite of tests/quick.txt
+#     tests/run.sh --full     the suite that CI runs
 #     tests/run.sh -k raft    other arguments go to pytest, and select from the full suite
-#     tests/run.sh -m heavy   long runs of benchmarks and seeds, which the full suite leaves out
+#     tests/run.sh -m heavy   benchmarks, further seeds and long runs, which the full suite leaves out
 #
-# Needs bash and Python 3.11 or later. A failed check does not stop the tests, it makes the exit status 1 and is named
-# above pytest's closing line, which is always the last line printed.
+# Needs bash and Python 3.11 or later. The checks run beside the tests. If one fails, its output follows that of pytest,
+# and the exit status is 1.
 set -uo pipefail
+
+# Distributions optimise their builds of Python. Those of pyenv take about a third longer.
+export KVSTORE_PYTHON="${KVSTORE_PYTHON:-/usr/bin/python3}"
+unset PYTHONDONTWRITEBYTECODE  # or each node and command that a test starts would compile its modules again
 
 source "$(dirname "${BASH_SOURCE[0]}")/../cluster/venv.sh"
 cd "$kvstore_root" || exit 1
@@ -20,26 +24,28 @@ elif [ "$1" = --full ]; then
     shift
 fi
 
-failed=""
-check() {
-    local name="$1"
-    shift
-    echo "== $name"
-    "$@" || failed="${failed:+$failed, }$name"
+checks() {
+    local status=0
+    "$kvstore_bin/python" -m ruff format --check . || status=1
+    "$kvstore_bin/python" -m ruff check . || status=1
+    "$kvstore_bin/python" -m mypy || status=1
+    return "$status"
 }
 
-# The checks use one core. Meanwhile the other one compiles the tests, which each worker would do by itself.
-unset PYTHONDONTWRITEBYTECODE
-"$kvstore_bin/python" -m pytest --collect-only -q "$@" >/dev/null 2>&1 &
-check "ruff format" "$kvstore_bin/python" -m ruff format --check .
-check "ruff check" "$kvstore_bin/python" -m ruff check .
-check "mypy --strict" "$kvstore_bin/python" -m mypy
-wait
+findings="$(mktemp)"
+trap 'rm -f "$findings"' EXIT
+echo "== ruff format, ruff check and mypy --strict, beside pytest"
+checks >"$findings" 2>&1 &
+checking=$!
 
-echo "== pytest"
-KVSTORE_FAILED_CHECKS="$failed" "$kvstore_bin/python" -m pytest -n 2 -m "not heavy" "$@"
+# Compiles the tests once, which each worker would otherwise do by itself.
+"$kvstore_bin/python" -m pytest --collect-only -q "$@" >/dev/null 2>&1
+"$kvstore_bin/python" -m pytest -n 2 -m "not heavy" "$@"
 status=$?
-if [ "$status" -eq 0 ] && [ -n "$failed" ]; then
-    status=1
+
+if ! wait "$checking"; then
+    cat "$findings"
+    echo "FAILED: ruff or mypy; their findings are above"
+    exit 1
 fi
 exit "$status"
