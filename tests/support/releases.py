@@ -1,11 +1,13 @@
 """The code of released versions: checked out, as a running program, and as simulated nodes."""
 
+import atexit
 import json
 import os
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from dataclasses import replace
+from functools import cache
 
 import pytest
 
@@ -28,15 +30,20 @@ for line in sys.stdin:
 """
 
 
-@contextmanager
+_TREES = ExitStack()
+atexit.register(_TREES.close)
+
+
+@cache
 def released_tree(release):
-    """Yield the folder with the package of a release. Skip the test if git does not have it."""
-    with ExitStack() as stack:
-        try:
-            tree = stack.enter_context(checkout(release))
-        except ConfigError as error:
-            pytest.skip(str(error))
-        yield tree
+    """Return the folder with the package of a release. Skip the test if git does not have it.
+
+    All tests of a process share the folder, so that Python compiles its modules only once.
+    """
+    try:
+        return _TREES.enter_context(checkout(release))
+    except ConfigError as error:
+        pytest.skip(str(error))
 
 
 class ReleasedProgram:

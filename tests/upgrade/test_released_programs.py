@@ -52,7 +52,7 @@ def db(url):
 @pytest.fixture(scope="module")
 def old(release, url, db):
     """The timeout of its client is longer than that of a test, so a refusal that is retried fails the test."""
-    with released_tree(release) as tree, closing(ReleasedProgram(tree)) as program:
+    with closing(ReleasedProgram(released_tree(release))) as program:
         program.run(f"url = {url!r}", f"ROWS = {ROWS}", "db = kvstore.Client(url, timeout=600)", "db.put('a', b'')")
         yield program
 

@@ -2,7 +2,6 @@
 
 import json
 import time
-from contextlib import ExitStack
 
 import grpc
 import pytest
@@ -29,8 +28,7 @@ ROWS = {b"key:%d" % number: b"value" for number in range(20)}
 @pytest.fixture(scope="module")
 def trees():
     """The releases by their levels."""
-    with ExitStack() as stack:
-        yield {level: stack.enter_context(released_tree(release)) for level, release in enumerate(RELEASES, 1)}
+    return {level: released_tree(release) for level, release in enumerate(RELEASES, 1)}
 
 
 @pytest.fixture(scope="module")

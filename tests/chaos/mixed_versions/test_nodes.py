@@ -1,7 +1,6 @@
 """Simulated nodes of an earlier revision and of today's serve together, through crashes that change their versions."""
 
 import sys
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import get_args
@@ -10,11 +9,11 @@ import pytest
 
 from chaos.mixed_versions.nodes import mixed_nodes
 from chaos.mixed_versions.package import Package, Unknown
-from chaos.mixed_versions.revisions import RELEASES, checkout
-from kvstore.core.errors import ConfigError
+from chaos.mixed_versions.revisions import RELEASES
 from kvstore.node.effects import Event
 from kvstore.node.node import Node
 from kvstore.testing import SimCluster
+from tests.support.releases import released_tree
 
 KEYS = [f"key:{i}" for i in range(20)]
 
@@ -25,12 +24,8 @@ def release(request) -> str:
 
 
 @pytest.fixture(scope="module")
-def tree(release: str) -> Iterator[Path]:
-    try:
-        with checkout(release) as folder:
-            yield folder
-    except ConfigError as error:
-        pytest.skip(str(error))
+def tree(release: str) -> Path:
+    return released_tree(release)
 
 
 @pytest.fixture(scope="module")

@@ -37,8 +37,8 @@ def restart_with_tls(cluster, folder):
 
 def test_another_node_completes_the_backup_of_a_killed_one(tmp_path):
     target = tmp_path / "backups"
+    tree = released_tree(RELEASED)
     with (
-        released_tree(RELEASED) as tree,
         ProcessCluster.create(Topology.plain(3), command=node_command(tree)) as cluster,
         kvstore.Client(restart_with_tls(cluster, tmp_path), timeout=TIMEOUT_S) as db,
     ):

@@ -93,8 +93,8 @@ def test_a_released_cluster_is_locked_node_by_node_under_writes(tmp_path):
         files = f'ca = "{ca}"\ncert = "{tmp_path}/node-{node}.pem"\nkey = "{tmp_path}/node-{node}.key"'
         return f"{text}\n[tls]\n{files}\ntransitional = true\n"
 
+    tree = released_tree(RELEASED)
     with (
-        released_tree(RELEASED) as tree,
         ProcessCluster.create(Topology.plain(3), command=node_command(tree)) as cluster,
     ):
         plain = cluster.url
