@@ -38,6 +38,9 @@ def kubernetes(tmp_path):
         yield engine
 
 
+REPLICAS = 3
+
+
 def settled_members(engine):
     return sorted(
         each["node"] for each in engine.kvstore(PODS[0], "cluster plan --wait")["members"] if each["state"] != "gone"
@@ -127,10 +130,18 @@ def test_what_only_an_engine_would_notice():
     stateful_set = objects("StatefulSet")["kvstore"]
     labels = stateful_set["template"]["metadata"]["labels"]
     services = objects("Service")
-    assert stateful_set["podManagementPolicy"] == "Parallel"
-    assert services[stateful_set["serviceName"]]["publishNotReadyAddresses"]
+
+    # A pod is ready only in a cluster, so the founders must start and find each other before any is ready.
+    probe = stateful_set["template"]["spec"]["containers"][0]["readinessProbe"]
+    starts_together = stateful_set["podManagementPolicy"] == "Parallel"
+    has_name_early = services[stateful_set["serviceName"]]["publishNotReadyAddresses"]
+    assert probe and starts_together and has_name_early
+
     assert all(service["selector"] == labels for service in services.values())
-    assert objects("PodDisruptionBudget")["kvstore"] == {"maxUnavailable": 1, "selector": {"matchLabels": labels}}
+    budget = objects("PodDisruptionBudget")["kvstore"]
+    assert budget["selector"]["matchLabels"] == labels
+    assert 0 < budget["maxUnavailable"] < REPLICAS / 2, "a drain must proceed, and leave each group its majority"
+
     assert image().user == PODS[0].user != 0
     for sources in re.findall(r"^COPY (?!--from)(.*) \S+$", (FOLDER / "Dockerfile").read_text(), re.MULTILINE):
         assert all((ROOT / source).exists() for source in sources.split())

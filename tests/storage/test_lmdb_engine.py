@@ -558,8 +558,9 @@ def test_space_is_allocated_before_it_is_needed(tmp_path: Path) -> None:
 
 def test_no_more_space_is_allocated_than_the_limit_allows(tmp_path: Path) -> None:
     with closing(LmdbEngine.open(tmp_path / "data", map_bytes_max=1 << 20)) as engine:
-        assert engine.allocate(3 << 20) <= 1 << 20
-        assert engine.file_bytes() < 3 << 20
+        before = engine.file_bytes()
+        assert 1 << 19 <= engine.allocate(3 << 20) <= 1 << 20
+        assert before + (1 << 19) <= engine.file_bytes() <= before + (1 << 20)
 
 
 def test_space_that_is_not_wanted_any_more_is_returned(tmp_path: Path) -> None:

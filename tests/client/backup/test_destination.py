@@ -223,6 +223,7 @@ def test_a_switch_whose_mark_was_removed_waits_for_transactions_again(db, tmp_pa
 
 def test_many_keyspaces_are_switched_in_parts(db, tmp_path, monkeypatch):
     monkeypatch.setattr(destination, "SWITCHES_MAX", 2)
+    monkeypatch.setattr("kvstore.server.admin.restore.SWITCHES_MAX", 2)
     db.restore(tmp_path, replace=True)
     assert contents(db) == [SAVED] * 3
 

@@ -49,7 +49,7 @@ def transports_of(db):
 
 
 async def test_sessions_move_to_the_framed_endpoint(library, authority, address):
-    async with kvstore.AsyncClient(authority.url(address)) as db:
+    async with kvstore.AsyncClient(authority.url(address), timeout=60) as db:
         await db.put("first", b"over gRPC")
         await until(lambda: all(each.is_framed for each in transports_of(db)), "a session stayed with gRPC")
         values = {f"large{i}": os.urandom(900_000) for i in range(4)}
@@ -178,7 +178,7 @@ async def test_the_name_of_a_closed_local_socket_leads_to_no_origin(cluster, aut
 
 
 async def test_an_offline_leader_keeps_its_files(authority, address, tmp_path):
-    async with kvstore.AsyncClient(authority.url(address)) as db:
+    async with kvstore.AsyncClient(authority.url(address), timeout=60) as db:
         await db.create_keyspace("notes", mode="multileader", partitions=1, replicas=1)  # no leader lags
         with pytest.raises(TlsError, match="accepts only TLS"):
             await kvstore.open_async(tmp_path / "db", join=f"kv://{address}/notes")
