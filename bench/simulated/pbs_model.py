@@ -18,6 +18,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import Protocol
 
+from kvstore.benchmark.latencies import quantile
+
 REPLICAS = 3
 
 
@@ -193,17 +195,12 @@ class Prediction:
 
     def visible_ms(self, share: float) -> float:
         """Return the t-visibility: the time after the commit from which on this share of reads is consistent."""
-        return _quantile(self._visible, share)
+        return quantile(self._visible, share)
 
     def write_ms(self, share: float) -> float:
         """Return the latency that this share of writes does not exceed."""
-        return _quantile(self._writes, share)
+        return quantile(self._writes, share)
 
     def read_ms(self, share: float) -> float:
         """Return the latency that this share of reads does not exceed."""
-        return _quantile(self._reads, share)
-
-
-def _quantile(ranked: Sequence[float], share: float) -> float:
-    """Return the smallest value that at least this share does not exceed."""
-    return ranked[max(0, -int(-round(share * len(ranked), 6) // 1) - 1)]
+        return quantile(self._reads, share)

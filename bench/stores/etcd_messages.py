@@ -10,9 +10,6 @@ PUT_PATH = "/etcdserverpb.KV/Put"
 RANGE_PATH = "/etcdserverpb.KV/Range"
 TXN_PATH = "/etcdserverpb.KV/Txn"
 
-TXN_PUTS_MAX = 128
-"""etcd's default for `--max-txn-ops`."""
-
 _VARINT, _BYTES = 0, 2
 
 

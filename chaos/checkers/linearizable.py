@@ -124,20 +124,6 @@ def by_key(operations: Iterable[Operation]) -> dict[Hashable, list[Operation]]:
     return groups
 
 
-def find_order(operations: Iterable[Operation], model: Model, *, steps_max: int = STEPS_MAX) -> list[Operation] | None:
-    """Return one legal order of the operations of one key; None if there is none or it was not found within
-    `steps_max`.
-
-    Operations of unknown outcome appear only where the order needs them. Operations for which the model has no call do
-    not appear.
-    """
-    timeline = Timeline(model, tuple(model.calls(list(operations))))
-    search = Search(timeline, SearchPruner(timeline))
-    if not search.run(lambda steps: steps >= steps_max):
-        return None
-    return search.order()
-
-
 @dataclass(slots=True)
 class _Budget:
     """The budget that all keys share."""

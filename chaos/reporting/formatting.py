@@ -7,7 +7,8 @@ from chaos.availability import FaultFreePeriod, FaultImpact, is_read, recovery_t
 from chaos.checkers.verdict import Answer
 from chaos.history import REFUSED, Operation, Outcome
 from chaos.recording import CheckResult, FaultInterval, Recording
-from chaos.reporting.statistics import Figures, quantile
+from chaos.reporting.statistics import Figures
+from kvstore.benchmark.latencies import quantile
 
 VALUE_WIDTH = 40
 """Maximum characters of a value; the middle of a longer one is left out."""

@@ -24,8 +24,9 @@ from chaos.reporting.formatting import (
 )
 from chaos.reporting.markup import Markup, element
 from chaos.reporting.operation_chart import draw_operations, format_instants, key_of
-from chaos.reporting.statistics import Figures, OutcomeCounts, quantile
+from chaos.reporting.statistics import Figures, OutcomeCounts
 from chaos.reporting.violations import ViolationContext
+from kvstore.benchmark.latencies import quantile
 
 _FINDINGS_MAX = 10
 _FINDING_LENGTH = 600

@@ -1,12 +1,13 @@
 """Statistics of a run: counts, operations by interval of time, and latencies."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from chaos.availability import FaultFreePeriod, FaultImpact, fault_free_period, is_acknowledged_write, recoveries
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.recording import Recording
+from kvstore.benchmark.latencies import quantile
 
 INTERVALS_MAX = 120
 """Maximum number of bars that stay readable side by side."""
@@ -103,11 +104,6 @@ def tally(operations: Iterable[Operation]) -> OutcomeCounts:
     waits.sort()
     latency = Latency(quantile(waits, 0.5), quantile(waits, 0.99), waits[-1]) if waits else None
     return OutcomeCounts(counts[Outcome.OK], counts[Outcome.FAILED], counts[Outcome.UNKNOWN], latency)
-
-
-def quantile(ranked: Sequence[float], part: float) -> float:
-    """Return the quantile of a non-empty, sorted sequence; `part` is between 0 and 1."""
-    return ranked[min(len(ranked) - 1, int(part * len(ranked)))]
 
 
 def _lost(recording: Recording) -> int | None:

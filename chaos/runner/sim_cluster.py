@@ -10,7 +10,7 @@ from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import NodeId
 from kvstore.faults import Fault
-from kvstore.faults.units import SECOND, Micros
+from kvstore.faults.units import Micros
 from kvstore.server.admin.api import AdminApi
 from kvstore.sim.cluster import Simulator
 from kvstore.testing.sim_cluster import AsyncSimClient
@@ -85,9 +85,6 @@ class SimTestbed:
     def run_for(self, duration: Micros, until: Callable[[], bool] | None = None) -> bool:
         """Let time pass for nodes and clients, or stop early when `until()` holds; return whether it did."""
         return self.loop.advance(duration, until)
-
-    def run_seconds(self, seconds: float) -> None:
-        self.run_for(round(seconds * SECOND))
 
     def close(self) -> None:
         """End all clients at once."""

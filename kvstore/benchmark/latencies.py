@@ -2,9 +2,23 @@
 
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from math import ceil
+
+
+def quantile(ranked: Sequence[float], share: float) -> float:
+    """Return the smallest of some sorted values that at least this share of them does not exceed.
+
+    >>> quantile(range(1, 101), 0.99)
+    99
+    """
+    return ranked[_nearest_rank(share, len(ranked)) - 1]
+
+
+def _nearest_rank(share: float, count: int) -> int:
+    # Ranks count from 1. Rounding first keeps 0.99 * 100 from landing just above 99.
+    return max(1, ceil(round(share * count, 6)))
 
 
 class Latencies:
@@ -41,5 +55,4 @@ class Latencies:
             return 0
         ranked = sorted(self._counts)
         last_ranks = list(accumulate(self._counts[latency] for latency in ranked))
-        # Ranks count from 1. Rounding first keeps 0.99 * 100 from landing just above 99.
-        return ranked[bisect_left(last_ranks, ceil(round(share * self._total, 6)))]
+        return ranked[bisect_left(last_ranks, _nearest_rank(share, self._total))]

@@ -48,11 +48,6 @@ class Word(str):
         return self.encode(ENCODING, ERRORS)
 
 
-def word_of(data: bytes, quoted: bool = False) -> Word:
-    """Return any bytes as a word."""
-    return Word(data.decode(ENCODING, ERRORS), quoted)
-
-
 class IncompleteInput(Exception):
     """The line needs a continuation line to close a quote, bracket or block. `missing` describes what closes it.
 

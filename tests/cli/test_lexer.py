@@ -14,7 +14,6 @@ from kvstore.cli.lexer import (
     quote,
     split,
     unescape,
-    word_of,
 )
 
 
@@ -164,5 +163,5 @@ def test_text_after_a_pipe_is_not_parsed() -> None:
 
 
 def test_words_are_bytes() -> None:
-    assert word_of(b"a\xff").data == b"a\xff"
+    assert Word("a\udcff").data == b"a\xff"
     assert isinstance(Word("x"), str)

@@ -121,7 +121,7 @@ class Invariants:
         """These nodes apply all puts in the general way, so that both ways are compared with the same oracle."""
         self.elections = 0
         self.installs = 0
-        self.replies = self.spanning_replies = 0
+        self.replies = 0
         self.events = EventBus()
         """Publishes the events of a step before its effects are carried out, so that a fault can interrupt the step."""
         self._step_events: list[StepEvent] = []
@@ -364,7 +364,6 @@ class Invariants:
     def replied(self, machine: Machine, request: Request, answer: Answer, asked_at: Micros) -> None:
         self.replies += 1
         if isinstance(request, WriteRequest | ReadRequest) and request.spans and isinstance(answer, Written | Found):
-            self.spanning_replies += 1
             for part, its_answer in by_partition(self.oracle, self._place_of(request.group), request, answer):
                 self.replied(machine, part, its_answer, asked_at)
         elif isinstance(answer, Written) and isinstance(request, WriteRequest):

@@ -149,13 +149,6 @@ class GroupOracle:
     def _is_open_in(self, log: "GroupOracle") -> bool:
         return self._spans[-1][1] is log and self.seal is None
 
-    def committed_before(self, term: int) -> int:
-        """Return the last index that was certainly committed in an earlier term."""
-        for index in range(self.length, 0, -1):
-            if self.committed_in[index - 1] < term:
-                return index
-        return 0
-
     # --- the log ------------------------------------------------------------------------------------------------------
 
     def add_entry(self, node: str, entry: Entry, term: int) -> None:

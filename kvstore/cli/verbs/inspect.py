@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from kvstore.benchmark.latencies import quantile
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, format_time_left, iso_time, json_bytes, local_time, size, span, wall_ms
 from kvstore.cli.lexer import printable
@@ -368,11 +369,6 @@ def _round_trips(context: Context, key: bytes, seconds: float) -> Iterator[float
     while (began := now()) < end:
         context.db.get(key)
         yield (now() - began) * 1000
-
-
-def quantile(ordered: Sequence[float], share: float) -> float:
-    """Return the smallest value that at least this share of all values does not exceed (nearest rank)."""
-    return ordered[min(len(ordered) - 1, max(0, -int(-share * len(ordered) // 1) - 1))]
 
 
 def distribution(ordered: Sequence[float]) -> Iterator[tuple[float | None, int]]:

@@ -10,8 +10,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from chaos.checkers.linearizable import check, find_order
+from chaos.checkers.linearizable import check
 from chaos.checkers.model import Model
+from chaos.checkers.pruning import SearchPruner
+from chaos.checkers.search import Search
+from chaos.checkers.timeline import Timeline
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.models.kv import KvModel
@@ -164,6 +167,13 @@ def registers_operation(draw: st.DrawFn) -> Operation:
     parts = tuple(draw(st.lists(part, min_size=1, max_size=2)))
     asked = tuple((how, name, None if how == "read" else value) for how, name, value in parts)
     return draw(one_operation("txn", asked, parts, key=None))
+
+
+def find_order(operations, model):
+    """Return the order that the search finds for the operations of one key, or None."""
+    timeline = Timeline(model, tuple(model.calls(list(operations))))
+    search = Search(timeline, SearchPruner(timeline))
+    return search.order() if search.run(lambda steps: False) else None
 
 
 def agrees_with_twin(operations: Sequence[Operation], model: Model, twin: naive.Apply, start: Hashable) -> None:

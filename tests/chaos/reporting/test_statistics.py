@@ -23,7 +23,7 @@ def test_operations_are_counted_where_they_began() -> None:
     assert len(figures.intervals) == 100
     result = {place: (each.ok, each.failed, each.unknown) for place, each in enumerate(figures.intervals) if each.all}
     assert result == {0: (1, 0, 0), 1: (2, 0, 0), 50: (0, 1, 0), 99: (0, 0, 1)}
-    assert figures.intervals[1].latency == Latency(pytest.approx(0.2), pytest.approx(0.2), pytest.approx(0.2))
+    assert figures.intervals[1].latency == Latency(pytest.approx(0.1), pytest.approx(0.2), pytest.approx(0.2))
     assert figures.intervals[50].latency is None
 
 

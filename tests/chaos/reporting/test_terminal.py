@@ -69,7 +69,7 @@ def test_only_the_worst_faults_and_the_first_notes_are_printed() -> None:
     assert [line.split()[1] for line in lines if line.startswith("fault ")][1:] == [str(each) for each in range(11, 31)]
     assert "… and 10 more with shorter waits" in lines and "… and 3 more notes, on the page" in lines
     again = (
-        "Writes succeeded again 160 ms (p50) or 300 ms (p99) after a fault ended; 30 faults that did not overlap with "
+        "Writes succeeded again 150 ms (p50) or 300 ms (p99) after a fault ended; 30 faults that did not overlap with "
         "others."
     )
     assert again in lines

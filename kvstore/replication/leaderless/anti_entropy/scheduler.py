@@ -253,10 +253,6 @@ class ExchangeScheduler:
         self._due = dict.fromkeys(self._peers, now.monotonic)
         return self._advance(now, Exchanged())
 
-    def has_synced(self, since: Millis) -> bool:
-        """Return whether this replica has everything that each peer had at some time after `since`."""
-        return all(self.synced.get(peer, Millis(-1)) >= since for peer in self._peers)
-
     @property
     def wake_at(self) -> Millis | None:
         """When to call `on_time_passed`; None: not before another event, or before the tree covers all records."""

@@ -93,11 +93,3 @@ def test_stamps_rise() -> None:
     log.stamp -= 1
     with pytest.raises(Violation, match="stamps rise"):
         log.take(put(2, b"b"))
-
-
-def test_the_last_index_committed_before_a_term() -> None:
-    """An entry first applied by a node in term 5, before one applied in term 3, was decided by 3 as well."""
-    oracle = GroupOracle(GroupId(0))
-    for index, term in enumerate((1, 5, 3, 7), 1):
-        oracle.add_entry("n1", Entry(Term(1), Index(index), b""), term)
-    assert [oracle.committed_before(term) for term in (1, 2, 4, 6, 8)] == [0, 1, 3, 3, 4]

@@ -37,6 +37,11 @@ from tests.support.leaderless.exchange_cluster import (
 from tests.support.wire.messages import LEADERLESS
 
 
+def has_synced(exchanger, since):
+    """Whether the replica has everything that each peer had at some time after `since`."""
+    return all(exchanger.synced.get(peer, -1) >= since for peer in exchanger._peers)
+
+
 @settings(max_examples=15)
 @given(seed=st.integers(0, 1 << 30), count=st.integers(2, 5))
 def test_all_replicas_converge_on_schedule(seed: int, count: int) -> None:
@@ -71,7 +76,7 @@ def test_a_wiped_replica_detects_when_it_is_complete() -> None:
     cluster.now = 5_000
     exchanger = cluster.exchangers[N3]
     cluster.execute_effects(N3, exchanger.recover(cluster.instant))
-    while not exchanger.has_synced(Millis(5_000)):
+    while not has_synced(exchanger, Millis(5_000)):
         cluster.one()
     assert cluster.maps[N3].records == cluster.maps[N1].records
     assert set(exchanger.synced) == {N1, N2}
@@ -83,16 +88,16 @@ def test_matching_another_that_recovers_proves_nothing() -> None:
     cluster.maps[N1].recovering = cluster.maps[N2].recovering = True
     (outcome,) = cluster.request_exchanges()
     assert outcome.peer_recovering
-    assert not cluster.exchangers[N1].has_synced(Millis(0))
+    assert not has_synced(cluster.exchangers[N1], Millis(0))
 
 
 def test_a_check_is_no_sync_but_an_equal_pair_is() -> None:
     cluster = filled(10)
     cluster.request_exchanges(check=True)
-    assert not cluster.exchangers[N1].has_synced(Millis(0))
+    assert not has_synced(cluster.exchangers[N1], Millis(0))
     cluster.request_exchanges()
-    assert cluster.exchangers[N1].has_synced(Millis(0))
-    assert not cluster.exchangers[N1].has_synced(Millis(cluster.now + 1))
+    assert has_synced(cluster.exchangers[N1], Millis(0))
+    assert not has_synced(cluster.exchangers[N1], Millis(cluster.now + 1))
 
 
 def test_a_request_is_repeated_and_then_given_up() -> None:
@@ -215,9 +220,9 @@ def test_a_requested_exchange_that_waits_ends_when_its_peer_goes_down() -> None:
 def test_a_lost_disk_resets_the_matched_peers() -> None:
     cluster = filled(10)
     cluster.request_exchanges()
-    assert cluster.exchangers[N1].has_synced(Millis(0))
+    assert has_synced(cluster.exchangers[N1], Millis(0))
     cluster.exchangers[N1].recover(cluster.instant)
-    assert not cluster.exchangers[N1].has_synced(Millis(0))
+    assert not has_synced(cluster.exchangers[N1], Millis(0))
 
 
 def test_scanning_keys_is_throttled_too() -> None:
@@ -279,7 +284,7 @@ def test_a_single_replica_has_no_exchanges() -> None:
     alone = ExchangeScheduler(N1, [], Map(), settings_, Throttle(settings_), Random(0), now)
     assert alone.wake_at is None
     assert alone.request_exchanges(now, 1).finished == []
-    assert alone.has_synced(Millis(0))
+    assert has_synced(alone, Millis(0))
 
 
 @given(st.one_of(LEADERLESS[kind] for kind in (CompareTrees, FetchHashes, ListLeaves, Pull, Repaired, Pulled)))
