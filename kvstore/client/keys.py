@@ -89,6 +89,8 @@ def _condition_of(route: Route, key: bytes, if_absent: bool, if_version: Token |
         return (Condition.ABSENT if if_absent else Condition.NONE), 0
     if if_absent:
         raise InvalidRequest("if_absent and if_version cannot be combined")
+    if isinstance(if_version, Record) and not if_version.exists:
+        return Condition.ABSENT, 0
     version = version_of(if_version)
     if isinstance(version, CausalVersion):
         raise InvalidRequest(f"{version} is a version of a keyspace without a leader, {route.info.name!r} has one")

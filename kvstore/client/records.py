@@ -141,8 +141,8 @@ class Record(Generic[V]):
     version: Version | None
     """The version of the value; None if the key does not exist.
 
-    In leaderless keyspaces a missing key has a version, too, which can be used as a context. In a history, the version
-    of a deletion.
+    In the modes leaderless and multileader a missing key has a version, too: a context, and as `if_version` the same as
+    `if_absent`. In a history, the version of a deletion.
     """
     receipt: Receipt | None = field(default=None, compare=False, repr=False)
     """How the read was served, if it was a read of a single key."""

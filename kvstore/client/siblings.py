@@ -49,9 +49,10 @@ def record_of(
     """
     names = route.actor_names.among(known.context) if len(known.siblings) > 1 else route.actor_names
 
-    def version(context: Context, stamp: int) -> CausalVersion:
+    def version(context: Context, stamp: int, value_count: int = 1) -> CausalVersion:
         seen = encode_context(context)
-        return CausalVersion(route.timeline, route.group_of(stored), Stamp(stamp), key_hash(stored), seen, names)
+        group = route.group_of(stored)
+        return CausalVersion(route.timeline, group, Stamp(stamp), key_hash(stored), seen, names, value_count)
 
     siblings = tuple(
         records.Sibling(
@@ -60,10 +61,17 @@ def record_of(
         for one in found(known, None)
         if one.value is not None
     )
+
     newest = max((one.stamp for one in known.siblings), default=0)
     content = siblings[-1].value if siblings else None
     expires = records.expiry_time(fully_expired_at(known) or 0)
-    return Record(key, bool(siblings), content, version(known.context, newest), receipt, siblings, expires)
+    whole = version(known.context, newest, len(siblings))
+    return Record(key, bool(siblings), content, whole, receipt, siblings, expires)
+
+
+def written_version(route: Route, key: bytes, stamp: int, context: bytes) -> CausalVersion:
+    """Return the version of a write to a stored key."""
+    return CausalVersion(route.timeline, route.group_of(key), Stamp(stamp), key_hash(key), context, route.actor_names)
 
 
 def resolve_value(record: Record[V], known: Versions, way: Way) -> list[V]:

@@ -7,6 +7,9 @@ The stamp is the write's hybrid stamp, unique inside its partition (`group`). Th
 restored, so that a token of another history is refused with WrongTimeline instead of being misread. A token of
 leaderless mode contains the context of its owner: the writes of one key that it has seen (`core.causality`). A wrong
 context would silently drop another client's value, so the token is bound to its key and has a checksum.
+
+If a read has found no value or several, the context in its token begins with an extra pair: the first actor, and the
+number of values. Earlier releases decode the same context, because the later pair of that actor replaces it.
 """
 
 from binascii import Error as Base64Error
@@ -17,7 +20,7 @@ from zlib import crc32
 
 import msgspec
 
-from kvstore.core.causality import Context, decode_context, encode_context, includes
+from kvstore.core.causality import Context, Versions, covers, decode_context, encode_context, includes
 from kvstore.core.errors import Corruption, InvalidRequest, WrongTimeline
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, TimelineId
@@ -29,6 +32,7 @@ _LEADER_MODE, _LEADERLESS = 1, 2
 _LAYOUT = Struct(">BIIQ")
 _KEYED_LAYOUT = Struct(">BIIQQ")
 _CHECKSUM = Struct(">I")
+_PAIRS = msgspec.msgpack.Decoder(list[tuple[int, int]])
 NOTHING_SEEN: Final = encode_context({})
 """The context of a read that found nothing; a write with it replaces nothing."""
 
@@ -110,6 +114,8 @@ class CausalVersion(Version, frozen=True, gc=False):
     """The context, encoded by `core.causality.encode_context`."""
     names: ActorNames = NO_NAMES
     """Only for `clock`. They are not in the token, and do not count in comparisons."""
+    value_count: int = 1
+    """How many values the read has found; 0: the key was missing. Only `if_version` uses it."""
 
     @property
     def seen(self) -> Context:
@@ -125,12 +131,31 @@ class CausalVersion(Version, frozen=True, gc=False):
 
     def __str__(self) -> str:
         head = _KEYED_LAYOUT.pack(_LEADERLESS, self.timeline, self.group, self.stamp, self.key_hash)
-        return _encode_token(head + self.context + _CHECKSUM.pack(crc32(head + self.context)))
+        body = head + _with_value_count(self.context, self.value_count)
+        return _encode_token(body + _CHECKSUM.pack(crc32(body)))
 
     def check_key(self, hashed: int, key: bytes) -> None:
         """Check that the token is of the key with that hash. Raises InvalidRequest."""
         if self.key_hash != hashed:
             raise InvalidRequest(f"{self} is not a version of {quoted(key)}: it comes from another key; read this one")
+
+    def is_current(self, known: Versions, *, may_be_merged: bool = False) -> bool:
+        """Return whether a key still has the values of this version, and no others: the rule of `if_version`.
+
+        `may_be_merged`: the keyspace has a merge function, so a single sibling may stand for several.
+        """
+        seen = self.seen
+        if not (seen and self.value_count):
+            return known.is_deleted
+        if known.is_deleted or not includes(known.context, seen):
+            return False
+        if may_be_merged and len(known.siblings) == 1:
+            return includes(seen, known.context)
+
+        # Tombstones are not compared: the version of a put does not cover those beside it.
+        has_new_value = any(each.value is not None and not covers(seen, each.dot) for each in known.siblings)
+        has_lost_value = len(known.values) < self.value_count
+        return not (has_new_value or has_lost_value)
 
     def _identity(self) -> tuple[int, int, int, bytes]:
         return self.timeline, self.stamp, self.key_hash, self.context
@@ -182,6 +207,23 @@ def _unpack_causal(packed: bytes) -> CausalVersion:
     if _CHECKSUM.pack(crc32(body)) != checksum:
         raise ValueError("wrong checksum")
     _, timeline, group, stamp, hashed = _KEYED_LAYOUT.unpack_from(body)
-    context = body[_KEYED_LAYOUT.size :]
-    decode_context(context)
-    return CausalVersion(TimelineId(timeline), GroupId(group), Stamp(stamp), hashed, context)
+    context, count = _split_value_count(body[_KEYED_LAYOUT.size :])
+    return CausalVersion(TimelineId(timeline), GroupId(group), Stamp(stamp), hashed, context, value_count=count)
+
+
+def _with_value_count(context: bytes, count: int) -> bytes:
+    if count == 1 or context == NOTHING_SEEN:
+        return context
+    pairs = _PAIRS.decode(context)
+    first_actor, _ = pairs[0]
+    return msgspec.msgpack.encode([(first_actor, count), *pairs])
+
+
+def _split_value_count(data: bytes) -> tuple[bytes, int]:
+    """The reverse of `_with_value_count`. Raises Corruption."""
+    context = decode_context(data)
+    pairs = _PAIRS.decode(data)
+    if len(pairs) == len(context):
+        return data, 1
+    _, count = pairs[0]
+    return encode_context(context), count

@@ -44,6 +44,11 @@ async def test_grpc(api):
     (won,) = [each for each in await asyncio.gather(*race, return_exceptions=True) if isinstance(each, pb.WriteReply)]
     assert (await kv.Delete(pb.DeleteRequest(**ann, if_version=won.version))).found
 
+    deleted = (await kv.Get(pb.GetRequest(**ann))).record.version
+    assert not (await kv.Delete(pb.DeleteRequest(**ann, if_version=deleted))).found
+    await kv.Put(pb.PutRequest(**ann, value=b"again", if_version=deleted))
+    assert (await checkout(deleted)).otherwise.record.value == b"again"
+
 
 async def test_http(api):
     first, second = [await api.put("carts/keys/ann", b"tea", headers={"If-None-Match": "*"}) for _ in range(2)]

@@ -2,12 +2,15 @@
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from chaos.mutations.patching import Break, Rule, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.client.backup import restore
 from kvstore.client.transactions import attempt, leaderless
 from kvstore.client.transactions.read_write_set import ReadWriteSet
 from kvstore.core.causality import fully_expired_at
 from kvstore.core.commands import Command, Kind
+from kvstore.core.versions import CausalVersion
 from kvstore.node.leaderless import publisher
 from kvstore.node.requests import write_router
 from kvstore.placement.keyspace_table import KeyspaceTable
@@ -26,7 +29,16 @@ def _rule(name: str, description: str, broken: Break) -> Rule:
     return Rule(name, description, broken, mode="leaderless")
 
 
+def _with_one_value(is_current: Any) -> Any:
+    return lambda version, known, **options: is_current(replace(version, value_count=1), known, **options)
+
+
 RULES = (
+    _rule(
+        "versions-notice-deleted-siblings",
+        "A condition fails if one of the siblings of its version was deleted.",
+        wrap_with(CausalVersion, "is_current", _with_one_value),
+    ),
     _rule(
         "reads-include-intents",
         "A transaction reads a commit that is not published yet.",

@@ -3,6 +3,7 @@
 `client`, `space`, `session`    a cluster; a keyspace or a prefix; a space with session guarantees
 `view`                          keyspace, prefix, codec and options: the base class of spaces, transactions and batches
 `batch`                         writes sent together
+`conditions`                    `if_version` and `if_absent` in the modes leaderless and multileader
 `edits`, `range_delete`         atomic edits of one key, hashes and sets; deleting many keys
 `transaction`, `lock`           transactions; locks with fencing numbers
 `locked_update`                 the attempts of `update` that lock its key

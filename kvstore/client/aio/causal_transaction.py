@@ -7,26 +7,26 @@ from itertools import count
 from typing import Any, NoReturn, TypeVar
 
 from kvstore.client import codecs
+from kvstore.client.aio.conditions import expected_version, meets, unmet_error
 from kvstore.client.aio.crdt_values import CrdtLocation, Timeout, has_effect
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, duration_of, retry_delay_s
 from kvstore.client.aio.view import KeyspaceView, check_codec
 from kvstore.client.codecs import Codec
 from kvstore.client.crdt_rows import state_of
-from kvstore.client.keys import Key, Token, context_of, encode_key_part, is_newer_than
+from kvstore.client.keys import Key, Token, encode_key_part
 from kvstore.client.options import Options, TransactionStrategy
 from kvstore.client.records import Record, Written
 from kvstore.client.rpc.routing import Route
+from kvstore.client.siblings import written_version
 from kvstore.client.transactions.attempt import DURATION_S_MAX, FIRST_ATTEMPT, Precedence
 from kvstore.client.transactions.causal import CausalAttempt, Row
 from kvstore.core.causal_commits import CAUSAL
-from kvstore.core.causality import Versions, decode_context
+from kvstore.core.causality import Versions
 from kvstore.core.commands import Command, Kind, edits_unavailable
 from kvstore.core.crdt.state import State
 from kvstore.core.crdt.updates import Update, Verb, encode
-from kvstore.core.errors import InvalidRequest, KeyTooLarge, PreconditionFailed, TransactionConflict, WrongMode
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.errors import InvalidRequest, KeyTooLarge, TransactionConflict, WrongMode
 from kvstore.core.versions import NOTHING_SEEN, CausalVersion
-from kvstore.placement.hashing import key_hash
 
 V = TypeVar("V")
 K = TypeVar("K", str, bytes)
@@ -75,16 +75,9 @@ class CausalSpace(AsyncTransactionSpace[V]):
         stored = self._stored_key(key)
         route, (row,) = await self._rows([stored], None)
         assert isinstance(row, Versions), "conditions come before writes"
-        if token is None:
-            return row.is_deleted
-        if route.info.merges:
+        if token is not None and route.info.merges:
             raise WrongMode("the version of a CRDT does not show removals: compare its value in a causal transaction")
-        if is_newer_than(route, token):
-            await self._fetch_latest_ring(self._deadline(None))
-        context = context_of(route, stored, token)
-        if not context or (isinstance(token, Record) and not token.exists):
-            return row.is_deleted
-        return not row.is_deleted and decode_context(context) == row.context
+        return meets(route, row, await expected_version(self, stored, token, self._deadline(None)))
 
     def _write(self, route: Route, command: Command, deadline: float) -> Awaitable[None]:
         return self._attempt.write(route, command, deadline)
@@ -135,7 +128,7 @@ class _BufferedLocation(CrdtLocation):
         deadline = self.view._deadline(timeout)
         route = await self.view._route(deadline)
         await self.view._attempt.write(route, Command(0, Kind.UPDATE, stored, encode(update)), deadline)
-        return _version(route, stored, 0, NOTHING_SEEN)
+        return written_version(route, stored, 0, NOTHING_SEEN)
 
 
 def begin_causal(
@@ -167,10 +160,9 @@ async def write_if(
         route = await view._route(deadline)
         attempt = CausalAttempt(runtime, options, DURATION_S_MAX, FIRST_ATTEMPT)
         (row,) = await attempt.rows(route, [command.key], deadline)
+        assert isinstance(row, Versions), "it has not written yet"
         if not await CausalSpace(view, view._keyspace, view._prefix, view._codec, attempt).has_version(key, version):
-            current = view._record(route, command.key, row)
-            found = f"its version is {current.version}" if current.exists else "it does not exist"
-            raise PreconditionFailed(f"{key!r} does not meet the condition: {found}", key=command.key, current=current)
+            raise unmet_error(view, route, command.key, row)
         await attempt.write(route, command, deadline)
         try:
             await attempt.commit(deadline)
@@ -180,11 +172,7 @@ async def write_if(
             if runtime.clock() + delay_s >= deadline:
                 raise
         await sleep(delay_s)
-    assert attempt.operation is not None and attempt.receipt is not None and isinstance(row, Versions), "it has written"
+    assert attempt.operation is not None and attempt.receipt is not None, "it has written"
     (result,) = attempt.results
-    written = _version(route.latest, command.key, result.stamp, result.context)
+    written = written_version(route.latest, command.key, result.stamp, result.context)
     return Written(key, written if command.is_put or not row.is_deleted else None, attempt.operation, attempt.receipt)
-
-
-def _version(route: Route, key: bytes, stamp: int, context: bytes) -> CausalVersion:
-    return CausalVersion(route.timeline, route.group_of(key), Stamp(stamp), key_hash(key), context, route.actor_names)

@@ -19,6 +19,8 @@ from math import inf
 from types import TracebackType
 from typing import Final, Self, TypeVar, get_args
 
+from msgspec import structs
+
 from kvstore.client import codecs
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.deadlines import Duration, seconds_of
@@ -39,7 +41,7 @@ from kvstore.core.errors import CodecError, DeadlineExceeded, FeedCompacted, Inv
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import ClientId, GroupId, OperationId
 from kvstore.core.ranges import range_after
-from kvstore.core.versions import Version
+from kvstore.core.versions import CausalVersion, Version
 
 V = TypeVar("V")
 W = TypeVar("W")
@@ -407,9 +409,10 @@ class AsyncWatch(KeyspaceView[V]):
         if len(record.siblings) > 1:
             kind = EventKind.CONFLICT
         siblings = record.siblings if isinstance(row, Versions) else ()
-        return Event(
-            kind, key, record.content, record.version, siblings, expires=record.expires, more=more, place=place
-        )
+        written = record.version
+        if isinstance(written, CausalVersion) and not record.exists:
+            written = structs.replace(written, value_count=1)  # the same token as the delete has returned
+        return Event(kind, key, record.content, written, siblings, expires=record.expires, more=more, place=place)
 
     # --- snapshot -----------------------------------------------------------------------------------------------------
 

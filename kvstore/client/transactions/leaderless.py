@@ -20,7 +20,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.read_write_set import RoutedKey, conflict_error
 from kvstore.core import causality
-from kvstore.core.causality import EMPTY_VERSIONS, Context, Versions, covers
+from kvstore.core.causality import EMPTY_VERSIONS, Versions
 from kvstore.core.commands import StoredValue
 from kvstore.core.errors import KvError
 from kvstore.core.ids import Millis
@@ -124,13 +124,6 @@ def _is_newer(versions: Versions, as_of: int) -> bool:
 def _with_intent(versions: Versions, row: StoredValue, now: Millis) -> Versions:
     both = causality.merged(versions, decode_intent(row.value).record(row.stamp))
     return causality.decode(causality.visible_at(causality.encode(both), now))
-
-
-def has_version(known: Versions, seen: Context) -> bool:
-    """Return whether a key exists and has no write beyond a context; for an empty one, whether it does not exist."""
-    if not seen:
-        return known.is_deleted
-    return not known.is_deleted and all(covers(seen, each.dot) for each in known.siblings)
 
 
 async def wait_until_published(runtime: ClientRuntime, written: Iterable[RoutedKey], deadline: float) -> None:

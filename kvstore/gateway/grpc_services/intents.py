@@ -8,7 +8,7 @@ from kvstore.client.aio.view import time_limit_of
 from kvstore.client.records import Record
 from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions import leaderless
-from kvstore.core.causality import Versions, decode_context
+from kvstore.core.causality import Versions
 from kvstore.core.commands import Command
 from kvstore.core.intents import Intent
 from kvstore.core.transaction_messages import Check
@@ -43,12 +43,18 @@ class LeaderlessKeys:
         for first in range(0, len(keys), CONCURRENT_READS):
             some = keys[first : first + CONCURRENT_READS]
             self.reads.update(zip(some, await asyncio.gather(*(self._read(*each) for each in some)), strict=True))
+
         for compare in self._request.compares:
-            if self.mismatch is None and (found := self.reads.get((compare.keyspace, compare.key))):
-                versions = await self._call.versions_for(compare.keyspace, [compare.version])
-                seen = versions.write_condition(compare.key, context=compare.version).context
-                if not leaderless.has_version(found.versions, decode_context(seen) if seen else {}):
-                    self.mismatch = pb.Otherwise(keyspace=compare.keyspace, record=encode_record(found.record))
+            found = self.reads.get((compare.keyspace, compare.key))
+            if found is not None and not await self._holds(compare, found.versions):
+                self.mismatch = pb.Otherwise(keyspace=compare.keyspace, record=encode_record(found.record))
+                return
+
+    async def _holds(self, compare: pb.Compare, known: Versions) -> bool:
+        if not compare.version:
+            return known.is_deleted
+        versions = await self._call.versions_for(compare.keyspace, [compare.version])
+        return versions.causal_version(compare.key, compare.version).is_current(known)
 
     async def _read(self, keyspace: str, key: bytes) -> _Read:
         space = self._call.keyspace(keyspace)

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from kvstore.client.aio.leaderless_conditions import check_one_condition
-from kvstore.core.causality import encode_context
+from kvstore.core.causality import EMPTY_VERSIONS, encode_context
 from kvstore.core.commands import Command, Kind, Result, Status, encode
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.hybrid_clock import Stamp
@@ -21,7 +21,7 @@ from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, FingerprintedShare, PrepareRequest
 from kvstore.core.typed_values import escape_marked
 from kvstore.core.vector_clocks import TRANSACTION_ACTOR
-from kvstore.core.versions import Version
+from kvstore.core.versions import CausalVersion, Version
 from kvstore.gateway.grpc_services import causal
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.fingerprints import fingerprint_for
@@ -63,11 +63,16 @@ async def write_if(writer: Writer, call: Call, request: pb.PutRequest | pb.Delet
     if not reply.committed:
         current = reply.otherwise.record
         raise precondition_failed(key, current.version if current.exists else None)
-    if not (is_put or request.if_version):
+    if not is_put and _expects_no_value(request.if_version):
         return pb.WriteReply(receipt=reply.receipt)
     stamp = Version.parse(reply.version).stamp
     version = call.versions_of(request.keyspace).version(key, stamp, encode_context({TRANSACTION_ACTOR: stamp}))
     return pb.WriteReply(version=version, found=True, receipt=reply.receipt)
+
+
+def _expects_no_value(token: str) -> bool:
+    version = Version.parse(token) if token else None
+    return not isinstance(version, CausalVersion) or version.is_current(EMPTY_VERSIONS)
 
 
 async def _run(transaction: "_Transaction") -> pb.TransactReply:

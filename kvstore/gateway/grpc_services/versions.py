@@ -89,7 +89,7 @@ class KeyspaceVersions:
         if if_absent + bool(if_version) + bool(context) > 1:
             raise InvalidRequest("if_absent, if_version and context exclude each other")
         if context:
-            return WriteCondition(context=self._decode_context(key, context))
+            return WriteCondition(context=self.causal_version(key, context).context)
         if if_absent:
             return WriteCondition(Condition.ABSENT.value)
         if not if_version:
@@ -99,7 +99,8 @@ class KeyspaceVersions:
         version.check_group(self.group_of(key), key)
         return WriteCondition(Condition.STAMP.value, version.stamp)
 
-    def _decode_context(self, key: bytes, token: str) -> bytes:
+    def causal_version(self, key: bytes, token: str) -> CausalVersion:
+        """Parse a token, and check that it is of this key. Raises InvalidRequest, WrongTimeline or WrongMode."""
         if not self.is_causal:
             raise WrongMode(f"keyspace {self.keyspace.name!r} has a leader: use if_version, not context")
         version = Version.parse(token)
@@ -111,7 +112,7 @@ class KeyspaceVersions:
         partitions = len(self.keyspace.partitions)
         if all(version.group != each.group_of(number, partitions) for each in self.keyspace.ancestors):
             version.check_group(self.group_of(key), key)
-        return version.context
+        return version
 
 
 def precondition_failed(key: bytes, version: str | None) -> KvError:
