@@ -154,6 +154,7 @@ def restore(context: Context, parsed: Parsed) -> CliResult:
             at=None if at is None else parse_instant(at),
             rename=parsed.text("as") or "",
             replicas=parsed.number("replicas") or 0,
+            partitions=parsed.number("partitions") or 0,
             replace=parsed.flag("replace"),
             drop_first=parsed.flag("drop_first"),
             users=not parsed.flag("no_users"),
@@ -253,6 +254,11 @@ COMMANDS = (
             Option("at", metavar="WHEN", help="the state at a time, or that long ago; backup list shows the ranges"),
             Option("as", metavar="NAME", help="give the only keyspace another name"),
             Option("replicas", kind=ArgumentType.NUMBER, help="default: as before, or as many as there are nodes"),
+            Option(
+                "partitions",
+                kind=ArgumentType.NUMBER,
+                help="leader mode: give the only keyspace this many partitions, a power of two",
+            ),
             Option("replace", kind=ArgumentType.FLAG, help="replace keyspaces of the same names that have keys"),
             Option("drop_first", kind=ArgumentType.FLAG, help="with --replace: delete those first, to make room"),
             Option("no_users", kind=ArgumentType.FLAG, help="do not add the users and roles of the backup"),
@@ -260,6 +266,7 @@ COMMANDS = (
         examples=(
             Example("cluster restore /var/backups/kv"),
             Example('cluster restore /var/backups/kv users --as users-before --at "2027-01-31 08:00"'),
+            Example("cluster restore /var/backups/kv users --replace --partitions 32", "its writers are stopped"),
         ),
         about="The cluster may have any number of nodes. The present keyspaces serve until the restored ones are\n"
         "complete, and remain if the restore fails. Those that --drop-first has deleted do not come back.",

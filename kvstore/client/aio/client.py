@@ -564,6 +564,7 @@ class AsyncClient(AsyncSpace[bytes]):
         at: AsOf | None = None,
         rename: str = "",
         replicas: int = 0,
+        partitions: int = 0,
         replace: bool = False,
         drop_first: bool = False,
         users: bool = True,
@@ -575,8 +576,9 @@ class AsyncClient(AsyncSpace[bytes]):
             await db.restore("/var/backups/kv", keyspaces=["users"], at="10m", rename="users-before")
 
         The default is the newest complete `backup`. `at` is an instant that the backups cover, in any form of `as_of`.
-        `rename` is a new name for the only keyspace. Keyspaces get as many `replicas` as before, if there are enough
-        nodes. `progress` and `timeout` are as in `backup`.
+        `rename` is a new name for the only keyspace, and `partitions` a new number of partitions if it is in leader
+        mode. Keyspaces get as many `replicas` as before, if there are enough nodes. `progress` and `timeout` are as in
+        `backup`.
 
         The keyspaces stay hidden until they are complete, and then replace those of the same names in one step. If
         those have keys, that needs `replace`. Where the disks have no room for both, `drop_first` verifies the backup
@@ -589,9 +591,18 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         from kvstore.client.backup.restore import RestoreOptions, restore_backup
 
-        names, count = _check_names(keyspaces), check_count("replicas", replicas)
         options = RestoreOptions(
-            backup, names, at, rename, count, replace, seconds_of(timeout), progress, users, drop_first
+            backup=backup,
+            keyspaces=_check_names(keyspaces),
+            at=at,
+            rename=rename,
+            replicas=check_count("replicas", replicas),
+            partitions=check_count("partitions", partitions),
+            replace=replace,
+            drop_first=drop_first,
+            users=users,
+            progress=progress,
+            patience_s=seconds_of(timeout),
         )
         return await restore_backup(self._runtime, target, options)
 

@@ -19,7 +19,7 @@ from kvstore.v1 import admin_pb2 as pb
 
 
 class Loader:
-    """Writes the rows of one partition in leader mode, as puts. They get new stamps, and keep their times of expiry."""
+    """Writes rows in leader mode as puts, to any partitions. They get new stamps, and keep their times of expiry."""
 
     def __init__(self, calls: Calls, route: Route, group: int, wall_offset_ms: float) -> None:
         self._calls, self._route, self._group, self._wall_offset_ms = calls, route, group, wall_offset_ms

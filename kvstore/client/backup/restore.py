@@ -56,6 +56,7 @@ from kvstore.core.intents import SERIALIZABLE
 from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
 from kvstore.core.vector_clocks import draw_node_actor
+from kvstore.placement.hashing import check_partitions
 from kvstore.placement.keyspaces import MERGE_FUNCTION_PREFIX, majority_of
 from kvstore.replication.leaderless.configuration import quorum_of
 from kvstore.v1 import admin_pb2 as pb
@@ -66,6 +67,8 @@ CLOCKS_DIFFER_MAX: Final = stamp_at(Millis(AHEAD_MS_MAX // 2))
 """How far a backup may be ahead of the cluster's clocks without a warning."""
 SET_LAST: Final = ("ttl_ms", "quota_bytes")
 """Settings that would change or refuse the restored rows. They are set after the rows."""
+NO_HISTORY: Final = 1
+"""The `history_versions` of a leader keyspace while it is filled. Its history begins when they are raised."""
 
 
 class RestoreOptions(NamedTuple):
@@ -81,6 +84,7 @@ class RestoreOptions(NamedTuple):
     progress: ProgressCallback | None
     users: bool = True
     drop_first: bool = False
+    partitions: int = 0
 
 
 class Selection(NamedTuple):
@@ -194,15 +198,36 @@ async def restore_backup(runtime: ClientRuntime, location: Location, options: Re
     """See `AsyncClient.restore`."""
     if options.drop_first and not options.replace:
         raise InvalidRequest("drop_first (--drop-first) deletes the present keys, so it needs replace (--replace)")
+
     catalog = await to_thread(lambda: Catalog(open_target(location)))
     selection = await to_thread(select, catalog, options)
     if options.rename and len(selection.keyspaces) != 1:
         raise InvalidRequest("a new name needs exactly one keyspace: choose it")
+    if options.partitions:
+        _check_new_partitions(selection.keyspaces, options.partitions)
+
     await runtime.ready(runtime.clock() + options.patience_s, keeps_trying=False)
     await fetch_ring(runtime, runtime.clock() + options.patience_s, latest=True)
     task = create_task(RestoreRun(runtime, catalog, selection, options).run(location))
     runtime.await_on_close(task)  # if it is cancelled, it still has to drop its keyspaces
     return await task
+
+
+def _check_new_partitions(keyspaces: Sequence[KeyspaceCopy], partitions: int) -> None:
+    """Raise InvalidRequest unless the selection can be restored with this number of partitions."""
+    check_partitions(partitions)
+    if len(keyspaces) != 1:
+        names = format_names(each.name for each in keyspaces)
+        raise InvalidRequest(f"a new number of partitions needs exactly one keyspace: choose one of {names}")
+
+    # Only the loader of leader mode routes each row by its key.
+    (keyspace,) = keyspaces
+    mode = keyspace.settings["mode"]
+    if mode != "leader" and partitions != len(keyspace.partitions):
+        raise InvalidRequest(
+            f"{keyspace.name} is {mode}, and is restored with the partitions of its backup; nothing was changed. "
+            f"It can get more while clients use it: `kvstore keyspace alter {keyspace.name} --partitions N`"
+        )
 
 
 class RestoreRun:
@@ -311,11 +336,15 @@ class RestoreRun:
 
     async def _check_room(self, keyspaces: Sequence[KeyspaceCopy]) -> None:
         """Estimate the rows by their last whole copy. Later writes may only have replaced them."""
-        sizes: dict[int, int] = {
-            group: sum(block.size for block in self._layers[keyspace.id, number][-1].copy.pages)
-            for keyspace in keyspaces
-            for number, group in enumerate(self._destination.route(self._names[keyspace.id]).groups)
-        }
+        sizes: dict[int, int] = {}
+        for keyspace in keyspaces:
+            copies = [self._layers[keyspace.id, number][-1].copy for number in range(len(keyspace.partitions))]
+            saved = [sum(block.size for block in copy.pages) for copy in copies]
+            groups = self._destination.route(self._names[keyspace.id]).groups
+            if len(groups) != len(saved):
+                saved = [sum(saved) // len(groups)] * len(groups)
+            sizes.update(zip(groups, saved, strict=True))
+
         try:
             await wait_for_room(self._runtime, sizes, self._options.patience_s)
         except StorageFull:
@@ -344,17 +373,26 @@ class RestoreRun:
         nodes = [node.id for node in self._runtime.cluster_map.nodes.values() if node.may_hold_replicas]
         if self._options.replicas > len(nodes):
             raise InvalidRequest(f"{self._options.replicas} replicas: the cluster has only {len(nodes)} nodes")
+        level = self._runtime.cluster_map.level
         self._check_hash_tags(keyspace, name)
         if keyspace.settings.get("transactions") == SERIALIZABLE:
-            require_level(Feature.LEADERLESS_TRANSACTIONS, self._runtime.cluster_map.level)
+            require_level(Feature.LEADERLESS_TRANSACTIONS, level)
+
         settings = fitted_settings(keyspace, nodes, self._options.replicas)
         for setting in ("replicas", "sloppy", "hub"):
-            if settings[setting] != keyspace.settings[setting] and not (
-                self._options.replicas and setting == "replicas"
-            ):
+            is_chosen = setting == "replicas" and self._options.replicas
+            if settings[setting] != keyspace.settings[setting] and not is_chosen:
                 self._warnings.append(f"{name}: {setting} is {settings[setting]!r}, not {keyspace.settings[setting]!r}")
         self._warn_of_fewer_replicas(name, int(settings["replicas"]))
-        self._last_settings[name] = {each: value for each in SET_LAST if (value := settings.pop(each, 0))}
+        if self._options.partitions:
+            settings["partitions"] = self._options.partitions
+
+        last = self._last_settings[name] = {each: value for each in SET_LAST if (value := settings.pop(each, 0))}
+        if settings["mode"] == "leader" and Feature.ALTERING_KEYSPACES.is_at(level):
+            # Otherwise a read of an earlier instant would find the keyspace empty, or half filled.
+            last["history_versions"] = settings["history_versions"]
+            settings["history_versions"] = NO_HISTORY
+
         try:
             return pb.CreateKeyspaceRequest(name=name, is_incomplete=True, **settings)  # type: ignore[arg-type]
         except ValueError as error:
@@ -369,7 +407,7 @@ class RestoreRun:
             )
 
     def _check_hash_tags(self, keyspace: KeyspaceCopy, name: str) -> None:
-        """Rows return to the partitions that they came from, so the keyspace must get the setting of the backup."""
+        """Rows may return to the partitions that they came from, so the keyspace must get the setting of the backup."""
         cluster_map = self._runtime.cluster_map
         if keyspace.hash_tags:
             require_level(Feature.HASH_TAGS, cluster_map.level)
@@ -450,7 +488,8 @@ class RestoreRun:
         name = self._names[keyspace.id]
         route = self._destination.route(name)
         layers = self._layers[keyspace.id, number]
-        loader = LOADERS[route.info.mode](self._calls, route, route.groups[number], self._wall_offset_ms)
+        group = route.groups[number * len(route.groups) // len(keyspace.partitions)]  # it has the first of the hashes
+        loader = LOADERS[route.info.mode](self._calls, route, group, self._wall_offset_ms)
         chunks = rows_at(self._catalog.target, keyspace, layers, self._selection.instant)
         size, pages = _size_of(layers), next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
         while keyspace.id not in self._lost and (chunk := await to_thread(next, chunks, None)) is not None:

@@ -333,6 +333,7 @@ class BaseClient(Space[bytes]):
         at: AsOf | None = None,
         rename: str = "",
         replicas: int = 0,
+        partitions: int = 0,
         replace: bool = False,
         drop_first: bool = False,
         users: bool = True,
@@ -344,8 +345,9 @@ class BaseClient(Space[bytes]):
             db.restore("/var/backups/kv", keyspaces=["users"], at="10m", rename="users-before")
 
         The default is the newest complete `backup`. `at` is an instant that the backups cover, in any form of `as_of`.
-        `rename` is a new name for the only keyspace. Keyspaces get as many `replicas` as before, if there are enough
-        nodes. `progress` and `timeout` are as in `backup`.
+        `rename` is a new name for the only keyspace, and `partitions` a new number of partitions if it is in leader
+        mode. Keyspaces get as many `replicas` as before, if there are enough nodes. `progress` and `timeout` are as in
+        `backup`.
 
         The keyspaces stay hidden until they are complete, and then replace those of the same names in one step. If
         those have keys, that needs `replace`. Where the disks have no room for both, `drop_first` verifies the backup
@@ -364,6 +366,7 @@ class BaseClient(Space[bytes]):
                 at=at,
                 rename=rename,
                 replicas=replicas,
+                partitions=partitions,
                 replace=replace,
                 drop_first=drop_first,
                 users=users,

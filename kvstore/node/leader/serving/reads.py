@@ -25,7 +25,15 @@ from typing import TYPE_CHECKING
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.errors import Corruption, InvalidRequest, KvError, NoLeader, NotLeader, TransactionConflict
+from kvstore.core.errors import (
+    Corruption,
+    HistoryGone,
+    InvalidRequest,
+    KvError,
+    NoLeader,
+    NotLeader,
+    TransactionConflict,
+)
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.ranges import KeySet
@@ -63,6 +71,7 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
+from kvstore.placement.keyspaces import Keyspace
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.group_metadata import GroupMetadata
 from kvstore.txn.lock_queue import LockQueue
@@ -333,11 +342,15 @@ class LeaderPartitionReads:
         request: ReadRequest | PageRequest,
         spanning: SpanningRead | None = None,
     ) -> bool:
-        """Return whether the snapshot is not final yet. Raises ClockTooFarAhead."""
+        """Return whether the snapshot is not final yet. Raises ClockTooFarAhead or HistoryGone."""
         as_of = request.as_of
+        if as_of < state.rows.history.start:
+            _check_not_restored(self._partition_place.keyspace)
+
         closed_timestamp = max(state.rows.closed_timestamp, state.stamp)
         if not self.carrier.closed_timestamps.can_serve(as_of, closed_timestamp, out.now.wall):
             return True
+
         keys = frozenset(request.keys) if isinstance(request, ReadRequest) else None
         time = wall_of(Stamp(as_of))
         if finds_unlogged_expiry(state, keys, time) if spanning is None else spanning.finds_unlogged_expiry(time):
@@ -427,6 +440,20 @@ class LeaderPartitionReads:
             by_lease=by_lease,
             covers_keyspace=type(request) is ReadRequest and request.covers_keyspace,
             covers_partition=type(request) is ReadRequest and request.covers_partition,
+        )
+
+
+def _check_not_restored(keyspace: Keyspace) -> None:
+    """Check a read from before the start of the history. Raises HistoryGone.
+
+    Keys that have not changed since then can usually still be read. But a restore has written its keys while another
+    keyspace had the name, and other values.
+    """
+    first_settings = keyspace.created or keyspace.settings
+    if first_settings.is_incomplete:
+        raise HistoryGone(
+            f"{keyspace.name} was restored from a backup, and its history does not reach back to that time: read a "
+            "later instant, or restore that one under another name (`kvstore cluster restore --at --as`)"
         )
 
 
