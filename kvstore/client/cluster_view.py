@@ -207,7 +207,7 @@ class ClusterView:
             + ([str(self.cancelled_split)] if self.cancelled_split else [])
             + ([self.backups["warning"]] if self.backups and self.backups["warning"] else [])
             + [
-                f"{name} uses {used / quota:.0%} of its quota" + ": only deletes are accepted" * (used >= quota)
+                f"{name} uses {used / quota:.0%} of its quota" + ": writes may not add data" * (used >= quota)
                 for name, used, quota in self.quotas
                 if used >= QUOTA_WARNING * quota
             ]

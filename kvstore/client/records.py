@@ -300,7 +300,7 @@ class KeyspaceInfo:
     ttl_ms: int = 0
     """The ttl of puts that have none; 0: they never expire."""
     quota_bytes: int = 0
-    """The size at which only deletes are accepted; 0: none."""
+    """The size from which writes may not add data; 0: none."""
     is_incomplete: bool = False
     """Whether it may lack keys, because its restore is running or was interrupted."""
     hash_tags: bool = False

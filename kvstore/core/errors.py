@@ -373,7 +373,12 @@ class ConfigError(KvError, ValueError, definite=True, exit_code=2):
 
 
 class StorageFull(KvError, definite=True, retryable=True, exit_code=5):
-    """The node's disk or map limit is reached; nothing was written. Deletes still work."""
+    """A disk, a map limit or a quota is full; nothing was written. Deletes still work."""
+
+    @property
+    def quota_of(self) -> str:
+        """The name of the keyspace whose quota has refused the write; empty for a full disk."""
+        return str(self.facts.get("keyspace", ""))
 
 
 class Corruption(KvError, definite=True, retryable=True):

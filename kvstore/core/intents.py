@@ -58,6 +58,14 @@ def decode_intent(data: bytes) -> Intent:
         raise InvalidRequest(f"not the write of a leaderless transaction: {error}; nothing was written") from error
 
 
+def is_delete(data: bytes) -> bool:
+    """Return whether these bytes are an intent without a value."""
+    try:
+        return _INTENTS.decode(data).value is None
+    except msgspec.DecodeError:
+        return False
+
+
 def last_commit_of(versions: Versions) -> int:
     """Return the stamp of the latest intent that a record includes; 0 if no transaction has written the key."""
     return versions.context.get(TRANSACTION_ACTOR, 0)

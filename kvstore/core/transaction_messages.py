@@ -31,6 +31,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from kvstore.core import causality
 from kvstore.core.causal_commits import CausalCommits
 from kvstore.core.commands import (
     Command,
@@ -278,6 +279,11 @@ class Publication(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=20
     """The keys and encoded records of committed intents (`intents.py`), to be stored by a majority."""
 
     records: list[tuple[bytes, bytes]]
+
+    @property
+    def frees_space(self) -> bool:
+        """Whether it has only tombstones. Raises Corruption."""
+        return all(causality.decode(record).is_deleted for _, record in self.records)
 
 
 PLAIN_BATCHES: Final = (PutBatch, CommandBatch)

@@ -45,7 +45,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     """Settings of a keyspace. `alteration.py` says which of them can change.
 
     All modes: `replicas` is the number of nodes that hold each partition, `value_bytes_max` the longest value in bytes.
-    Puts without a ttl get `ttl_ms`. While the rows of the current values take `quota_bytes`, only deletes are accepted.
+    Puts without a ttl get `ttl_ms`. While the rows of the current values take `quota_bytes`, no write may grow them.
     For both, 0 is none, and other values need format level 2. With `hash_tags` (level 3), keys that have the same text
     in braces share a partition (`hashing.py`).
 

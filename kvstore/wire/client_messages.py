@@ -47,6 +47,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 write.expires_at,
                 write.age_ms,
                 write.to_first_leader,
+                tuple(write.quota_exemptions),
             )
         case "read":
             read = call.read
@@ -114,6 +115,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.expires_at = request.expires_at
             call.write.age_ms = request.age_ms
             call.write.to_first_leader = request.to_first_leader
+            call.write.quota_exemptions.extend(request.quota_exemptions)
         case ReadRequest():
             call.read.SetInParent()
             call.read.keys.extend(request.keys)

@@ -13,6 +13,7 @@ from kvstore.core.commands import Command, Kind
 from kvstore.core.versions import CausalVersion
 from kvstore.node.leaderless import publisher
 from kvstore.node.requests import write_router
+from kvstore.node.storage.growth import Growth
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.replication.leaderless import replica, tombstone_gc
 
@@ -88,6 +89,11 @@ RULES = (
         "intents-obey-limits",
         "A commit is checked against the quota and the limits of its leaderless keyspace.",
         replace_with(write_router, "check_intents", do_nothing),
+    ),
+    _rule(
+        "quota-refuses-growth",
+        "Only a write that does not grow the live data passes a quota.",
+        replace_with(Growth, "grows", return_false),
     ),
     _rule(
         "drops-wait-for-intents",

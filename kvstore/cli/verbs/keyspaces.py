@@ -393,7 +393,7 @@ COMMANDS = (
             ),
             Option("value_bytes_max", kind=ArgumentType.SIZE, help="maximum size of a value (default 1MiB)"),
             Option("ttl", kind=ArgumentType.DURATION, help="time to live of puts that have none; 0: they never expire"),
-            Option("quota", kind=ArgumentType.SIZE, help="size at which only deletes are accepted; 0: none"),
+            Option("quota", kind=ArgumentType.SIZE, help="size from which writes may not add data; 0: none"),
             Option("history_versions", kind=ArgumentType.NUMBER, help="number of old versions kept of each key"),
             Option("history", kind=ArgumentType.DURATION, help="time for which old versions are kept, such as 10m"),
             Option(

@@ -30,6 +30,7 @@ from kvstore.core.errors import (
     PermissionDenied,
     QuorumNotMet,
     RequestTooLarge,
+    StorageFull,
 )
 from kvstore.core.ids import GroupId
 from kvstore.v1 import kv_pb2 as pb
@@ -214,7 +215,8 @@ class RequestBatch:
     def split_for(self, error: KvError) -> Sequence["RequestBatch"]:
         """Return the batches that replace this one if the error may concern only some of its operations, else none."""
         names_key = isinstance(error, PermissionDenied | InvalidRequest) and bool(error.key)
-        return self._split() if names_key or isinstance(error, RequestTooLarge | HistoryGone) else ()
+        some_pass_quota = isinstance(error, StorageFull) and "is_partial" in error.facts
+        return self._split() if names_key or some_pass_quota or isinstance(error, RequestTooLarge | HistoryGone) else ()
 
     def _split(self) -> Sequence["RequestBatch"]:
         """Split into smaller batches. Empty if impossible."""

@@ -81,6 +81,8 @@ def retry_decision(
     """
     if isinstance(error, DeadlineExceeded | TransactionConflict) or not error.retryable:
         return Fail(as_unknown_outcome(error, maybe_applied))
+    if isinstance(error, StorageFull) and error.quota_of:  # a second copy of a commit would only find it aborted
+        return Fail(as_unknown_outcome(error, maybe_applied))
     if attempts >= ATTEMPTS_MAX.get(type(error), attempts + 1):
         return Fail(as_unknown_outcome(error, maybe_applied))
     wait_s = delay_s(error, attempts, node, rng)

@@ -89,7 +89,7 @@ class BaseClient(Space[bytes]):
 
         `mode` is `leader`, `leaderless` or `multileader`. Each of the `partitions` (a power of two) is stored on
         `replicas` nodes. With `if_absent` an existing keyspace of that name is returned unchanged. Puts without
-        a ttl get `ttl`. Soon after the keyspace has reached `quota_bytes`, all writes but deletes raise StorageFull.
+        a ttl get `ttl`. Soon after the keyspace has reached `quota_bytes`, writes that add data raise StorageFull.
 
         With `hash_tags`, keys that have the same text in braces, such as `{ann}:cart` and `{ann}:orders`, share a
         partition. So they can be in one atomic batch, and a scan of the prefix `{ann}` asks only that partition.

@@ -9,7 +9,7 @@ Each step may be repeated, also by two nodes at once. After a failure the client
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -21,10 +21,10 @@ from kvstore.core import causality
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, StoredRow, StoredValue, encode
 from kvstore.core.errors import Corruption, NotReady
 from kvstore.core.ids import GroupId, Millis
-from kvstore.core.intents import decode_intent
+from kvstore.core.intents import decode_intent, is_delete
 from kvstore.core.transaction_messages import Publication
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.leader.txn.transaction_coordinator import OnAnswers, TransactionCoordinators
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import Answer, Failure, Found, ReadLevel, ReadRequest, WriteRequest, Written
 from kvstore.node.step_output import StepOutput
@@ -36,7 +36,6 @@ SWEEP_ROWS: Final = 2_000
 SWEEP_BYTES: Final = 4 << 20
 BATCH_BYTES: Final = 256 << 10
 
-OnAnswers = Callable[[StepOutput, Sequence[Answer]], None]
 _ROWS: Final = msgspec.msgpack.Decoder(list[StoredValue | None])
 
 
@@ -127,15 +126,19 @@ class Publisher:
         """Publish intents, and delete those that a majority has. `on_end` gets the failures and the deletes."""
         keyspaces = self._replicas.metadata.keyspaces
         present = keyspaces.by_id(intents.id)  # after a drop, another keyspace may have the name of the owner
-        batches = [] if present is None else _in_batches(keyspaces.owner_of(present), rows)
+        batches = [] if present is None else _to_publish(keyspaces.owner_of(present), rows)
 
         def on_published(out: StepOutput, answers: Sequence[Answer]) -> None:
             ends = zip(batches, answers, strict=True)
             stored = [row for (_, batch), answer in ends if _is_stored(answer) for row in batch]
             failures = [each for each in answers if isinstance(each, Failure)]
-            self._send_all(out, self._deletes(intents, stored), lambda out, more: on_end(out, [*failures, *more]))
+            self._requests.ask_all(
+                out, self._deletes(intents, stored), lambda out, more: on_end(out, [*failures, *more])
+            )
 
-        self._send_all(out, [WriteRequest(group, _publication_of(batch)) for group, batch in batches], on_published)
+        self._requests.ask_all(
+            out, [WriteRequest(group, _publication_of(batch)) for group, batch in batches], on_published
+        )
 
     def _deletes(self, intents: Keyspace, rows: list[StoredRow]) -> list[WriteRequest]:
         """Leave out the keys that a transaction has locked: it replaces their intents, or a sweep finds them."""
@@ -152,19 +155,12 @@ class Publisher:
                 self._sequence += len(commands)
         return requests
 
-    def _send_all(self, out: StepOutput, requests: list[WriteRequest], on_end: OnAnswers) -> None:
-        """Call `on_end` with the answers, in the order of the requests."""
-        answers: dict[int, Answer] = {}
 
-        def on_answer(number: int, out: StepOutput, answer: Answer) -> None:
-            answers[number] = answer
-            if len(answers) == len(requests):
-                on_end(out, [answers[each] for each in sorted(answers)])
-
-        for number, request in enumerate(requests):
-            self._requests.ask(out, request, partial(on_answer, number))
-        if not requests:
-            on_end(out, [])
+def _to_publish(owner: Keyspace, rows: list[StoredRow]) -> list[tuple[GroupId, list[StoredRow]]]:
+    """Deletes get batches of their own, which a full disk accepts."""
+    deletes = [row for row in rows if is_delete(row.value)]
+    puts = [row for row in rows if not is_delete(row.value)]
+    return _in_batches(owner, deletes) + _in_batches(owner, puts)
 
 
 def _in_batches(keyspace: Keyspace, rows: list[StoredRow]) -> list[tuple[GroupId, list[StoredRow]]]:

@@ -6,6 +6,7 @@ older_clients.py     refuses and remembers clients that know neither hash tags n
 request_router.py    the entrance, for clients, peers and the node itself
 open_requests.py     admission, limits and deadlines
 write_router.py      writes and commits; `default_ttl.py` adds the keyspace's expiry
+quota_exemptions.py  lets writes that do not grow the data pass a quota
 read_router.py       reads, pages and polls; `backlog.py` spreads them over steps
 admin_router.py      all others, by a table of handlers
 leader_requests.py   admin requests that need the leader of a Raft group

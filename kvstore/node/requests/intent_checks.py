@@ -7,8 +7,10 @@ from collections.abc import Callable
 
 from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import InvalidRequest, ValueTooLarge
-from kvstore.core.intents import decode_intent
+from kvstore.core.intents import decode_intent, is_delete
+from kvstore.core.staged_names import is_intents
 from kvstore.core.transaction_messages import PLAIN_BATCHES, AnyBatch, CommitBatch, PrepareRequest
+from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace
 
 
@@ -24,6 +26,13 @@ def check_intents(batch: AnyBatch, owner: Keyspace, check_quota: Callable[[Keysp
             if len(value) > limit:
                 raise ValueTooLarge(key=command.key, size=len(value), limit=limit)
             check_quota(owner)
+
+
+def frees_space(batch: PrepareRequest | CommitBatch, place: Place) -> bool:
+    """Return whether a commit only deletes. In a keyspace of intents, a delete is the put of an intent."""
+    if is_intents(place.keyspace.name):
+        return all(is_delete(command.value) for command in _commands_of(batch))
+    return batch.frees_space
 
 
 def _commands_of(batch: AnyBatch) -> list[Command]:

@@ -111,6 +111,8 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     """Milliseconds since the first attempt, if an earlier one may have been executed (`replication/attempts.py`)."""
     to_first_leader: bool = False
     """As in `ReadRequest`."""
+    quota_exemptions: tuple[str, ...] = ()
+    """The keyspaces whose quotas it passes. Only nodes set this (`quota_exemptions.py`)."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):

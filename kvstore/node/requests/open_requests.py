@@ -8,7 +8,7 @@ heartbeat, without telling the one that works on it.
 import msgspec
 
 from kvstore.core.commands import check_client
-from kvstore.core.errors import DeadlineExceeded, NotReady, Overloaded, RequestTooLarge
+from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NotReady, Overloaded, RequestTooLarge
 from kvstore.core.ids import CLIENT_ID_MAX, Millis
 from kvstore.core.transaction_messages import check_client_batch
 from kvstore.node.config import LimitsConfig
@@ -83,6 +83,8 @@ class OpenRequests:
             raise Overloaded(f"{count} requests are waiting", retry_after_ms=50)
         if not forwarded and isinstance(request, WriteRequest):
             check_client_batch(request.commands)
+            if request.quota_exemptions:
+                raise InvalidRequest("only nodes may exempt a write from a quota; nothing was written")
         self._open[handle] = _OpenRequest(deadline, size)
         self.bytes_open += size
 

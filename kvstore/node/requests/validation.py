@@ -46,6 +46,7 @@ from kvstore.core.transaction_messages import (
     decode_any,
     decode_lock_request,
 )
+from kvstore.node.requests.intent_checks import frees_space
 from kvstore.node.requests.messages import (
     Acks,
     HistoryRequest,
@@ -108,14 +109,14 @@ def check_transaction(batch: AnyBatch, place: Place, size_bytes: int, check_room
     if isinstance(batch, CommitBatch):
         batch.check(keyspace.value_bytes_max)
         _check_shares(batch, place)
-        check_room(size_bytes, batch.frees_space, place)
+        check_room(size_bytes, frees_space(batch, place), place)
     elif not isinstance(batch, (*PLAIN_BATCHES, DecisionForgotten, Publication)):
         check_operation(batch.client, batch.sequence)
     if isinstance(batch, PrepareRequest):
         batch.check(keyspace.value_bytes_max)
         _check_stamps(batch, place)
         check_partition(batch.keys, place)
-        check_room(size_bytes, batch.frees_space, place)
+        check_room(size_bytes, frees_space(batch, place), place)
     return batch
 
 

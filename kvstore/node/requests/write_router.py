@@ -9,12 +9,13 @@ the *carrier* of them all, a single log entry decides it: a *joint commit*. Othe
 commit.
 """
 
+from functools import partial
 from itertools import chain
 
 import msgspec
 
 from kvstore.core.commands import PutBatch, encode
-from kvstore.core.errors import ClockTooFarAhead, TransactionConflict
+from kvstore.core.errors import ClockTooFarAhead, StorageFull, TransactionConflict
 from kvstore.core.ids import GroupId, Index, KeyspaceId
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.staged_names import is_intents
@@ -35,8 +36,9 @@ from kvstore.node.requests.handles import is_client_handle
 from kvstore.node.requests.intent_checks import check_intents
 from kvstore.node.requests.messages import Acks, WriteRequest, Written
 from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.requests.quota_exemptions import QuotaExemptions
 from kvstore.node.requests.redirects import Redirects
-from kvstore.node.requests.validation import check_format_level, check_transaction, check_write
+from kvstore.node.requests.validation import CheckRoom, check_format_level, check_transaction, check_write
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.placement.keyspace_table import Place
@@ -70,12 +72,21 @@ class WriteRouter:
         self._clock_guard = clock_guard
         self._clock_refusals = clock_refusals
         self._write_admission = write_admission
+        self._quota_exemptions = QuotaExemptions(replicas, transaction_coordinators)
         self._usage = usage
         self._operations = operations
         self._may_be_replaced = may_be_replaced
 
     def write(self, out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
         """Route a write. If that raises KvError, nothing was done."""
+        try:
+            self._route(out, handle, request, forwarded)
+        except StorageFull as refusal:
+            if not refusal.quota_of:
+                raise
+            self._quota_exemptions.on_refused(out, handle, request, refusal)
+
+    def _route(self, out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
         place = self._replicas.place_of(request.group)
         seeks_first_leader = request.to_first_leader and not forwarded
         if seeks_first_leader and self._redirects.forward_to_first_leader(out, handle, request, place):
@@ -90,16 +101,18 @@ class WriteRouter:
         with before_any_change:
             if place.keyspace.settings.ttl_ms:
                 request = with_default_ttl(request, place.keyspace.settings.ttl_ms)
-            batch = check_write(request, place, self._write_admission.check_write)
+            batch = check_write(request, place, self._room_check_for(request))
             if type(batch) is not PutBatch:
                 check_edits(batch, self._replicas.metadata.level)
                 check_format_level(batch, self._replicas.metadata.level)
             if is_intents(place.keyspace.settings.name):
-                self._check_intents(batch, place, is_own=not (forwarded or is_client_handle(handle)))
+                self._check_intents(request, batch, place, is_own=not (forwarded or is_client_handle(handle)))
         if isinstance(batch, Publication):
             assert isinstance(partition, LeaderlessPartition), "only leaderless keyspaces have intents"
             if forwarded or not self._redirects.forward_if_recovering(out, handle, request, partition):
-                self._write_admission.check_space(len(request.commands), place)
+                self._write_admission.check_write(
+                    len(request.commands), batch.frees_space, place, [place.keyspace.name]
+                )
                 self._replicas.touch(partition.group)
                 partition.publish(out, handle, batch.records, self._open_requests.deadline_of(handle))
             return
@@ -109,7 +122,7 @@ class WriteRouter:
             return
         if isinstance(batch, (CommitRequest, Release)):
             self._usage.operations[place.keyspace.id] += 1
-            self._on_transaction(out, handle, partition, batch, request.acks)
+            self._on_transaction(out, handle, partition, batch, request)
             return
         try:
             self._clock_guard.check()
@@ -134,10 +147,15 @@ class WriteRouter:
         self._operations["write"] += count
         self._usage.operations[place.keyspace.id] += count
 
-    def _check_intents(self, batch: AnyBatch, place: Place, *, is_own: bool) -> None:
+    def _room_check_for(self, request: WriteRequest) -> CheckRoom:
+        check = self._write_admission.check_write
+        return partial(check, exempt=request.quota_exemptions) if request.quota_exemptions else check
+
+    def _check_intents(self, request: WriteRequest, batch: AnyBatch, place: Place, *, is_own: bool) -> None:
         assert self._replicas.ring is not None, "the place is from the ring"
         owner = self._replicas.ring.keyspaces.owner_of(place.keyspace)
-        check_intents(batch, owner, self._write_admission.check_quota, is_own=is_own)
+        check_quota = partial(self._write_admission.check_quota, exempt=request.quota_exemptions)
+        check_intents(batch, owner, check_quota, is_own=is_own)
 
     def _on_transaction(
         self,
@@ -145,23 +163,26 @@ class WriteRouter:
         handle: int,
         partition: LeaderPartition | CausalReplica,
         batch: CommitRequest | Release,
-        acks: int,
+        request: WriteRequest,
     ) -> None:
         """Handle a message of a transaction that is for the leader and does not go into the log."""
         assert isinstance(partition, LeaderPartition), "`check_write` refuses transactions in this mode"
         if isinstance(batch, CommitRequest):
-            if acks != Acks.ALL and self._commit_together(out, handle, partition, batch):
+            acks = request.acks
+            if acks != Acks.ALL and self._commit_together(out, handle, request, partition, batch):
                 return
             acks = Acks.ALL if acks == Acks.ALL else Acks.DEFAULT  # never fewer than the keyspace of a share requires
-            self._transaction_coordinators.begin(
-                out, handle, partition, batch, self._open_requests.deadline_of(handle), acks
-            )
+            deadline = self._open_requests.deadline_of(handle)
+            weigh = self._quota_exemptions.weigh_commit
+            self._transaction_coordinators.begin(out, handle, partition, batch, deadline, acks, weigh)
             return
         partition.release(out, TransactionId(batch.client, batch.sequence))
         self._replicas.touch_partition(partition.group)
         out.reply(handle, Written(encode([]), partition.receipt()))
 
-    def _commit_together(self, out: StepOutput, handle: int, partition: LeaderPartition, commit: CommitRequest) -> bool:
+    def _commit_together(
+        self, out: StepOutput, handle: int, request: WriteRequest, partition: LeaderPartition, commit: CommitRequest
+    ) -> bool:
         """Let one log entry decide a transaction, if the group of its first partition carries all others, too.
 
         Return False if that is not so. Raises the errors of `check_write`, ClockTooFarAhead or OperationExpired.
@@ -180,10 +201,10 @@ class WriteRouter:
             shares = {GroupId(number): each for number, each in Coordinator.of(partition.group, commit).shares.items()}
             for number, share in shares.items():
                 place = self._replicas.place_of(number)
-                check_transaction(share, place, len(encode(share)), self._write_admission.check_write)
+                check_transaction(share, place, len(encode(share)), self._room_check_for(request))
                 check_format_level(share, self._replicas.metadata.level)
                 if is_intents(place.keyspace.name):
-                    self._check_intents(share, place, is_own=False)
+                    self._check_intents(request, share, place, is_own=False)
                 shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)
         try:
             group.joints.add(JointCommit.of_one(out, handle, shares, partitions))

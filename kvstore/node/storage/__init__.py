@@ -15,6 +15,7 @@ Space and health:
     disk_health.py      keeps leaders away from disks that are full or have stalled
     quota_meter.py      measures the keyspaces with a quota, using `row_sizes.py`
     quota_reports.py    adds up the measurements of all nodes, for keyspaces with hash tags
+    growth.py           estimates whether a write grows a keyspace that is at its quota
     scrubber.py         searches for damaged rows
 
 Disks that are older copies:

@@ -18,8 +18,9 @@ from typing import Final
 from kvstore.core.causality import decode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
+from kvstore.core.intents import is_delete
 from kvstore.core.log_entries import Entry, batches_of
-from kvstore.core.transaction_messages import decode_logged
+from kvstore.core.transaction_messages import LogBatch, PrepareRequest, decode_logged
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.replicas.kinds import AnyReplica, DataReplica
@@ -161,7 +162,13 @@ def _may_use_reserve(entry: Entry) -> bool:
     if not entry.payload:
         return True
     try:
-        batches = map(decode_logged, batches_of(entry.payload))
-        return all(getattr(batch, "frees_space", True) for batch in batches)
+        return all(_frees_space(decode_logged(batch)) for batch in batches_of(entry.payload))
     except KvError:
         return True  # metadata of the cluster, which is small and necessary
+
+
+def _frees_space(batch: LogBatch) -> bool:
+    # An entry does not name its keyspace. A plain value that looks like an intent has passed the leader's admission.
+    if isinstance(batch, PrepareRequest) and all(is_delete(command.value) for command in batch.commands):
+        return True
+    return getattr(batch, "frees_space", True)

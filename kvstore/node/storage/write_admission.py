@@ -5,6 +5,8 @@ the memory where applied writes wait for a flush. A write that frees space, such
 too. It is stored in the *reserve*, the space that the storage engine keeps back for this.
 """
 
+from collections.abc import Collection
+
 from kvstore.core.errors import Overloaded, StorageFull
 from kvstore.core.ids import NodeId
 from kvstore.core.watch_groups import quota_of
@@ -24,8 +26,11 @@ class WriteAdmission:
         self._health = health
         self._quotas = quotas
 
-    def check_write(self, size_bytes: int, frees_space: bool, place: Place) -> None:
-        """Count a write to the partition at `place` as accepted, or raise StorageFull or Overloaded."""
+    def check_write(self, size_bytes: int, frees_space: bool, place: Place, exempt: Collection[str] = ()) -> None:
+        """Count a write to the partition at `place` as accepted, or raise StorageFull or Overloaded.
+
+        `exempt` names the keyspaces whose quotas it passes (`requests/quota_exemptions.py`).
+        """
         space = self._space
         if frees_space:
             if space.is_reserve_low:  # each delete needs a log entry: it waits until earlier ones were compacted
@@ -35,15 +40,15 @@ class WriteAdmission:
                     retry_after_ms=100,
                 )
             return
-        self.check_quota(place.keyspace)
-        self.check_space(size_bytes, place)
+        self.check_quota(place.keyspace, exempt)
+        self._check_space(size_bytes, place)
 
-    def check_quota(self, keyspace: Keyspace) -> None:
-        if used_bytes := self._quotas.size_of(keyspace):
+    def check_quota(self, keyspace: Keyspace, exempt: Collection[str] = ()) -> None:
+        used_bytes = self._quotas.size_of(keyspace)
+        if used_bytes and keyspace.name not in exempt:
             _check_quota(keyspace, used_bytes)
 
-    def check_space(self, size_bytes: int, place: Place) -> None:
-        """Like `check_write`, but without the quota."""
+    def _check_space(self, size_bytes: int, place: Place) -> None:
         space = self._space
         space.allocate_for(size_bytes)
         fits = not space.is_full and WRITES_PER_BYTE * size_bytes <= space.free_bytes
@@ -68,4 +73,5 @@ def _check_quota(keyspace: Keyspace, used_bytes: int) -> None:
             f"nothing was written: keyspace {keyspace.name} has {used_bytes:,} bytes, and "
             f"a quota of {quota:,}; delete keys, or raise it with `kvstore keyspace alter`",
             limit=quota,
+            keyspace=keyspace.name,
         )

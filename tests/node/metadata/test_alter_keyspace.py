@@ -236,7 +236,7 @@ def test_writes_of_transactions_get_the_ttl_of_their_keyspace():
 
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
-def test_a_keyspace_at_its_quota_accepts_only_deletes(mode):
+def test_a_keyspace_at_its_quota_refuses_new_keys(mode):
     settings = {"storage": {"flush_interval_ms": 200}}
     with SimCluster(seed=8, mode=mode, quota_bytes=10_000, settings=settings) as cluster:
         db = cluster.client()

@@ -42,6 +42,8 @@ NARROW: dict[str, st.SearchStrategy[int]] = {
 def drawn(kind: type[Any], **given: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
     """Any instance of a struct; fields by name may be given."""
     known, hints = {**NARROW, **given}, get_type_hints(kind)
+    if kind is requests.WriteRequest:
+        known["quota_exemptions"] = st.lists(st.text(max_size=6), max_size=2).map(tuple)
     if kind is requests.Receipt:
         known["sloppy"] = st.booleans()
         known["repaired_nodes"] = st.lists(st.text(max_size=6), max_size=3).map(tuple)

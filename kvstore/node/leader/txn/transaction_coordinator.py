@@ -22,10 +22,12 @@ aborted. A drop therefore waits for their earlier decisions (`server/admin/drop_
 """
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.msgpack import encode
+from msgspec.structs import replace
 
 from kvstore.core.commands import Result, Status, decode_results, fingerprints_differ
 from kvstore.core.errors import (
@@ -33,6 +35,7 @@ from kvstore.core.errors import (
     KvError,
     NotReady,
     OutcomeUnknown,
+    StorageFull,
     TransactionConflict,
     UnknownKeyspace,
     reason_of,
@@ -40,7 +43,7 @@ from kvstore.core.errors import (
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis
 from kvstore.core.request_failures import before_any_change
-from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionForgotten, DecisionQuery
+from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionForgotten, DecisionQuery, PrepareRequest
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.requests.messages import Acks, Answer, Failure, Receipt, Request, WriteRequest, Written
@@ -63,6 +66,14 @@ COUNTED_MS: Final = 100
 """How long they count at most: one that waits for a distant group, or for one without a leader, causes no work."""
 
 
+OnAnswer = Callable[[StepOutput, Answer], None]
+OnAnswers = Callable[[StepOutput, Sequence[Answer]], None]
+OnVerdict = Callable[[StepOutput, KvError | None], None]
+"""Gets the error that refuses a write, or None if it passes the quota."""
+WeighCommit = Callable[[StepOutput, Mapping[int, PrepareRequest], StorageFull, OnVerdict], None]
+"""See `QuotaExemptions.weigh_commit`."""
+
+
 class RunningTransaction(NamedTuple):
     """A coordinator, and the client request that it answers; 0: that was answered, or there is none."""
 
@@ -73,6 +84,7 @@ class RunningTransaction(NamedTuple):
     """The receipt of the log that decided, as soon as it has."""
     has_locks: bool = False
     acks: int = Acks.DEFAULT
+    weigh_commit: WeighCommit | None = None
 
 
 class InternalRequest(NamedTuple):
@@ -83,9 +95,8 @@ class InternalRequest(NamedTuple):
     failed: Callable[[StepOutput, KvError], None]
     until: Millis
     on_altered: Callable[[StepOutput], None] | None = None
-
-
-OnAnswer = Callable[[StepOutput, Answer], None]
+    weigh: Callable[[StepOutput, StorageFull, OnVerdict], None] | None = None
+    """For a share: decides whether its transaction passes the quota that has refused it."""
 
 
 class Load(NamedTuple):
@@ -124,7 +135,14 @@ class TransactionCoordinators:
     # ── requests of clients ───────────────────────────────────────────────────────────────────────────────────────────
 
     def begin(
-        self, out: StepOutput, handle: int, anchor: LeaderPartition, commit: CommitRequest, deadline: Millis, acks: int
+        self,
+        out: StepOutput,
+        handle: int,
+        anchor: LeaderPartition,
+        commit: CommitRequest,
+        deadline: Millis,
+        acks: int,
+        weigh_commit: WeighCommit,
     ) -> None:
         """Run a transaction, and answer when it is decided. Raises InvalidRequest, NotReady or OutcomeUnknown."""
         with before_any_change:
@@ -137,7 +155,9 @@ class TransactionCoordinators:
         if anchor.state is not None and anchor.keyspace.revision < anchor.state.revision:
             self._raise_revision(out, anchor.keyspace, anchor.state.revision)
         has_locks = anchor.admission.locks.has(coordinator.id)
-        self._queued[coordinator.id] = RunningTransaction(coordinator, handle, deadline, has_locks=has_locks, acks=acks)
+        self._queued[coordinator.id] = RunningTransaction(
+            coordinator, handle, deadline, has_locks=has_locks, acks=acks, weigh_commit=weigh_commit
+        )
         if coordinator.id in self._running:
             self._start(out, self._queued.pop(coordinator.id))
         self._start_queued(out)
@@ -186,6 +206,13 @@ class TransactionCoordinators:
         running = self._running.get(coordinator.id)
         # No client waits for the notifications, and they must end while a replica is down.
         acks = Acks.MAJORITY if running is None or coordinator.is_decided else running.acks
+
+        def weigh(out: StepOutput, refusal: StorageFull, on_verdict: OnVerdict) -> None:
+            if running is None or running.weigh_commit is None:
+                on_verdict(out, refusal)
+            else:
+                running.weigh_commit(out, coordinator.shares, refusal, on_verdict)
+
         for partition, batch in requests:
 
             def on_result(out: StepOutput, result: Result, receipt: Receipt, partition: int = partition) -> None:
@@ -203,7 +230,8 @@ class TransactionCoordinators:
                     self._on_failure(out, coordinator, error, phase)
 
             until = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
-            self._send(out, InternalRequest(WriteRequest(GroupId(partition), batch, acks), on_result, failed, until))
+            write = WriteRequest(GroupId(partition), batch, acks)
+            self._send(out, InternalRequest(write, on_result, failed, until, weigh=weigh))
 
     def _on_failure(self, out: StepOutput, coordinator: Coordinator, error: KvError, request_phase: Phase) -> None:
         """Handle that a log did not answer in spite of many attempts, or rejected the request."""
@@ -258,6 +286,20 @@ class TransactionCoordinators:
         """Send a request once. A later `step` passes on its answer."""
         self._requests[self._run(out, request, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS))] = on_answer
 
+    def ask_all(self, out: StepOutput, requests: Sequence[Request], on_end: OnAnswers) -> None:
+        """Send each request once. `on_end` gets the answers, in the order of the requests."""
+        answers: dict[int, Answer] = {}
+
+        def on_answer(number: int, out: StepOutput, answer: Answer) -> None:
+            answers[number] = answer
+            if len(answers) == len(requests):
+                on_end(out, [answers[each] for each in sorted(answers)])
+
+        for number, request in enumerate(requests):
+            self.ask(out, request, partial(on_answer, number))
+        if not requests:
+            on_end(out, [])
+
     def accept_answer(self, handle: int, answer: Answer) -> bool:
         """Accept the answer to an internal request for the next `step`. Return False if it is for another request."""
         on_answer = self._requests.pop(handle, None)
@@ -296,6 +338,21 @@ class TransactionCoordinators:
             return
         assert isinstance(answer, Failure), f"an answer to a write: {answer}"
         error = answer.error()
+        if isinstance(error, StorageFull) and error.quota_of and request.weigh is not None:
+            request.weigh(out, error, partial(self._on_weighed, request, error.quota_of))
+        else:
+            self._repeat_or_fail(out, request, error)
+
+    def _on_weighed(self, request: InternalRequest, keyspace: str, out: StepOutput, error: KvError | None) -> None:
+        if error is None:
+            exempt = replace(request.request, quota_exemptions=(keyspace,))
+            self._send(out, request._replace(request=exempt, weigh=None))
+        elif isinstance(error, StorageFull):
+            request.failed(out, error)
+        else:
+            self._repeat_or_fail(out, request, error)
+
+    def _repeat_or_fail(self, out: StepOutput, request: InternalRequest, error: KvError) -> None:
         is_final = isinstance(error, TransactionConflict)  # it lost a lock, and will not get it back
         if error.retryable and not is_final and out.now.monotonic < request.until:
             self._retries.append(Retry(Millis(out.now.monotonic + RETRY_DELAY_MS), request))

@@ -1,0 +1,138 @@
+"""Computes by how many bytes writes would grow the live data of a keyspace, from the present rows of their keys (pure).
+
+The result is an estimate, like the quota with which it is compared: other writes may be in progress.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from kvstore.core import edits
+from kvstore.core.causal_commits import CausalCommits
+from kvstore.core.causality import Context, Versions, covers, decode_context
+from kvstore.core.commands import Command, Condition, Kind, StoredValue, WriteBatch
+from kvstore.core.crdt import updates
+from kvstore.core.crdt.ordered_updates import value_after
+from kvstore.core.crdt.state import Refusal
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.ids import Millis
+from kvstore.core.intents import decode_intent, last_commit_of
+from kvstore.core.transaction_messages import Check
+from kvstore.placement.keyspaces import Settings
+
+ROW_BYTES: Final = 32
+"""The size of a row besides its key and value. Without it, many small values could replace a large one."""
+UNKNOWN_BYTES: Final = 1 << 40
+"""The growth of a write whose result cannot be computed."""
+
+Row = StoredValue | Versions | None
+
+
+class AtomicWrites(NamedTuple):
+    """Commands in one keyspace that take effect together or not at all."""
+
+    commands: Sequence[Command]
+    checks: Sequence[Check] = ()
+    snapshot: int = 0
+    """As in `PrepareRequest`."""
+    is_transaction: bool = False
+
+
+def atomic_parts(batch: WriteBatch) -> list[AtomicWrites]:
+    """Divide a batch into the parts that are written independently."""
+    commands = batch.commands
+    if isinstance(batch, CausalCommits):
+        remaining = iter(commands)
+        lists = ([next(remaining) for _ in range(each.writes)] for each in batch.transactions)
+        return [AtomicWrites(own, is_transaction=True) for own in lists]
+    if batch.atomic:
+        return [AtomicWrites(commands)]
+    return [AtomicWrites([command]) for command in commands]
+
+
+class Growth:
+    """Weighs the writes of one request, in their order. The rows are those of the owner if the writes are intents."""
+
+    def __init__(self, settings: Settings, rows: Mapping[bytes, Row], wall: Millis) -> None:
+        self._settings = settings
+        self._rows = rows
+        self._wall = wall
+        self._written: set[bytes] = set()
+
+    def grows(self, writes: AtomicWrites) -> bool:
+        """Return whether these writes add more than they remove. Raises InvalidRequest or Corruption."""
+        # The loser of a race finds nothing to replace. It must get its conflict, and not a refusal by the quota.
+        unchanged = [Check(command.key, -writes.snapshot) for command in writes.commands if self._settings.has_intents]
+        if any(map(self._has_failed, [*writes.checks, *unchanged])):
+            return False
+        return sum(self._added_bytes(command, writes) for command in writes.commands) > 0
+
+    def _has_failed(self, check: Check) -> bool:
+        """Return whether a check can never hold again."""
+        if check.key not in self._rows or not check.stamp:
+            return False
+        row = self._rows[check.key]
+        if isinstance(row, Versions):
+            return last_commit_of(row) > abs(check.stamp)
+        return row is None or row.stamp > check.stamp
+
+    def _added_bytes(self, command: Command, writes: AtomicWrites) -> int:
+        if self._settings.merges:
+            return 0 if _only_removes(command) else UNKNOWN_BYTES
+
+        key = command.key
+        if key in self._written:  # the row does not show what the earlier write leaves
+            return 0 if command.kind == Kind.DELETE else UNKNOWN_BYTES
+        self._written.add(key)
+
+        row = self._rows[key]
+        if not isinstance(row, Versions):
+            return self._added_with_leader(command, row)
+
+        value = command.value if command.is_put else None
+        replaced: Context
+        if writes.is_transaction and self._settings.has_intents:
+            intent = decode_intent(command.value)
+            value = intent.value
+            replaced = intent.context
+        elif writes.is_transaction or self._settings.conflicts == "lww":
+            replaced = row.context
+        else:
+            replaced = decode_context(command.context) if command.context else {}
+
+        removed = [each.value for each in row.writes if covers(replaced, each.dot)]
+        return _size_of(key, value) - sum(_size_of(key, each) for each in removed)
+
+    def _added_with_leader(self, command: Command, row: StoredValue | None) -> int:
+        if row is not None and 0 < row.expires <= self._wall:
+            row = None
+        if command.condition == Condition.STAMP and (row is None or row.stamp > command.stamp):
+            return 0
+        before = None if row is None else row.value
+        return _size_of(command.key, self._value_after(command, row)) - _size_of(command.key, before)
+
+    def _value_after(self, command: Command, row: StoredValue | None) -> bytes | None:
+        before = None if row is None else row.value
+        bytes_max = self._settings.value_bytes_max
+        if command.kind == Kind.UPDATE:
+            after = value_after(before, command.value, stamp_at(self._wall), bytes_max)
+            return before if isinstance(after, Refusal) else after
+        if command.kind == Kind.EDIT:
+            try:
+                return edits.apply_edit(before, 0, self._wall, edits.decode(command.value), bytes_max=bytes_max).value
+            except InvalidRequest:  # the log refuses it in the same way
+                return before
+        return command.value if command.is_put else None
+
+
+def _only_removes(command: Command) -> bool:
+    """Return whether a write to a CRDT without a leader adds nothing. Even an addition to a counter may add a node."""
+    if command.kind == Kind.UPDATE:
+        return updates.decode(command.value).verb == updates.Verb.REMOVE
+    if command.kind == Kind.EDIT:
+        return isinstance(edits.decode(command.value), edits.Expire)
+    return command.kind == Kind.DELETE
+
+
+def _size_of(key: bytes, value: bytes | None) -> int:
+    return 0 if value is None else ROW_BYTES + len(key) + len(value)
