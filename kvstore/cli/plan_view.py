@@ -14,7 +14,7 @@ from kvstore.cli.results import Column, Shape, StyledLine, TableResult
 from kvstore.client.cluster_view import natural_order
 
 if TYPE_CHECKING:
-    from kvstore.placement.cluster_plan import Advice, ClusterPlan, Member, Move, RunningMove
+    from kvstore.placement.cluster_plan import Advice, ClusterPlan, Member, Move, RunningMove, ZoneLoss
     from kvstore.placement.split import SplitPlan, SplitProgress
 
 Block = StyledLine | TableResult
@@ -162,6 +162,16 @@ def advice_blocks(advice: Sequence["Advice"], width: int) -> Iterator[Block]:
         yield from notice(f"advice: {each.text}", "", each.remedy, each.command, width)
 
 
+def zone_blocks(zones: Sequence["ZoneLoss"], width: int) -> list[Block]:
+    """Return the line that says which zones the cluster can lose; nothing if it has only one."""
+    from kvstore.placement.cluster_plan import describe_losses
+
+    if not zones:
+        return []
+    style = "warn" if all(loss.stops for loss in zones) else ""
+    return notice(describe_losses(zones), style, "", "", width)
+
+
 def split_notice(split: "SplitProgress", width: int) -> list[Block]:
     waits = f"Waiting: {', '.join(split.waits_for)}. " if split.waits_for else ""
     command = f"kvstore keyspace cancel-split {split.name}"
@@ -185,6 +195,8 @@ def plan_blocks(plan: "ClusterPlan", width: int, *, with_all: bool = False) -> l
     waiting = [] if is_preview else obstacles(plan)
     switches = ["moves are paused: kvstore cluster resume"] * (plan.is_paused and "paused" not in "".join(waiting))
     switches += ["automatic balancing is off: kvstore cluster balance on"] * (not plan.is_balancing)
+    if not all(loss.stops for loss in plan.zones):  # otherwise the warnings say it
+        blocks += zone_blocks(plan.zones, width)
     if plan.split:
         blocks += split_notice(plan.split, width)
     if plan.cancelled_split and not plan.staged:

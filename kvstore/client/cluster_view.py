@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from kvstore.core.text_format import format_count, format_duration, format_names
-from kvstore.placement.cluster_plan import Advice
+from kvstore.placement.cluster_plan import Advice, ZoneLoss
 from kvstore.placement.split import EndedSplit, SplitProgress
 
 METADATA_GROUP = 0
@@ -169,6 +169,8 @@ class ClusterView:
     """What nodes report about their certificates and listeners, each with its nodes."""
     leader_zone: str = field(default="", kw_only=True)
     """The zone that the nodes prefer for leaders; empty: none."""
+    zones: tuple[ZoneLoss, ...] = field(default=(), kw_only=True)
+    """What the loss of each zone would stop. Empty if there is only one zone."""
     keyspaces: int = 0
     moves: tuple[Mapping[str, Any], ...] = ()
     """The changes of replicas in progress, as in a node's report."""
@@ -281,6 +283,7 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         offline_leaders=tuple(_offline_leaders(answered)),
         problems=tuple(_problems(reports)),
         leader_zone=newest.get("leader_zone", ""),
+        zones=msgspec.convert(newest.get("zones", ()), tuple[ZoneLoss, ...]),
         node_warnings=_node_warnings(answered),
         keyspaces=newest.get("keyspaces")
         or len({each.keyspace for each in partitions if each.group != METADATA_GROUP}),

@@ -8,6 +8,7 @@ each keyspace:
 
 - each partition has n replicas on n different nodes;
 - they are spread over zones as evenly as the zones' sizes allow: n zones, or all zones where there are fewer than n;
+- a zone whose loss would end the majority is the same one in all partitions, the *home zone*;
 - a node's number of replicas is its weighted share, rounded; with equal weights and zones that do not force more, no
   node has more than the average rounded up;
 - preferred leaders (the first replica of a row) are spread by weight as fairly as the rows allow; with equal weights no
@@ -28,6 +29,7 @@ changes.
     balancing.py         quotas, the planner's table, and the choice of preferred leaders
     cluster_plan.py      staged changes of the cluster, and the plan that operators see
     failure_domains.py   machines and zones; the fair share of each node
+    zones.py             the home zone; what the loss of each zone would stop
     disk_room.py         how much more data a plan may put on each node
     target_layout.py     the nodes that each partition should have after a change of the cluster
     target_load.py       exchanges in that layout that balance the operations

@@ -52,6 +52,22 @@ def spread_over(zone_sizes: Sequence[int], replicas: int) -> ZoneQuota:
     return ZoneQuota(least, tuple(min(level, size) for size in zone_sizes), replicas - sum(least))
 
 
+def counts_with_home(spread: ZoneQuota, home: int) -> tuple[int, ...] | None:
+    """Return the replicas of a partition in each zone if the zone `home` gets the surplus one.
+
+    Return None if that zone has no node for it, or if a majority is left without the zone that has it.
+
+    >>> counts_with_home(spread_over([3, 3], 3), 1), counts_with_home(spread_over([3, 3, 3], 5), 1)
+    ((1, 2), None)
+    """
+    replicas = sum(spread.least) + spread.extras
+    at_home = spread.most[home]
+    has_surplus = spread.extras == 1 and at_home > spread.least[home] > 0
+    if not has_surplus or 2 * at_home < replicas:
+        return None
+    return tuple(at_home if zone == home else least for zone, least in enumerate(spread.least))
+
+
 @dataclass(frozen=True, slots=True)
 class Candidate:
     """The input of `quotas` for one node, identified by its index in the list of candidates."""

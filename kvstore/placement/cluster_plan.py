@@ -4,6 +4,8 @@ Changes are staged, and take effect together when they are committed. The cluste
 placement fits. Clients import this module: it has the actions of a `PlanRequest` and the answer, `ClusterPlan`.
 """
 
+from collections.abc import Sequence
+
 import msgspec
 
 from kvstore.core.ids import GroupId, NodeId
@@ -175,6 +177,42 @@ class Advice(msgspec.Struct, frozen=True):
     command: str
 
 
+class ZoneLoss(msgspec.Struct, frozen=True):
+    """The effect of an outage of a whole zone."""
+
+    zone: str
+    stops: str
+    """Names the metadata and the keyspaces that would lack their default quorums; empty if the zone can be lost."""
+    lone_node: str = ""
+    """The node that has a replica of every partition only because it is alone in the zone."""
+
+
+def describe_losses(losses: Sequence[ZoneLoss]) -> str:
+    """Say which zones the cluster can lose, and what needs the others.
+
+    >>> describe_losses([ZoneLoss("eu", "orders"), ZoneLoss("us", "")])
+    'the cluster can lose zone us; the loss of eu stops orders'
+    """
+    zones_by_effect: dict[str, list[str]] = {}
+    for loss in losses:
+        zones_by_effect.setdefault(loss.stops, []).append(loss.zone or "(none)")
+    spare = zones_by_effect.pop("", [])
+
+    if not zones_by_effect:
+        return "the cluster can lose any one zone"
+    verdict = f"the cluster can lose zone {' or '.join(spare)}" if spare else "the cluster can lose no zone"
+    effects = [f"the loss of {' or '.join(zones)} stops {stops}" for stops, zones in zones_by_effect.items()]
+    return "; ".join([verdict, *effects])
+
+
+def describe_lone_nodes(losses: Sequence[ZoneLoss]) -> list[str]:
+    return [
+        f"{each.lone_node} stores everything because it is alone in zone {each.zone or '(none)'}: add a node there"
+        for each in losses
+        if each.lone_node
+    ]
+
+
 class ClusterPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The members, the staged and committed changes, and the moves that remain if the staged ones are committed."""
 
@@ -202,6 +240,8 @@ class ClusterPlan(msgspec.Struct, frozen=True, kw_only=True):
     """What is weak in the result, such as a cluster of two."""
     advice: tuple[Advice, ...] = ()
     """The keyspaces that the cluster has outgrown."""
+    zones: tuple[ZoneLoss, ...] = ()
+    """What the loss of each zone would stop after the moves. Empty if there is only one zone."""
     needs_force: tuple[str, ...] = ()
     """What a commit gives up. It is refused without `force`."""
     refusals: tuple[str, ...] = ()

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import NodeId
-from kvstore.placement.balancing import spread_over
+from kvstore.placement.balancing import ZoneQuota, counts_with_home, spread_over
 from kvstore.placement.nodes import NodeInfo
 
 _BISECTIONS: Final = 60
@@ -16,6 +16,8 @@ class Overlap(NamedTuple):
 
     machines: int
     zones: int
+    away: int = 0
+    """Zones besides the home zone that have several replicas, and at least half of them (`zones.py`)."""
 
 
 class _Bounds(NamedTuple):
@@ -30,9 +32,10 @@ def machine_of(node: NodeInfo) -> tuple[str, str]:
 
 
 class FailureDomains:
-    """The machines and zones of the nodes of a cluster."""
+    """The machines and zones of the nodes of a cluster. Without a `home`, any zone may have a surplus replica."""
 
-    def __init__(self, nodes: Iterable[NodeInfo]) -> None:
+    def __init__(self, nodes: Iterable[NodeInfo], home: str | None = None) -> None:
+        self._home = home
         self._nodes = {node.id: node for node in nodes}
         self._overlaps: dict[frozenset[NodeId], Overlap] = {}
 
@@ -40,8 +43,15 @@ class FailureDomains:
         key = frozenset(row)
         if key not in self._overlaps:
             nodes = [self._nodes[name] for name in key]
-            self._overlaps[key] = Overlap(_pairs(map(machine_of, nodes)), _pairs(node.zone for node in nodes))
+            zones = [node.zone for node in nodes]
+            self._overlaps[key] = Overlap(_pairs(map(machine_of, nodes)), _pairs(zones), self._away(zones))
         return self._overlaps[key]
+
+    def _away(self, zones: list[str]) -> int:
+        if self._home is None:
+            return 0
+        counts = [count for zone, count in Counter(zones).items() if zone != self._home]
+        return sum(count > 1 and 2 * count >= len(zones) for count in counts)
 
     def shares(self, names: Collection[NodeId], replicas: int) -> dict[NodeId, float]:
         """Return the fraction of all rows that each of these nodes should be in. The sum is `replicas`.
@@ -51,16 +61,22 @@ class FailureDomains:
         machines: dict[tuple[str, str], list[NodeInfo]] = {}
         for name in sorted(names):
             machines.setdefault(machine_of(self._nodes[name]), []).append(self._nodes[name])
+
+        # The replicas of a row are spread over machines first, which bounds what each zone can have.
         spread = spread_over([len(nodes) for nodes in machines.values()], replicas)
         zones: dict[str, list[tuple[list[NodeInfo], _Bounds]]] = {}
         for nodes, least, most in zip(machines.values(), spread.least, spread.most, strict=True):
             zones.setdefault(nodes[0].zone, []).append((nodes, _Bounds(sum(n.weight for n in nodes), least, most)))
         sums = [_Bounds(*map(sum, zip(*(bounds for _, bounds in zone), strict=True))) for zone in zones.values()]
+
         spread = spread_over([bounds.most for bounds in sums], replicas)
+        if self._home in zones and (counts := counts_with_home(spread, list(zones).index(self._home))):
+            spread = ZoneQuota(counts, counts, extras=0)
         of_zones = [
             _Bounds(bounds.weight, max(bounds.least, least), max(bounds.least, most))
             for bounds, least, most in zip(sums, spread.least, spread.most, strict=True)
         ]
+
         shares: dict[NodeId, float] = {}
         for zone, of_zone in zip(zones.values(), _divide(replicas, of_zones), strict=True):
             for (nodes, _), of_machine in zip(zone, _divide(of_zone, [bounds for _, bounds in zone]), strict=True):

@@ -22,6 +22,7 @@ from kvstore.placement.ring_plan import single_partitions
 from kvstore.placement.target_layout import Bundle, Goal, Item, bytes_of, final_replicas, plan_layout
 from kvstore.placement.target_leaders import LeaderChoice
 from kvstore.placement.target_load import balance_load
+from kvstore.placement.zones import home_zone
 
 VOTERS_MAX: Final = 5
 Row = tuple[NodeId, ...]
@@ -92,7 +93,8 @@ class MovePlan:
 
 def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
     """Plan the tasks that follow the changes in progress. The same input gives the same plan."""
-    domains = FailureDomains(ring.nodes.values())
+    home = home_zone(ring, goal.receivers(ring), goal.leader_zone, may_move=goal.balance)
+    domains = FailureDomains(ring.nodes.values(), home)
     room = DiskRoom(ring, goal.room, goal.size_of)
     bundles = balance_load(ring, goal, domains, plan_layout(ring, goal, domains, room), room)
     leaders = LeaderChoice(ring, goal, bundles)

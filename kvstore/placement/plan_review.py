@@ -1,17 +1,20 @@
 """Checks of a plan: what refuses it, what it loses, and what is less safe during it or after it (pure)."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, KeyspaceId, NodeId
 from kvstore.core.text_format import format_names, format_size
+from kvstore.placement.cluster_plan import ZoneLoss, describe_lone_nodes, describe_losses
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
-from kvstore.placement.move_plan import MovePlan
+from kvstore.placement.move_plan import MovePlan, plan_cluster
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import Goal
+from kvstore.placement.zones import zone_losses
 
 MORE_ROOM: Final = "free disk space there, raise storage.map_bytes_max, or add a node"
 LINES_MAX: Final = 10
@@ -150,6 +153,29 @@ def warnings(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[str, ...]:
         if keyspace.settings.mode == "multileader"
     ]
     return shortened_list(lines)
+
+
+def zone_losses_after(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[ZoneLoss, ...]:
+    layout = (
+        (keyspace, bundle.row)
+        for bundle in plan.bundles
+        for number in dict.fromkeys(item.keyspace for item in bundle.items)
+        if (keyspace := ring.keyspace_by_id(number)) is not None
+    )
+    return zone_losses(ring, goal.receivers(ring), plan.voters, layout)
+
+
+def zone_warnings(ring: Ring, goal: Goal, zones: Sequence[ZoneLoss]) -> list[str]:
+    """Return the warnings if no zone can be lost, or if a node is alone in its zone."""
+    lines = describe_lone_nodes(zones)
+    has_two_nodes = len(goal.receivers(ring)) == 2  # that has a warning of its own
+    if not zones or has_two_nodes or any(not loss.stops for loss in zones):
+        return lines
+
+    balanced = plan_cluster(ring, replace(goal, balance=True))
+    can_improve = any(not loss.stops for loss in zone_losses_after(ring, goal, balanced))
+    remedy = ": run `cluster balance now`" if can_improve else ""
+    return [describe_losses(zones) + remedy, *lines]
 
 
 def _missing_replicas(ring: Ring, goal: Goal, plan: MovePlan, nodes: int) -> Iterator[str]:

@@ -28,6 +28,7 @@ from kvstore.core.limits import PARTITIONS_DEFAULT
 from kvstore.placement.balancing import (
     AssignmentTable,
     Candidate,
+    counts_with_home,
     last_price,
     next_price,
     prices_of,
@@ -103,11 +104,13 @@ def plan_rows(
     replicas: int,
     before: Rows = (),
     other_load: NodeLoad | None = None,
+    home: str | None = None,
 ) -> RingPlan:
     """Place a keyspace's partitions on the nodes that may hold replicas.
 
-    `before` is its present table (empty for a new keyspace), `other_load` the load of other keyspaces. Raises
-    InvalidRequest if there are fewer nodes than replicas, or if `partitions` is not a power of two.
+    `before` is its present table (empty for a new keyspace), `other_load` the load of other keyspaces, and `home` the
+    zone for surplus replicas (`zones.py`). Raises InvalidRequest if there are fewer nodes than replicas, or if
+    `partitions` is not a power of two.
     """
     check_partitions(partitions)
     assert len(before) in (0, partitions), "a table has a row per partition"
@@ -117,13 +120,40 @@ def plan_rows(
         raise InvalidRequest(
             f"{replicas} replicas need as many nodes that are up, and there are {len(usable)}: {names}"
         )
-    planner = _Planner(usable, partitions, replicas, before, other_load or NodeLoad())
+
+    other_load = other_load or NodeLoad()
+    counts = _replicas_by_zone(usable, replicas, home)
+    if counts is None:
+        planner = _Planner(usable, partitions, replicas, before, other_load)
+        planner.keep()
+        planner.fill()
+        planner.shift()
+        planner.chain()
+        return _compared(planner.lead(), before)
+
+    # Each zone has a fixed part of every row. So the zones are planned apart, and only the leaders together.
+    rows: list[tuple[NodeId, ...]] = [()] * partitions
+    for zone, count in counts.items():
+        members = [node for node in usable if node.zone == zone]
+        part = plan_rows(members, partitions=partitions, replicas=count, before=before, other_load=other_load)
+        rows = [row + more for row, more in zip(rows, part.rows, strict=True)]
+    planner = _Planner(usable, partitions, replicas, rows, other_load)
+    planner.old_leaders = [None] * partitions
     planner.keep()
-    planner.fill()
-    planner.shift()
-    planner.chain()
-    rows = planner.lead()
-    return _compared(rows, before)
+    planner.fill()  # replaces what would crowd a machine
+    return _compared(planner.lead(), before)
+
+
+def _replicas_by_zone(nodes: Sequence[NodeInfo], replicas: int, home: str | None) -> dict[str, int] | None:
+    """Return the replicas of a row in each zone; None unless the home zone gets a surplus one."""
+    zone_of_machine = {machine_of(node): node.zone for node in nodes}
+    has_enough_machines = len(zone_of_machine) >= replicas
+    sizes = Counter(zone_of_machine.values() if has_enough_machines else (node.zone for node in nodes))
+    if home not in sizes or len(sizes) == 1:
+        return None
+
+    counts = counts_with_home(spread_over(list(sizes.values()), replicas), list(sizes).index(home))
+    return None if counts is None else dict(zip(sizes, counts, strict=True))
 
 
 def replan(keyspaces: Sequence[Keyspace], nodes: Iterable[NodeInfo]) -> dict[KeyspaceId, RingPlan]:
@@ -344,14 +374,14 @@ def choose_groups(
     return chosen
 
 
-def plan_groups(nodes: Collection[NodeInfo], replicas: int) -> tuple[tuple[NodeId, ...], ...]:
+def plan_groups(nodes: Collection[NodeInfo], replicas: int, home: str | None = None) -> tuple[tuple[NodeId, ...], ...]:
     """Return the nodes of new groups with this many replicas, one group for each node that can lead.
 
     Each group is the row of a larger plan, which respects zones, that adds to the nodes with the fewest replicas so
     far. Raises InvalidRequest if there are fewer nodes than replicas.
     """
     count = sum(node.may_hold_replicas for node in nodes)
-    rows = plan_rows(nodes, partitions=8 << (count - 1).bit_length(), replicas=replicas).rows
+    rows = plan_rows(nodes, partitions=8 << (count - 1).bit_length(), replicas=replicas, home=home).rows
     load: Counter[NodeId] = Counter()
     chosen = []
     for leader in sorted({row[0] for row in rows}):
@@ -363,7 +393,7 @@ def plan_groups(nodes: Collection[NodeInfo], replicas: int) -> tuple[tuple[NodeI
 
 
 def groups_for(
-    groups: Iterable[CarrierGroup], nodes: Collection[NodeInfo], replicas: int
+    groups: Iterable[CarrierGroup], nodes: Collection[NodeInfo], replicas: int, home: str
 ) -> tuple[list[CarrierGroup], tuple[tuple[NodeId, ...], ...]]:
     """Return the groups that can carry a new keyspace, and the nodes of new ones for the nodes that lead none of them.
 
@@ -372,7 +402,9 @@ def groups_for(
     up = {node.id for node in nodes if node.may_hold_replicas}
     usable = [group for group in groups if len(group.replicas) == replicas and up.issuperset(group.replicas)]
     idle = up - {group.replicas[0] for group in usable}
-    return usable, tuple(row for row in plan_groups(nodes, replicas) if row[0] in idle) if idle or not up else ()
+    if up and not idle:
+        return usable, ()
+    return usable, tuple(row for row in plan_groups(nodes, replicas, home) if row[0] in idle)
 
 
 def single_partitions(keyspaces: KeyspaceTable) -> Iterator[tuple[Keyspace, Partition]]:

@@ -68,6 +68,8 @@ class Goal:
     """Operations per second."""
     room: Mapping[NodeId, int] = field(default_factory=dict)
     """The bytes that each node can still take."""
+    leader_zone: str = ""
+    """The value of `raft.leader_zone` on which the nodes agree."""
 
     def size_of(self, keyspace: KeyspaceId, partition: GroupId) -> int:
         return self.uneven_sizes.get(partition, self.sizes.get(keyspace, 0))

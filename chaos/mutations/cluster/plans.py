@@ -112,6 +112,11 @@ RULES = (
         wrap_with(FailureDomains, "overlap", _only_zones),
     ),
     Rule(
+        "surplus-replicas-are-at-home",
+        "With fewer zones than replicas, the same zone has the majority of every partition.",
+        replace_with(FailureDomains, "_away", lambda self, zones: 0),
+    ),
+    Rule(
         "plans-fit-disks",
         "A plan puts no more on a node than its disk has room for.",
         replace_with(DiskRoom, "admits", return_true),

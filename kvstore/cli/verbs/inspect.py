@@ -13,7 +13,7 @@ from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, format_time_left, iso_time, json_bytes, local_time, size, span, wall_ms
 from kvstore.cli.lexer import printable
 from kvstore.cli.parameters import Argument, ArgumentType, Option
-from kvstore.cli.plan_view import Block, advice_blocks, notice, split_notice, state_text
+from kvstore.cli.plan_view import Block, advice_blocks, notice, split_notice, state_text, zone_blocks
 from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, ReplicasCell, ReportResult, Shape, StyledLine, TableResult
 from kvstore.cli.verbs.data import read_info, sibling_document, sibling_table
@@ -78,10 +78,14 @@ def _problem_lines(view: ClusterView) -> list[StyledLine]:
 
 
 def status(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.placement.cluster_plan import describe_lone_nodes
+
     view = view_cluster(context)
     blocks: list[StyledLine | TableResult] = [_headline(view), StyledLine(), node_table(view)]
     if len(view.versions) == 1:
         blocks += [StyledLine(), StyledLine(f"  version {next(iter(view.versions))}")]
+    blocks += zone_blocks(view.zones, context.terminal.width)
+    blocks += [StyledLine(f"  {line}", "warn") for line in describe_lone_nodes(view.zones)]
     if parsed.flag("detail"):
         blocks += [StyledLine(), partition_table(view)]
     if view.offline_leaders:
@@ -211,6 +215,7 @@ def _document(view: ClusterView, detail: bool) -> dict[str, Any]:
     document = {
         "healthy": view.healthy,
         "leader_zone": view.leader_zone or None,
+        "zones": msgspec.to_builtins(list(view.zones)),
         "cluster": view.cluster,
         "timeline": f"{view.timeline:08x}",
         "epoch": view.epoch,

@@ -256,7 +256,8 @@ class RaftConfig(Section):
     """
     leader_zone: OptionalName = ""
     """The zone whose replicas lead the keyspaces in leader mode while they can; empty: leaders are spread over all
-    zones. It takes effect when all running nodes have the same value.
+    zones. With fewer zones than replicas, it also gets the majority of each partition. It takes effect when all running
+    nodes have the same value.
     """
 
     def check_section(self) -> None:

@@ -90,6 +90,7 @@ class MetadataGroup(RaftGroup):
         nodes_per_founder: int,
         rng: Random,
         partition_limits: LimitsConfig,
+        leader_zone: Callable[[], str],
         on_change: Callable[[StepOutput, Index], None],
         now: Millis,
     ) -> None:
@@ -99,6 +100,7 @@ class MetadataGroup(RaftGroup):
         self._engine = engine
         self._rng = rng
         self._partition_limits = partition_limits
+        self._leader_zone = leader_zone
         self._cluster = cluster
         self._founders = founders
         self._nodes_per_founder = nodes_per_founder
@@ -254,7 +256,7 @@ class MetadataGroup(RaftGroup):
 
     def _plan(self, request: ChangeRequest) -> Change:
         with before_any_change:
-            return plan_request(self._latest, request, self._partition_limits)
+            return plan_request(self._latest, request, self._partition_limits, self._leader_zone())
 
     @property
     def _has_settled_level(self) -> bool:

@@ -20,6 +20,7 @@ from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import REPLICAS_MAX, Settings, check_settings, with_default_quorums
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring_plan import NodeLoad, choose_groups, groups_for, partitions_for, plan_rows
+from kvstore.placement.zones import home_zone
 
 
 def _default_replicas(mode: str, nodes: Collection[NodeInfo]) -> int:
@@ -123,17 +124,28 @@ def _present_load(state: Metadata) -> NodeLoad:
     return load
 
 
-def plan_own_replicas(state: Metadata, settings: Settings) -> tuple[tuple[NodeId, ...], ...]:
+def _home_zone(state: Metadata, leader_zone: str) -> str:
+    nodes = [node.id for node in state.nodes if node.may_hold_replicas]
+    return home_zone(state.ring(), nodes, leader_zone, may_move=False)
+
+
+def plan_own_replicas(state: Metadata, settings: Settings, leader_zone: str = "") -> tuple[tuple[NodeId, ...], ...]:
     """Plan the partitions of a keyspace that no shared group carries."""
-    load = _present_load(state)
-    return plan_rows(state.nodes, partitions=settings.partitions, replicas=settings.replicas, other_load=load).rows
+    plan = plan_rows(
+        state.nodes,
+        partitions=settings.partitions,
+        replicas=settings.replicas,
+        other_load=_present_load(state),
+        home=_home_zone(state, leader_zone),
+    )
+    return plan.rows
 
 
-def plan_in_groups(state: Metadata, settings: Settings, *, if_absent: bool) -> CreateInGroups:
+def plan_in_groups(state: Metadata, settings: Settings, leader_zone: str = "", *, if_absent: bool) -> CreateInGroups:
     """Plan a keyspace in leader mode at format level 2. Raises InvalidRequest if there are too few nodes."""
     changing = {change.group for change in state.changes}
     settled = [group for group in state.groups if group.id not in changing]
-    groups, new_rows = groups_for(settled, state.nodes, settings.replicas)
+    groups, new_rows = groups_for(settled, state.nodes, settings.replicas, _home_zone(state, leader_zone))
     groups += new_groups(state.next_group + settings.partitions, new_rows)
 
     nodes = [node for node in state.nodes if node.may_hold_replicas]

@@ -83,6 +83,7 @@ class PlanCoordinator:
             self._leadership = _Leadership(group.raft.term, executor, replacement)
             self._running = {}
             self._recent = MoveCounts()
+        self._leadership.executor.leader_zone = self._liveness.agreed_leader_zone()
         return self._leadership
 
     def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: PlanRequest) -> None:

@@ -16,6 +16,7 @@ node or a leader beyond a wide tolerance. It then balances to a narrow one, and 
 nothing back and forth. No move begins during a split, which needs disk space and changes what has to move.
 """
 
+from collections import Counter
 from collections.abc import Collection
 from dataclasses import replace as replace_fields
 from typing import Final
@@ -57,6 +58,7 @@ class PlanExecutor:
 
     def __init__(self, now: Millis) -> None:
         self.reports: dict[NodeId, NodeReport] = {}
+        self.leader_zone = ""
         self.tasks: TaskList | None = None
         self.waits_for: list[str] = []
         """Why nothing was begun at the last step, apart from the reasons of the tasks."""
@@ -81,7 +83,14 @@ class PlanExecutor:
             uneven.update({group: max(size, uneven.get(group, 0)) for group, size in report.uneven_sizes.items()})
             load.update({number: rate + load.get(number, 0.0) for number, rate in report.load.items()})
         disks = {node: report.disk for node, report in self.reports.items() if report.disk is not None}
-        return replace_fields(goal_of(plan), sizes=sizes, uneven_sizes=uneven, load=load, room=room_on(disks))
+        return replace_fields(
+            goal_of(plan),
+            sizes=sizes,
+            uneven_sizes=uneven,
+            load=load,
+            room=room_on(disks),
+            leader_zone=self.leader_zone,
+        )
 
     def step(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
         """Return the next command, which has to be applied before the next call. `down`: members that are not up."""
@@ -154,6 +163,8 @@ class PlanExecutor:
         """Return the command that begins to repair or to balance, if that is due."""
         plan = metadata.plan
         if not plan.activity and plan.is_balancing and _departing(metadata):
+            return SetPlan(replace(plan, activity=Activity.REPAIR))
+        if not plan.activity and _founders_need_both_zones(metadata) and not _balancing_waits_for(metadata, down):
             return SetPlan(replace(plan, activity=Activity.REPAIR))
         if plan.awaits_balancing and (reason := _balancing_waits_for(metadata, down)):
             if plan.is_balancing and plan.newcomers:
@@ -241,6 +252,14 @@ class PlanExecutor:
 
 def _departing(metadata: Metadata) -> list[NodeInfo]:
     return [node for node in metadata.nodes if node.standing in (MembershipState.LEAVING, MembershipState.DEAD)]
+
+
+def _founders_need_both_zones(metadata: Metadata) -> bool:
+    """Return whether the founders vote, and half of them are in each of two zones. A plan leaves an odd number."""
+    if metadata.voters or len(metadata.nodes) < 4 or not metadata.plan.is_balancing:
+        return False
+    sizes = list(Counter(node.zone for node in metadata.nodes).values())
+    return len(sizes) == 2 and sizes[0] == sizes[1]
 
 
 def _futile_change(metadata: Metadata) -> CancelChange | None:

@@ -80,6 +80,13 @@ def show_plan(
     moving = [move.group for move in (*moves, *(each.move for each in running)) if move.group > 0]
     waiting = executor.tasks.waits_for if executor.tasks is not None and state.activity else []
     is_joining = any(node.standing is MembershipState.JOINING for node in metadata.nodes)
+
+    zones = plan_review.zone_losses_after(ring, goal, target)
+    warnings = (
+        *plan_review.warnings(ring, goal, target),
+        *plan_review.limited_by_room(goal, target),
+        *plan_review.zone_warnings(ring, goal, zones),
+    )
     return ClusterPlan(
         version=state.version,
         members=tuple(_members(metadata.ring(), executor, down, present, target.bundles)),
@@ -91,8 +98,9 @@ def show_plan(
         bytes=left.total(),
         seconds=copy_seconds + steps * MOVE_SECONDS + hand_overs * HAND_OVER_SECONDS,
         less_safe=plan_review.less_safe(ring, down) + plan_review.less_safe_in_moves(ring, moving),
-        warnings=(*plan_review.warnings(ring, goal, target), *plan_review.limited_by_room(goal, target)),
+        warnings=warnings,
         advice=keyspace_advice(ring, metadata.split, state.is_balancing),
+        zones=zones,
         needs_force=tuple(commit.needs_force) if commit else (),
         refusals=tuple(commit.refusals or plan_review.too_little_room(goal, target)) if commit else (),
         waits_for=plan_review.shortened_list([*executor.waits_for, *waiting]),

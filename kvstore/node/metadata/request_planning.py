@@ -33,14 +33,14 @@ from kvstore.node.requests.messages import (
 )
 
 
-def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig) -> Change:
+def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig, leader_zone: str = "") -> Change:
     """Return the command for a request. Raises KvError if the request is refused."""
     match request:
         case CreateKeyspaceRequest():
-            return _plan_creation(state, request, limits)
+            return _plan_creation(state, request, limits, leader_zone)
         case AlterKeyspaceRequest():
             change = plan_alteration(state, AlterKeyspace(request.keyspace, request.revision, request.settings))
-            return _with_intents(state, change, limits)
+            return _with_intents(state, change, limits, leader_zone)
         case DropKeyspaceRequest():
             return _plan_drop(state, request)
         case SwitchKeyspacesRequest():
@@ -55,7 +55,7 @@ def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig) 
             return ChangeHome(request.keyspace, request.home)
 
 
-def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: LimitsConfig) -> Change:
+def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: LimitsConfig, leader_zone: str) -> Change:
     check_not_intents(request.settings.name)
     settings = with_defaults(request.settings, state.nodes)
     if (settings.ttl_ms or settings.quota_bytes) and request.home is None:
@@ -67,19 +67,23 @@ def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: Limi
     if request.home is None and state.keyspaces.get(settings.name) is None:
         check_partition_limits(settings, state, limits)
     if Feature.SHARED_GROUPS.is_at(state.level) and settings.mode == "leader" and request.home is None:
-        return plan_in_groups(state, settings, if_absent=request.if_absent)
-    change = CreateKeyspace(settings, plan_own_replicas(state, settings), request.if_absent, request.home)
-    return change if state.keyspaces.get(settings.name) else _with_intents(state, change, limits)
+        return plan_in_groups(state, settings, leader_zone, if_absent=request.if_absent)
+    change = CreateKeyspace(settings, plan_own_replicas(state, settings, leader_zone), request.if_absent, request.home)
+    return change if state.keyspaces.get(settings.name) else _with_intents(state, change, limits, leader_zone)
 
 
-def _with_intents(state: Metadata, change: CreateKeyspace | AlterKeyspace, limits: LimitsConfig) -> Change:
+def _with_intents(
+    state: Metadata, change: CreateKeyspace | AlterKeyspace, limits: LimitsConfig, leader_zone: str
+) -> Change:
     """Add the keyspace of intents to a change that turns transactions on."""
     intents = settings_of_intents(change.settings, sum(node.may_hold_replicas for node in state.nodes))
     if not change.settings.has_intents or state.keyspaces.get(intents.name) is not None:
         return change
     require_level(Feature.LEADERLESS_TRANSACTIONS, state.level)
     check_partition_limits(intents, state, limits)
-    return EnableTransactions(change, plan_in_groups(apply_change(state, change), intents, if_absent=False))
+    return EnableTransactions(
+        change, plan_in_groups(apply_change(state, change), intents, leader_zone, if_absent=False)
+    )
 
 
 def _plan_drop(state: Metadata, request: DropKeyspaceRequest) -> DropKeyspace:

@@ -143,6 +143,7 @@ class ReplicaFactory:
             nodes_per_founder=self._config.node.processes,
             rng=self._rng,
             partition_limits=self._config.limits,
+            leader_zone=self._liveness.agreed_leader_zone,
             on_change=on_change,
             now=now.monotonic,
         )

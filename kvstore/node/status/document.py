@@ -11,7 +11,7 @@ from kvstore.node.metadata.replacement import Outlook
 from kvstore.node.status.members import MemberStatus, MoveStatus
 from kvstore.node.storage.lost_writes import Loss
 from kvstore.node.storage.scrubber import ScrubStatus
-from kvstore.placement.cluster_plan import Advice
+from kvstore.placement.cluster_plan import Advice, ZoneLoss
 from kvstore.placement.split import EndedSplit, SplitProgress
 from kvstore.replication.leaderless.hedging import HedgingCounts
 from kvstore.replication.leaderless.staleness import StalenessCounts
@@ -239,6 +239,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """The size of the data file and the journal. `storage_bytes` of it are in use."""
     replacements: list[Outlook] = []
     """What happens to the members that are down. Only the leader of the metadata group knows that."""
+    zones: tuple[ZoneLoss, ...] = ()
+    """What the loss of each zone would stop."""
     advice: tuple[Advice, ...] = ()
     leader_zone: str = ""
     """The zone that all running nodes prefer for leaders; empty: none."""

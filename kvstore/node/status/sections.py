@@ -24,6 +24,7 @@ from kvstore.node.status.totals import conflicts_status, hints_status, transacti
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.lost_writes import LostWrites
 from kvstore.placement.keyspace_advice import keyspace_advice
+from kvstore.placement.zones import present_zone_losses
 from kvstore.storage.engine import Engine
 
 Fields = dict[str, Any]
@@ -108,6 +109,7 @@ def cluster_section(replicas: Replicas, metadata_leader: MetadataLeader, splits:
         "partitions_lacking_replicas": partitions_lacking_replicas(replicas),
         "replacements": metadata_leader.plans.outlooks,
         "advice": keyspace_advice(ring, metadata.split, metadata.plan.is_balancing) if ring is not None else (),
+        "zones": present_zone_losses(ring) if ring is not None else (),
         "split": splits.running,
         "cancelled_split": splits.cancelled,
     }

@@ -76,6 +76,7 @@ def status_for(caller: Caller, report: bytes) -> bytes:
         "warnings": [],
         "replacements": [],
         "advice": [],
+        "zones": [],
         "split": None,
         "cancelled_split": None,
         "groups": [each for each in whole["groups"] if not each["keyspace"] or caller.sees(each["keyspace"])],
