@@ -26,8 +26,8 @@ HELP = {
     "n": "replicas of each partition; this moves data, by a plan as in cluster leave",
     "hash_tags": "keys with the same text in braces share a partition; can change while there is one partition",
     "value_bytes_max": "maximum size of new values; stored ones stay",
-    "read_quorum": "leaderless: replicas that answer a read",
-    "write_quorum": "leaderless, multileader: replicas that must have a write",
+    "read_quorum": "leaderless: replicas that answer a read; 0: a majority, however many there are",
+    "write_quorum": "leaderless, multileader: replicas that must have a write; 0: the default of the mode",
     "conflicts": "from siblings to a merge function and back, to another function, or from crdt:TYPE to crdt",
     "topology": "multileader: leaders send their writes to all others, to the next one in a ring, or through a hub",
     "transactions": "leaderless: without a value, turn transactions on for good; leader: their default strategy",
@@ -55,7 +55,7 @@ def alter(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.placement import alteration
 
     name = str(parsed.word("name"))
-    levels = given_levels(context, parsed, lambda: context.client.describe_keyspace(name).replicas)
+    levels = given_levels(context, parsed, lambda: context.client.describe_keyspace(name).replicas, may_reset=True)
     settings = _settings(context, parsed) | levels
     for fixed in FIXED:
         if fixed in parsed:

@@ -14,12 +14,14 @@ SETTINGS = {"acks": "acks", "read": "read_quorum", "write": "write_quorum", "slo
 """The settings of a keyspace, by global option."""
 
 
-def given_levels(context: Context, parsed: Parsed, count_replicas: Callable[[], int]) -> dict[str, Any]:
+def given_levels(
+    context: Context, parsed: Parsed, count_replicas: Callable[[], int], *, may_reset: bool = False
+) -> dict[str, Any]:
     """Return the given levels, as arguments of `create_keyspace` and `alter_keyspace`.
 
-    Raises CommandRefused if two options contradict each other.
+    With `may_reset`, a quorum of 0 stands for the default. Raises CommandRefused if two options contradict each other.
     """
-    levels = _own_levels(parsed)
+    levels = _own_levels(parsed, may_reset)
     for name, setting in SETTINGS.items():
         if name in context.given:
             level = context.settings.levels[name]
@@ -31,11 +33,11 @@ def given_levels(context: Context, parsed: Parsed, count_replicas: Callable[[], 
     return levels
 
 
-def _own_levels(parsed: Parsed) -> dict[str, Any]:
+def _own_levels(parsed: Parsed, may_reset: bool) -> dict[str, Any]:
     levels: dict[str, Any] = {"acks": parsed.text("wait_for")}
     for what in ("read", "write"):
         levels[SETTINGS[what]] = quorum = parsed.number(SETTINGS[what])
-        if quorum == 0:
+        if quorum == 0 and not may_reset:
             raise CommandRefused(f"the {what} quorum must be at least 1", "omit the option for the default")
     if parsed.flag("hints_count"):
         levels["sloppy"] = True

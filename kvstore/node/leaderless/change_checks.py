@@ -27,7 +27,8 @@ def check_quorums_overlap(settings: Settings, before: int, after: int) -> None:
     if overlapped and r + w <= after:
         raise InvalidRequest(
             f"{settings.name} has read quorum {r} and write quorum {w}: with {after} replicas, reads could miss "
-            f"acknowledged writes. Choose at most {r + w - 1} replicas; nothing was changed"
+            f"acknowledged writes; nothing was changed. Choose at most {r + w - 1} replicas, or first make both "
+            f"quorums a majority with `keyspace alter {settings.name} --read-quorum 0 --write-quorum 0`"
         )
 
 

@@ -12,6 +12,7 @@ from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import delete_metadata, load_metadata, put_metadata
 from kvstore.storage.keys import log_range
+from kvstore.testing import SimCluster
 from tests.support.node.leaderless_moves import Moving
 
 
@@ -42,6 +43,19 @@ def test_more_replicas_than_the_quorums_cover_are_refused(quorum, why):
         with pytest.raises(InvalidRequest, match=why):
             moving.begin(*moving.old, *moving.spare)
         assert moving.step is None
+
+
+def test_the_advice_for_fixed_quorums_leads_to_more_replicas():
+    with SimCluster(5, mode="leaderless", replicas=3, partitions=1, read_quorum=2, write_quorum=2) as cluster:
+        db = cluster.client()
+        with pytest.raises(InvalidRequest, match="keyspace alter default --read-quorum 0 --write-quorum 0"):
+            db.cluster.set_replicas("default", 5)
+        db.alter_keyspace("default", read_quorum=0, write_quorum=0)
+        db.cluster.set_replicas("default", 5)
+        db.cluster.commit()
+        db.cluster.wait()
+        info = db.describe_keyspace("default")
+        assert (info.replicas, info.read_quorum, info.write_quorum) == (5, 3, 3)
 
 
 def test_a_move_copies_each_row_about_once_also_across_a_restart():
