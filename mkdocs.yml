@@ -64,6 +64,7 @@ nav:
       - operate/containers.md
       - operate/security.md
       - operate/tls.md
+      - operate/proxies.md
       - operate/monitor.md
       - operate/console.md
       - operate/capacity.md

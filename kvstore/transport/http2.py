@@ -19,6 +19,7 @@ WINDOW_BYTES: Final = 16 << 20
 """What a server may send on a stream that is not being read."""
 FRAME_BYTES_MAX: Final = 256 << 10
 CLOSED: Final = "the connection was closed before the response"
+ENDED: Final = "the server has ended the stream"
 _CONNECTION_WINDOW_BYTES: Final = 1 << 30
 _NOT_HTTP2: Final = "the answer is not HTTP/2"
 _SETTINGS_FRAME: Final = b"\4"
@@ -43,7 +44,10 @@ class _LiteralEncoder(Encoder):
 
 
 class _DrainingH2(H2Connection):
-    """Lets open streams end after a GOAWAY, as a stopping node or a reloading proxy expects. h2 would refuse them."""
+    """Lets open streams end after a GOAWAY, as a stopping node or a reloading proxy expects. h2 would refuse them.
+
+    The method is private, so `pyproject.toml` allows only the minor versions of h2 that were tested.
+    """
 
     def _receive_goaway_frame(self, frame: Any) -> tuple[list[Any], list[events.Event]]:
         event = events.ConnectionTerminated()
@@ -62,6 +66,8 @@ class Http2Stream:
         self.unacknowledged = 0
         self.end = ""
         """Why nothing more will arrive; empty while the stream is open."""
+        self.reset_code: ErrorCodes | int | None = None
+        """Set if the server has reset the stream. A stream beyond its GOAWAY counts as refused."""
         self.changed = asyncio.Event()
 
 
@@ -195,8 +201,11 @@ class Http2Connection(asyncio.Protocol):
                 stream.unacknowledged += event.flow_controlled_length
             case events.ResponseReceived() | events.TrailersReceived():
                 stream.headers.update(cast(list[tuple[str, str]], event.headers))
-            case events.StreamEnded() | events.StreamReset():
-                self.finish(stream, "the call was ended before the response")
+            case events.StreamEnded():
+                self.finish(stream, ENDED)
+            case events.StreamReset():
+                stream.reset_code = event.error_code
+                self.finish(stream, ENDED)
 
     def _on_connection_event(self, event: events.Event) -> None:
         match event:
@@ -206,11 +215,16 @@ class Http2Connection(asyncio.Protocol):
             case events.PingAckReceived():
                 self._ping_later()
             case events.ConnectionTerminated():
-                self.end = CLOSED
-                for stream in [each for each in self._streams.values() if each.number > (event.last_stream_id or 0)]:
-                    self.finish(stream, CLOSED)
-                if not self._streams:
-                    self.close()
+                self._on_goaway(event.last_stream_id or 0)
+
+    def _on_goaway(self, last_stream: int) -> None:
+        self.end = CLOSED
+        unprocessed = [stream for stream in self._streams.values() if stream.number > last_stream]
+        for stream in unprocessed:
+            stream.reset_code = ErrorCodes.REFUSED_STREAM
+            self.finish(stream, CLOSED)
+        if not self._streams:
+            self.close()
 
     def pause_writing(self) -> None:
         self._is_blocked = True

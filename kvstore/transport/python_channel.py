@@ -19,14 +19,17 @@ from urllib.parse import unquote
 from google.protobuf.message import DecodeError
 from grpc import StatusCode
 from grpc.aio import EOF, AioRpcError, Metadata
+from h2.errors import ErrorCodes
 
 from kvstore.system.host_names import connect, host_of
 from kvstore.transport.credentials import CallMetadata
-from kvstore.transport.http2 import CLOSED, Http2Connection, Http2Stream, Keepalive
+from kvstore.transport.http2 import CLOSED, ENDED, Http2Connection, Http2Stream, Keepalive
 
 CONNECT_S_MAX: Final = 20.0
 NOT_SENT_MESSAGE: Final = "failed to connect to all addresses"
 """gRPC's message if there was no connection to send anything on; it has no status code for this case."""
+PROXY_HINT: Final = "if a proxy is in between, check its limits and timeouts (docs/operate/proxies.md)"
+"""Ends the message of a call that was ended without a status of gRPC. Nodes always send one."""
 _DEFAULTS: Final = {
     "grpc.max_receive_message_length": 4 << 20,
     "grpc.keepalive_time_ms": 7_200_000,
@@ -37,6 +40,21 @@ _DEFAULTS: Final = {
 _PREFIX: Final = Struct(">?I")
 """Precedes a message: whether it is compressed, and its size."""
 _CODES: Final = {str(code.value[0]): code for code in StatusCode}
+_CODES_OF_HTTP: Final = {
+    "400": StatusCode.INTERNAL,
+    "401": StatusCode.UNAUTHENTICATED,
+    "403": StatusCode.PERMISSION_DENIED,
+    "404": StatusCode.UNIMPLEMENTED,
+    **dict.fromkeys(("429", "502", "503", "504"), StatusCode.UNAVAILABLE),
+}
+"""From gRPC's `http-grpc-status-mapping.md`. All others are UNKNOWN."""
+_CODES_OF_RESETS: Final[dict[int, StatusCode]] = {
+    ErrorCodes.REFUSED_STREAM: StatusCode.UNAVAILABLE,
+    ErrorCodes.CANCEL: StatusCode.CANCELLED,
+    ErrorCodes.ENHANCE_YOUR_CALM: StatusCode.RESOURCE_EXHAUSTED,
+    ErrorCodes.INADEQUATE_SECURITY: StatusCode.PERMISSION_DENIED,
+}
+"""From gRPC's `PROTOCOL-HTTP2.md`. All others are INTERNAL."""
 _TIMEOUT_MAX: Final = 99_999_999
 
 
@@ -191,8 +209,10 @@ class Call:
     async def read(self) -> Any:
         """Return the next message, or EOF."""
         connection, stream = await self._stream()
-        if await connection.receive(stream, _PREFIX.size) and stream.headers[":status"] == "200":
-            _, size = _PREFIX.unpack_from(stream.data)
+        if await connection.receive(stream, _PREFIX.size) and _is_grpc(stream.headers):
+            is_compressed, size = _PREFIX.unpack_from(stream.data)
+            if is_compressed:
+                raise self._fail(StatusCode.INTERNAL, f"the response is compressed without a request; {PROXY_HINT}")
             if size > self._channel.reply_bytes_max:
                 raise self._fail(StatusCode.RESOURCE_EXHAUSTED, f"a response of {size:,} bytes is too large")
             if await connection.receive(stream, _PREFIX.size + size):
@@ -214,8 +234,7 @@ class Call:
             raise _error(*self._failure)
         headers = stream.headers
         if "grpc-status" not in headers:
-            status = headers.get(":status", "200")
-            raise _error(StatusCode.UNAVAILABLE, stream.end if status == "200" else f"HTTP status {status}")
+            raise _error_without_status(stream)
         code = _CODES.get(headers["grpc-status"], StatusCode.UNKNOWN)
         if code is not StatusCode.OK:
             trailers = [(name, b64decode(value + "==")) for name, value in headers.items() if name.endswith("-bin")]
@@ -231,6 +250,30 @@ class Call:
             connection, stream = self._begun
             connection.finish(stream, message)
         return _error(*self._failure)
+
+
+def _is_grpc(headers: Mapping[str, str]) -> bool:
+    return headers[":status"] == "200" and headers.get("content-type", "").startswith("application/grpc")
+
+
+def _error_without_status(stream: Http2Stream) -> AioRpcError:
+    """Return the error of a call that got no `grpc-status`, with the code that gRPC's specification gives it."""
+    headers = stream.headers
+    if headers and not _is_grpc(headers):
+        status = headers[":status"]
+        answer = f"HTTP status {status} with {headers.get('content-type', 'no content')}"
+        return _error(_CODES_OF_HTTP.get(status, StatusCode.UNKNOWN), f"the answer is {answer}; {PROXY_HINT}")
+
+    reset = stream.reset_code
+    if reset == ErrorCodes.REFUSED_STREAM and not headers:  # HTTP/2 guarantees that nothing was processed
+        return _error(StatusCode.UNAVAILABLE, f"{NOT_SENT_MESSAGE}: the call was refused")
+    if reset is not None:
+        name = reset.name if isinstance(reset, ErrorCodes) else f"code {reset}"
+        return _error(_CODES_OF_RESETS.get(reset, StatusCode.INTERNAL), f"the call was reset ({name}); {PROXY_HINT}")
+
+    if stream.end == ENDED:
+        return _error(StatusCode.UNKNOWN, f"the response has ended without a status; {PROXY_HINT}")
+    return _error(StatusCode.UNAVAILABLE, stream.end)
 
 
 def _timeout_header(seconds: float) -> tuple[str, str]:

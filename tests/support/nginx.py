@@ -15,8 +15,8 @@ NGINX = shutil.which("nginx")
 needs_nginx = pytest.mark.skipif(NGINX is None, reason="nginx is not installed")
 
 
-def documented_configuration():
-    return re.search(r"```nginx\n(.*?)```", GUIDE.read_text(), re.DOTALL)[1]
+def documented_configuration(page=GUIDE, language="nginx"):
+    return re.search(rf"```{language}\n(.*?)```", page.read_text(), re.DOTALL)[1]
 
 
 @contextmanager
@@ -25,7 +25,7 @@ def nginx(folder, node_address, configuration):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setblocking(False)
         address = f"127.0.0.1:{listener.getsockname()[1]}"
-        site = configuration.replace("127.0.0.1:7501", node_address).replace("127.0.0.1:8080", address)
+        site = re.sub(r"127\.0\.0\.1:7[45]01", node_address, configuration).replace("127.0.0.1:8080", address)
         paths = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
         (folder / "nginx.conf").write_text(
             f"daemon off; user {getpass.getuser()}; pid nginx.pid; error_log stderr; events {{}}\n"

@@ -1,0 +1,59 @@
+"""Sessions through a real nginx and haproxy, with the settings of the manual."""
+
+import shutil
+import socket
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from kvstore import AsyncClient
+from kvstore.core.errors import OutcomeUnknown
+from tests.support.nginx import documented_configuration, needs_nginx, nginx
+from tests.support.server.real_nodes import running_cluster
+
+PAGE = Path(__file__).parents[2] / "docs/operate/proxies.md"
+HAPROXY = shutil.which("haproxy")
+
+
+@contextmanager
+def haproxy(folder, node_address, configuration):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        site = configuration.replace("127.0.0.1:7401", node_address)
+        (folder / "haproxy.cfg").write_text(site.replace("127.0.0.1:8080", f"fd@{listener.fileno()}"))
+        command = [HAPROXY, "-db", "-n", "20", "-f", folder / "haproxy.cfg"]
+        with subprocess.Popen(command, pass_fds=[listener.fileno()]) as process:
+            try:
+                yield f"127.0.0.1:{listener.getsockname()[1]}"
+            finally:
+                process.terminate()
+
+
+async def write_two_mebibytes(folder, proxy, configuration):
+    """Make writes that the client cannot repeat."""
+    async with running_cluster(folder, 1) as cluster:
+        with proxy(folder, cluster.members[0].client, configuration) as address:
+            async with AsyncClient(f"kv://{address}", timeout=60) as client:
+                await client.create_keyspace("causal", mode="multileader", partitions=1)
+                db = client.keyspace("causal")
+                for number in range(8):
+                    await db.put(f"k{number}", bytes(1 << 18), if_absent=True, level="causal")
+                assert await db.get("k7") == bytes(1 << 18)
+
+
+@needs_nginx
+async def test_a_session_through_nginx_has_no_limit(tmp_path):
+    await write_two_mebibytes(tmp_path, nginx, documented_configuration(PAGE))
+
+
+@needs_nginx
+async def test_the_error_names_a_proxy_if_nginx_has_its_default_limit(tmp_path):
+    configuration = documented_configuration(PAGE).replace("client_max_body_size 0;", "")
+    with pytest.raises(OutcomeUnknown, match=r"the call was reset .*proxy"):
+        await write_two_mebibytes(tmp_path, nginx, configuration)
+
+
+@pytest.mark.skipif(HAPROXY is None, reason="haproxy is not installed")
+async def test_a_session_through_haproxy_has_no_limit(tmp_path):
+    await write_two_mebibytes(tmp_path, haproxy, documented_configuration(PAGE, "haproxy"))
