@@ -79,6 +79,7 @@ from kvstore.node.requests.cluster_requests import (
     LedgerPartStored,
     QuotaReport,
     SplitCheckRequest,
+    StopNotice,
 )
 from kvstore.node.requests.epoch_waiters import EpochWaiters
 from kvstore.node.requests.forwards import Forwards
@@ -217,6 +218,7 @@ class Node:
 
     def _on_stopping(self, out: StepOutput) -> None:
         self.open_requests.stopping = True
+        self.forwards.announce_stop(out)
         self.replicas.on_stopping(out)
         if self.config.is_embedded:
             self.flush_scheduler.flush_all()
@@ -519,6 +521,7 @@ class Node:
         admin.register_notice(LedgerPart, self.ledger_hand_over.on_request)
         admin.register_notice(LedgerPartStored, self.ledger_hand_over.on_request)
         admin.register_notice(QuotaReport, lambda out, report: self.quota_meter.on_report(out.now.monotonic, report))
+        admin.register_notice(StopNotice, self.forwards.on_stop_notice)
         admin.register_notice(FeedCopyRequest, self.feed_copies.on_request)
         admin.register_notice(FeedCopyPage, self.feed_copies.on_page)
         admin.register_query(SplitCheckRequest, lambda out, check: self.split_check.answer(out.now.monotonic, check))

@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
+from weakref import WeakSet
 
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
@@ -57,8 +58,10 @@ SWITCH_INTERVAL_S = 0.0005
 """Thread switch interval of the interpreter, in seconds. LMDB releases the interpreter lock often; with the default
 of 5 ms the writer thread would wait that long each time to get it back.
 """
-RESPONSE_GRACE_S = 1.0
-"""Seconds for open session requests to be answered and their responses read, when the node stops."""
+RESPONSE_GRACE_S = 2.0
+"""Seconds for open requests to be answered and their responses read, when the node stops."""
+LEAVE_S_MAX = 1.0
+"""Seconds for clients to leave their dismissed sessions."""
 DRAIN_S_MAX = 5.0
 """Seconds for running calls to finish when the node stops."""
 FILES_RESERVED = 96
@@ -223,6 +226,8 @@ class Listeners:
         self._http = HttpServer(runtime, listen.http)
         self.frontend = frontend(runtime, listen, self._http) if frontend is not None else None
         self._calls = RunningCalls()
+        self._sessions: WeakSet[ServerSession] = WeakSet()
+        self._dismisses_sessions = False
         self._setting_root: asyncio.Task[None] | None = None
         strangers = runtime.gate.connections.strangers
         self.framed = FramedEndpoint(runtime.gate.connections)
@@ -302,25 +307,44 @@ class Listeners:
         faults = self.fault_injector
         call = current_call()
         create = ServerSession if faults is None else faults.client_interceptor.open_session
-        return create(self._runtime, stream, self.framed, call.caller, call.share)
+        session = create(self._runtime, stream, self.framed, call.caller, call.share)
+        self._sessions.add(session)
+        if self._dismisses_sessions:
+            session.dismiss()
+        return session
 
     async def drain(self, seconds: float = DRAIN_S_MAX) -> None:
-        """Refuse new calls and wait for running ones, at most `seconds`. Session streams stay open until `close`."""
+        """Refuse new calls and wait for running ones, at most `seconds`. Sessions continue until `close`."""
         self._runtime.draining = True
         await self._calls.drain(seconds)
+
+    async def _dismiss_sessions(self) -> None:
+        """Dismiss all sessions, also later ones, and wait until the present clients have left."""
+        self._dismisses_sessions = True
+        sessions = list(self._sessions)
+        for session in sessions:
+            session.dismiss()
+
+        loop = self._runtime.loop
+        give_up_at = loop.time() + LEAVE_S_MAX
+        while loop.time() < give_up_at:
+            if all(session.is_closed for session in sessions):
+                break
+            await asyncio.sleep(0.01)
 
     async def close(self) -> None:
         if self._setting_root is not None:
             self._setting_root.cancel()
         await self.drain(0)
         await self._runtime.wait_for_replies(RESPONSE_GRACE_S)
+        await self._dismiss_sessions()
         if self.frontend is not None:
             await self.frontend.close()
         self.framed.close()
         if self._relay is not None:
             self._relay.close()
         close_connections(split_address(self._listen.client)[1])
-        await self._grpc.stop(RESPONSE_GRACE_S)
+        await self._grpc.stop(LEAVE_S_MAX)
         await self._http.close()
 
 

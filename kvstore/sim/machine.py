@@ -54,8 +54,8 @@ INBOX_MAX = 5_000
 """Capacity of a stopped process's inbox; further frames are dropped, as by full socket buffers."""
 
 STOP_TIMEOUT: Micros = 3 * SECOND
-"""A process that was asked to end does so when it leads no group any more, or after this time."""
-
+RESPONSE_GRACE: Micros = 2 * SECOND
+"""A process that was asked to end waits this long until it leads no group, and then until it has no open request."""
 
 RESTART_DELAY: Micros = 20 * MILLI
 """Time that a process needs to restart itself."""
@@ -94,6 +94,10 @@ class ClientConnection(Protocol):
 
     def ring_changed(self) -> None:
         """The process has a new ring, or a group has a new leader."""
+        ...
+
+    def dismiss(self) -> None:
+        """The process is about to end in an orderly way."""
         ...
 
     def ended(self) -> None:
@@ -241,7 +245,7 @@ class Machine:
         self._log(f"loses power: {survived} unsynced batches survive, {lost} are lost")
 
     def stop(self) -> None:
-        """Ask the process to end: it transfers its leaderships, then `end` is called."""
+        """Ask the process to end: it transfers its leaderships and answers its requests, then `end` is called."""
         if self.node is not None and self._ends_at is None:
             self._ends_at = self.now + STOP_TIMEOUT
             self._enqueue(Stopping())
@@ -250,6 +254,8 @@ class Machine:
         """End in an orderly way: submitted writes reach the disk, and every peer sees its connection close."""
         if self.node is None:
             return
+        for connection in list(self.connections):
+            connection.dismiss()
         self._end_process()
         self.disk.finish()
         for peer in self._peers():
@@ -444,7 +450,16 @@ class Machine:
             self._step_with_failpoints(effects)
             return
         execute_effects(effects, self)
-        if self._ends_at is not None and (node.leads_nothing or self.now >= self._ends_at):
+        if self._ends_at is not None:
+            self._end_if_drained(node, self._ends_at)
+
+    def _end_if_drained(self, node: Node, transfers_end_at: Micros) -> None:
+        if not node.leads_nothing and self.now < transfers_end_at:
+            return
+        self._ends_at = min(transfers_end_at, self.now)
+
+        has_open_requests = isinstance(node, Node) and node.open_requests.requests_open  # not of older versions
+        if not has_open_requests or self.now >= self._ends_at + RESPONSE_GRACE:
             self.end()
 
     def _step_partially(self, effects: Effects, stop: Callable[[], None]) -> None:

@@ -23,14 +23,14 @@ from kvstore.node.node import Node
 from kvstore.node.requests.messages import Answer, Failure, Request
 from kvstore.node.requests.older_clients import OlderClient, OlderSession, is_older
 from kvstore.server.admin.api import AdminApi, InProcessAdmin
-from kvstore.server.sessions.session import check_hello
+from kvstore.server.sessions.session import check_hello, dismissal
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.sim.network import NO_DELAY
 from kvstore.sim.scheduler import between
 from kvstore.testing.virtual_loop import PLAIN_TEST_HINT, VirtualLoop
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.client_messages import decode_request, encode_reply
+from kvstore.wire.client_messages import decode_request, encode_failure, encode_reply
 from kvstore.wire.rings import RingFeed
 
 RING_INTERVAL: Micros = 50 * MILLI
@@ -54,6 +54,7 @@ class SimSession:
         self._rings = RingFeed(wants_deltas=False)
         self._replies: list[pb.Reply] = []
         self._ring_due = False
+        self._last_call = 0
 
     def on_request(self, request: pb.SessionRequest) -> None:
         """Handle a message from the client."""
@@ -62,6 +63,7 @@ class SimSession:
         if not self._is_open:
             self._open(request)
         for call in request.calls:
+            self._last_call = max(self._last_call, call.id)
             try:
                 decoded = decode_request(call)
                 if not call.deadline_ms:
@@ -115,6 +117,12 @@ class SimSession:
         node = self._machine.node
         if not self._is_closed and node is not None and node.ring is not None:
             self._send(pb.SessionReply(ring=self._rings.encode(node.ring, node.leader_of)))
+
+    def dismiss(self) -> None:
+        """Send the last replies, and the id of the last call that the node has received."""
+        if self._replies:
+            self._send_replies()
+        self._send(pb.SessionReply(refused=encode_failure(Failure.of(dismissal(self._last_call)))))
 
     def ended(self) -> None:
         """Handle the end of the process."""
@@ -188,6 +196,9 @@ class SimHost:
     def ring_changed(self) -> None:
         for watcher in self._watchers:
             self._loop.call_from_simulation(watcher)
+
+    def dismiss(self) -> None:
+        """Nothing to do: there is no session."""
 
     def ended(self) -> None:
         """Nothing to do: a watch ends at its deadline."""

@@ -9,6 +9,9 @@ request is delayed until as many operations wait as are unanswered, or no respon
 This is checked again after each response. A single operation at a time is never delayed. (64 concurrent reads from 3
 nodes on a busy machine: 3,200/s without this, with 1.2 operations per message; 19,700/s with it, with 12.7.)
 
+An event loop may rest, as between two tasks of a worker, and the node may end the session meanwhile. A write to that
+session would have an unknown outcome. So after a pause the loop reads its sockets before anything is sent.
+
 Each connection estimates the latency of its node, and measures the round trip of the network on request (`ping`).
 """
 
@@ -29,9 +32,10 @@ from kvstore.client.rpc.transport import (
     NetworkTransport,
     Transport,
     decode_error,
+    last_call_of,
 )
 from kvstore.client.rpc.write_attempts import SlowCoordinator, attempt_s
-from kvstore.core.errors import InvalidRequest, KvError, WrongCluster, WrongTimeline
+from kvstore.core.errors import InvalidRequest, KvError, NotConnected, WrongCluster, WrongTimeline
 from kvstore.core.format_levels import CLIENT_LEVEL
 from kvstore.core.remote_clock import RemoteClock
 from kvstore.v1 import kv_pb2 as pb
@@ -54,8 +58,14 @@ _LATENCY_SAMPLE_INTERVAL: Final = 8
 """The latency of one call in this many is measured."""
 _PING_TIMEOUT_S: Final = 3.0
 """Seconds for a ping, including the time to connect."""
-_PING_POLL_S: Final = 0.01
-"""Interval in seconds at which a ping checks whether it can be sent."""
+_POLL_S: Final = 0.01
+"""Interval in seconds at which a ping checks whether it can be sent, and a dismissed session whether it can end."""
+_LEAVE_S_MAX: Final = 1.0
+"""Seconds for which a dismissed session waits for its admin calls and its direct call. The node waits as long."""
+_PAUSE_S: Final = 1.0
+"""After this many seconds without a request, the event loop may have rested."""
+_CATCH_UP_TURNS: Final = 12
+"""Turns of the event loop in which the end of a connection gets from its socket, through TLS and gRPC, to `on_lost`."""
 
 log = logging.getLogger("kvstore.client")
 
@@ -122,6 +132,8 @@ class NodeConnection:
         self._runtime, self._loop, self._clock = runtime, runtime.loop, runtime.clock
         self._call_ids = count(1)
         self._flush_due = False
+        self._active_at = -inf
+        """When a request was last sent, or the event loop had last read all that the node had sent."""
         self._gather_timer: TimerHandle | None = None
 
     def is_usable(self, now: float) -> bool:
@@ -203,8 +215,16 @@ class NodeConnection:
         """Encode queued batches as calls, as many as fit into a message, and write it."""
         if self._gather_timer is not None:
             self._stop_gathering()
-        request, size, now, taken = pb.SessionRequest(), 0, self._clock(), 0
+        now = self._clock()
+        if self.may_have_ended(now):
+            self._flush_due = True
+            self._runtime.run_in_background(self._flush_after_catching_up())
+            return
+        self._active_at = now
+
+        request = pb.SessionRequest()
         calls = request.calls
+        size = taken = 0
         for batch in self._queued:
             if size >= _REQUEST_BYTES_SENT_MAX:
                 break
@@ -222,10 +242,25 @@ class NodeConnection:
             self.expect_reply(batch)
             size += batch.size
         del self._queued[:taken]
+
         if calls:
             transport.send(request)
         if self._queued and transport.writable and not self._flush_due:  # the request was full, and is written already
             self._flush_soon()
+
+    def may_have_ended(self, now: float) -> bool:
+        """Return whether the session may have ended while the event loop rested; `catch_up` finds out."""
+        return now - self._active_at > _PAUSE_S and isinstance(self.transport, NetworkTransport)
+
+    async def catch_up(self) -> None:
+        """Let the event loop handle what the sockets have received. It polls them once in each turn."""
+        for _ in range(_CATCH_UP_TURNS):
+            await sleep(0)
+        self._active_at = self._clock()
+
+    async def _flush_after_catching_up(self) -> None:
+        await self.catch_up()
+        self._flush()
 
     def encode_call(self, batch: RequestBatch, call: pb.Call, now: float) -> None:
         """Encode an attempt of a batch, on any thread. Raises ValueError or OverflowError."""
@@ -302,7 +337,7 @@ class NodeConnection:
         while self.transport is None or self.state is not OPEN or not self.transport.writable:
             if self.transport is None or self._clock() >= deadline:
                 return None
-            await sleep(_PING_POLL_S)
+            await sleep(_POLL_S)
         call_id = next(self._call_ids)
         answered = self._pings[call_id] = self._loop.create_future()
         sent_at = self._clock()
@@ -350,7 +385,7 @@ class NodeConnection:
     def on_reply(self, reply: pb.SessionReply) -> None:
         self.on_message(reply)
         if reply.HasField("refused"):
-            self.disconnect(decode_error(reply.refused))
+            self._on_refused(decode_error(reply.refused))
             return
         if reply.HasField("welcome"):
             self._on_welcome(reply.welcome)
@@ -366,6 +401,26 @@ class NodeConnection:
             answered(batch, answer)
         if self._queued and not self._flush_due:  # after the awaiters have queued their next operations
             self._flush_soon()
+
+    def _on_refused(self, error: KvError) -> None:
+        transport = self.transport
+        is_dismissal = last_call_of(error) is not None
+        if is_dismissal and isinstance(transport, NetworkTransport) and not transport.end_other_calls():
+            self._runtime.run_in_background(self._leave(transport, error))
+        else:
+            self.disconnect(error)
+
+    async def _leave(self, transport: NetworkTransport, dismissal: KvError) -> None:
+        """End a dismissed session after the admin calls and the direct call, whose answers take other ways."""
+        give_up_at = self._clock() + _LEAVE_S_MAX
+        session = self.transport
+        while self.transport is session:
+            if transport.end_other_calls():
+                self.disconnect(dismissal)
+            elif self._clock() >= give_up_at:
+                self.disconnect(NotConnected(str(dismissal)))  # its last call says nothing about the direct connection
+            else:
+                await sleep(_POLL_S)
 
     def _on_late_response(self, answer: pb.Reply) -> None:
         self._end_ping(answer.id, is_answered=True)
@@ -387,6 +442,7 @@ class NodeConnection:
     def _on_welcome(self, welcome: pb.SessionWelcome) -> None:
         self.node, self.state = welcome.node, ConnectionState.OPEN
         self.failures, self.error, self.is_refused = 0, None, False
+        self._active_at = self.last_message_at
         self._runtime.pool.on_welcome(self, welcome)
         self.on_writable()
 

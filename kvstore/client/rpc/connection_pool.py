@@ -536,7 +536,10 @@ async def _open_transport(
         if connection is None:
             raise runtime.pool.unreachable_error()
         if connection.state is ConnectionState.OPEN and connection.transport is not None:
-            return connection.transport, connection.node
+            if not connection.may_have_ended(runtime.clock()):
+                return connection.transport, connection.node
+            await connection.catch_up()
+            continue
         if runtime.clock() >= deadline:
             raise NotConnected(f"{connection.address} could not be reached before the deadline; nothing was sent")
         await sleep(POLL_INTERVAL_S)

@@ -18,8 +18,8 @@ from time import monotonic
 from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 
-from kvstore.client.rpc.transport import WAIT_S
-from kvstore.core.errors import KvError, NotConnected, Overloaded
+from kvstore.client.rpc.transport import WAIT_S, decode_error, last_call_of
+from kvstore.core.errors import KvError, NotConnected, OutcomeUnknown, Overloaded
 from kvstore.system.sockets import set_tcp_options
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.session_frames import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
@@ -35,6 +35,7 @@ IDLE_S: Final = 1.0
 STALLED_S: Final = 1.0
 """A transfer has stalled if it has not advanced for this many seconds."""
 _RECEIVE_BYTES: Final = 32 << 10
+_UNANSWERED: Final = pb.Failure(code=OutcomeUnknown.code, message="the node stopped before it answered the call")
 
 log = logging.getLogger("kvstore.client")
 
@@ -63,6 +64,8 @@ class SocketChannel:
         self._idle: list[_Socket] = []
         self._unanswered: list[_Socket] = []
         """The socket, from the end of `exchange` until `read_late_reply`."""
+        self._newest: _Socket | None = None
+        """The socket, whichever thread owns it."""
         self._task: asyncio.Task[None] | None = None
         """Owns the socket while it connects, or reads a late reply."""
         self._missed_calls = 0
@@ -125,7 +128,8 @@ class SocketChannel:
     async def _connect(self, endpoint: DirectEndpoint) -> None:
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                self._idle.append(await _Socket.connect(endpoint))
+                self._newest = await _Socket.connect(endpoint)
+                self._idle.append(self._newest)
         except OSError as error:
             log.debug("no direct connection to %s: %r", endpoint.host, error)
             self._retry_at = monotonic() + RECONNECT_S
@@ -164,6 +168,13 @@ class SocketChannel:
     def is_transferring(self) -> bool:
         """Return whether a late reply is partly received, and has not stalled."""
         return monotonic() - self._advanced_at < STALLED_S
+
+    def close_if_idle(self) -> bool:
+        """Close the socket unless it carries a call, and open no other. Return whether it is closed."""
+        self.endpoint = None
+        with suppress(IndexError):
+            self._idle.pop().socket.close()
+        return self._newest is None or self._newest.socket.fileno() == -1
 
     async def close(self) -> None:
         self._is_closed = True
@@ -255,11 +266,16 @@ class _Socket:
         return None
 
     def _on_refusal(self, message: pb.SessionReply) -> pb.SessionReply:
-        """Overloaded ends only this connection, and the node has not executed the call. Others end the session."""
+        """Return the refusal as the reply to the call if it ends only this connection, else as it is."""
         self.is_dismissed = True
-        if message.refused.code != Overloaded.code:
+        last_call = last_call_of(decode_error(message.refused))
+        if last_call is None and message.refused.code != Overloaded.code:
             return message
-        return pb.SessionReply(replies=[pb.Reply(id=self._call.id, failure=message.refused)], clock_ms=message.clock_ms)
+
+        answer = pb.Reply(id=self._call.id, failure=message.refused)
+        if last_call is not None and self._call.id <= last_call:
+            answer.failure.CopyFrom(_UNANSWERED)
+        return pb.SessionReply(replies=[answer], clock_ms=message.clock_ms)
 
     def _check_open(self) -> None:
         self.socket.setblocking(False)

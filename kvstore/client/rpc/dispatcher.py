@@ -29,7 +29,7 @@ from kvstore.client.rpc.retry_policy import (
     more_informative,
     retry_decision,
 )
-from kvstore.client.rpc.transport import DirectChannel, decode_error, with_address
+from kvstore.client.rpc.transport import DirectChannel, decode_error, last_call_of, with_address
 from kvstore.client.rpc.write_requests import WriteCall, check_one_partition
 from kvstore.core.errors import (
     ClockTooFarAhead,
@@ -321,8 +321,13 @@ class RequestDispatcher:
         """Retry the batches of a connection that failed, was lost or was refused."""
         for batch in waiting:
             self.on_failure(batch, NotConnected(with_address(connection.address, error), node=connection.node))
+
+        last_call = last_call_of(error)
         for batch in in_flight:
-            self._interrupt(batch, error)
+            if last_call is not None and batch.call_id > last_call:
+                self.on_failure(batch, NotReady(f"node {batch.node} is stopping; nothing was done", node=batch.node))
+            else:
+                self._interrupt(batch, error)
 
     def _interrupt(self, batch: RequestBatch, error: KvError) -> None:
         """Handle a request whose session ended before the response. The request itself may be the reason."""

@@ -69,6 +69,10 @@ class FramedTransport(GrpcTransport):
     def is_transferring(self) -> bool:
         return self._framed is not None and (self._framed.is_transferring() or self.direct_channel.is_transferring())
 
+    def end_other_calls(self) -> bool:
+        has_no_direct_call = self.direct_channel.close_if_idle()
+        return super().end_other_calls() and has_no_direct_call
+
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         self._client = listener
         hello.wants_framed = True

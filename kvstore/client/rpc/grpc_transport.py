@@ -24,7 +24,7 @@ from kvstore.system.sockets import REFUSED
 from kvstore.tls.certificates import Certificates
 from kvstore.transport.channels import find_tls_error, open_channel, open_grpcio_channel
 from kvstore.transport.credentials import CallMetadata
-from kvstore.transport.python_channel import NOT_SENT_MESSAGE
+from kvstore.transport.python_channel import NOT_SENT_MESSAGE, PROXY_HINT
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2_grpc, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
@@ -88,6 +88,8 @@ class GrpcTransport:
         self._writer: Task[None] | None = None
         self._next_request: Future[pb.SessionRequest] | None = None
         """The writer waits here for the next request."""
+        self._admin_calls = 0
+        self._admits_admin_calls = True
 
     @property
     def writable(self) -> bool:
@@ -98,6 +100,10 @@ class GrpcTransport:
 
     def is_transferring(self) -> bool:
         return False  # gRPC shows only whole messages
+
+    def end_other_calls(self) -> bool:
+        self._admits_admin_calls = False
+        return not self._admin_calls
 
     def follow_attempt(self, waited_s: float) -> None:
         self._welcome_timeout_s = min(max(WELCOME_TIMEOUT_S, round(2 * waited_s, 1)), WELCOME_TIMEOUT_S_MAX)
@@ -171,7 +177,7 @@ class GrpcTransport:
 
     @property
     def _admin(self) -> Any:
-        if self._channel is None:
+        if self._channel is None or not self._admits_admin_calls:
             raise NotConnected(f"the connection to {self.address} is closed")
         return admin_pb2_grpc.AdminStub(self._channel)
 
@@ -192,6 +198,7 @@ class GrpcTransport:
             await channel.close()
 
     async def _call(self, call: Awaitable[T]) -> T:
+        self._admin_calls += 1
         try:
             return await call
         except grpc.aio.AioRpcError as error:
@@ -204,6 +211,8 @@ class GrpcTransport:
                 f"{self.address}: the connection was closed before the response"  # a closed channel cancels its calls
             )
             raise OutcomeUnknown(message) from None
+        finally:
+            self._admin_calls -= 1
 
     def __repr__(self) -> str:
         return f"<GrpcTransport {self.address}{'' if self._channel else ' (closed)'}>"
@@ -239,7 +248,7 @@ def session_error(error: grpc.aio.AioRpcError, address: str) -> KvError:
     if named is not None:
         return named
     message = f"{address}: {reason_of(error)}"
-    if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED:
+    if error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED and PROXY_HINT not in message:
         return RequestTooLarge(message)
     return NotConnected(message)
 
@@ -252,6 +261,8 @@ def call_error(error: grpc.aio.AioRpcError, address: str) -> KvError:
     message = f"{address}: {reason_of(error)}"
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
         return DeadlineExceeded(message)
+    if error.code() is grpc.StatusCode.UNIMPLEMENTED and PROXY_HINT in message:  # HTTP status 404: it has no route
+        return NotConnected(message)
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
         return NotYetAvailable(f"the node at {address} runs an older version, which lacks this call", lacks_call=1)
     if error.code() is grpc.StatusCode.UNAVAILABLE and NOT_SENT_MESSAGE in (error.details() or ""):

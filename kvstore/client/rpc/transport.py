@@ -96,6 +96,10 @@ class NetworkTransport(Protocol):
         """Return whether a large message is on its way, in either direction, and has advanced recently."""
         ...
 
+    def end_other_calls(self) -> bool:
+        """Begin no more admin calls and direct calls. Return whether the earlier ones have ended."""
+        ...
+
 
 class DirectChannel(Protocol):
     """The way of a calling thread to a node, for one call at a time (`direct_calls.py`)."""
@@ -155,6 +159,12 @@ def decode_error(failure: pb.Failure) -> KvError:
         facts = {}  # the error itself matters more than its details
     facts.pop("message", None)  # would collide with the parameter of that name
     return error_from_wire(failure.code, failure.message, facts)
+
+
+def last_call_of(error: KvError) -> int | None:
+    """Return the id of the last call that a stopping node has accepted; None if the error is no such dismissal."""
+    last_call = error.facts.get("last_call")
+    return last_call if isinstance(last_call, int) else None
 
 
 def with_address(address: str, error: KvError) -> str:

@@ -245,6 +245,13 @@ class QuotaReport(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class StopNotice(msgspec.Struct, frozen=True, gc=False):
+    """`sender` is stopping: forward requests to other replicas. The answer follows those that were sent before."""
+
+    sender: str
+    group: GroupId = METADATA_GROUP
+
+
 class BackupMarkRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the position of the replica on `node`, and set its clock beyond the stamp `closes`.
 

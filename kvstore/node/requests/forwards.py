@@ -27,6 +27,7 @@ from kvstore.core.errors import (
 from kvstore.core.ids import Millis, NodeId
 from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
 from kvstore.node.members.liveness import Liveness
+from kvstore.node.requests.cluster_requests import StopNotice
 from kvstore.node.requests.messages import Answer, Failure, FeedRequest, Request, WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
@@ -50,7 +51,7 @@ REPLICA_ERRORS = frozenset(
 )
 """Errors that another replica may not have."""
 AVOID_MS = 5_000
-"""How long other replicas are preferred to a peer that has answered with one of them."""
+"""How long other replicas are preferred to a peer that has answered with one of them, or is stopping."""
 
 
 class Forwarded(NamedTuple):
@@ -100,6 +101,8 @@ class Forwards:
         """The numbers of each peer's latest requests, to recognize a repeated frame."""
         self._number = first_number
         self._avoided_until: dict[NodeId, Millis] = {}
+        self._stop_notices: set[int] = set()
+        """The handles of this node's own notices."""
         self.held: deque[_HeldMessage] = deque(maxlen=RECENT_MAX)
         """Messages that wait for the first heartbeat of their sender's process."""
 
@@ -145,6 +148,22 @@ class Forwards:
         self._number += 1
         send = out.send_after_fsync if after_fsync else out.send
         send(NODE_LEVEL, to, Forward(self._number, NOTIFY_DEADLINE_MS, request))
+
+    def announce_stop(self, out: StepOutput) -> None:
+        """Ask the peers to prefer other replicas. The notices are open requests, for which a stopping node waits.
+
+        A write that a peer forwards just before this process ends would otherwise have an unknown outcome.
+        """
+        notice = StopNotice(self._liveness.identity.me)
+        deadline = Millis(out.now.monotonic + NOTIFY_DEADLINE_MS)  # older releases do not answer
+        for peer in filter(self._liveness.is_up, self._liveness.peers):
+            handle = self.new_handle()
+            self._stop_notices.add(handle)
+            self._open_requests.admit_internal(handle, deadline)
+            self.forward(out, handle, notice, peer)
+
+    def on_stop_notice(self, out: StepOutput, notice: StopNotice) -> None:
+        self._avoided_until[NodeId(notice.sender)] = Millis(out.now.monotonic + AVOID_MS)
 
     def pop_requests(self, number: int) -> list[Forwarded]:
         """Remove and return the open requests that the answer with this number is for."""
@@ -247,5 +266,7 @@ class Forwards:
 
     def answer_peer(self, out: StepOutput, handle: int, answer: Answer) -> None:
         """Send the answer to a peer's request, under the number that the peer gave it."""
+        if handle in self._stop_notices:
+            return
         peer, number = self._for_peers.pop(handle)
         out.send(NODE_LEVEL, peer, ForwardReply(number, answer))

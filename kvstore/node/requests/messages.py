@@ -47,6 +47,7 @@ from kvstore.node.requests.cluster_requests import (
     SplitCheckRequest,
     SplitReport,
     SplitRequest,
+    StopNotice,
     SwitchKeyspacesRequest,
 )
 from kvstore.placement.keyspaces import Settings
@@ -422,6 +423,7 @@ AdminRequest = (
     | AddressReport
     | NodeReport
     | QuotaReport
+    | StopNotice
     | RepairRequest
     | ScrubRequest
     | WhyNotGcRequest

@@ -1,7 +1,8 @@
 """Shutdown without failed calls: lets running calls finish when a node is stopped, then closes the connections.
 
 New calls are refused with UNAVAILABLE, and watches, which never end by themselves, are ended with it. Generic clients
-retry these calls at another node. They would not retry calls that gRPC cancelled.
+retry these calls at another node. They would not retry calls that gRPC cancelled. The sessions of Python clients end
+later, with a dismissal (`sessions/session.py`).
 
 For the same reason the port and its connections are closed before the gRPC server is shut down. At shutdown gRPC ends
 calls that were received but not started with CANCELLED. A closed connection is UNAVAILABLE for clients in every

@@ -5,8 +5,8 @@ twice: as `kvstore-failure-bin` (Failure of kv.proto), and as `grpc-status-detai
 libraries of other languages decode. Both have a bounded size for any request (`Failure.of`), because many clients
 refuse metadata of more than 8 KiB.
 
-UNAVAILABLE means that the same call may be sent again, to this or another node; retry policies and proxies do so by
-themselves. So a write that may have happened, and that a retry would repeat, ends with UNKNOWN.
+UNAVAILABLE from a node means that the same call may be sent again, to this or another node; retry policies and proxies
+do so by themselves. So a write that may have happened, and that a retry would repeat, ends with UNKNOWN.
 
 *Malformed requests* get a typed error. By itself gRPC answers bytes that cannot be parsed with the status UNKNOWN,
 which says neither that the client is at fault nor that nothing was done. Streams of requests are not wrapped: they come

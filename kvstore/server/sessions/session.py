@@ -8,7 +8,10 @@ message of that client is read. Above a higher limit (per client, or for all cli
 with Overloaded instead of their results. Replies to writes are small and are always kept, because only they show
 whether the write happened.
 
-The handshake (`check_hello`) checks that the client expects this cluster. Simulated nodes use it, too.
+A node that stops *dismisses* its sessions. Its last message names the last call that it has accepted, as a GOAWAY of
+HTTP/2 does. The client then knows that later calls were not executed, and sends them to another node.
+
+The handshake (`check_hello`) checks that the client expects this cluster. Simulated nodes use it and `dismissal`, too.
 """
 
 import logging
@@ -23,6 +26,7 @@ from kvstore.core.errors import (
     InvalidRequest,
     KvError,
     MalformedFrame,
+    NotReady,
     Overloaded,
     RequestTooLarge,
     UnknownError,
@@ -151,6 +155,9 @@ class ServerSession:
         self._must_send_ring = False
         self._ring_timer: TimerHandle | None = None
         self._refusal: KvError | None = None
+        self._last_call = 0
+        """The highest id of a call that was submitted to the node."""
+        self._is_dismissed = False
         self._is_ending = False
         self._is_closed = False
         self._latencies = {
@@ -173,7 +180,7 @@ class ServerSession:
         """Submit the calls of a message to the node; an invalid call gets its error as the reply. A message that
         violates the protocol ends the session.
         """
-        if self._is_ending:
+        if self._is_ending or self._is_dismissed:
             return
         calls, is_waiting = request.calls, bool(self._calls)
         try:
@@ -200,6 +207,7 @@ class ServerSession:
                 share.wait(self._on_turn)
                 return
             call, arrived = calls.popleft()
+            self._last_call = max(self._last_call, call.id)
             reply: Reply = partial(self._queue_reply, call.id, call.WhichOneof("body") or PING, arrived)
             try:
                 decoded, deadline_ms = decode_request(call), call.deadline_ms
@@ -275,6 +283,8 @@ class ServerSession:
         self._direct = direct = self._similar_session(stream)
         direct._is_direct = direct._is_welcomed = True
         direct._older = self._older
+        if self._is_dismissed:
+            direct.dismiss()
         return direct
 
     def _similar_session(self, stream: SessionStream) -> "ServerSession":
@@ -378,6 +388,25 @@ class ServerSession:
 
     # ── end ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    @property
+    def is_closed(self) -> bool:
+        return self._is_closed
+
+    def dismiss(self) -> None:
+        """Accept no more calls, because the node stops. Write the queued replies and the dismissal.
+
+        The client closes the connections. If the node did, a late request would reset them, with the dismissal unread.
+        """
+        if self._is_ending or self._is_dismissed:
+            return
+        self._is_dismissed = True
+        self._calls.clear()
+        self._refusal = dismissal(self._last_call)
+        if self._direct is not None:
+            self._direct.dismiss()
+        self.flush()
+        self._resume_reading()  # a paused connection would not notice that the client has left
+
     def end(self, refusal: KvError | None = None) -> None:
         """Accept no more calls, write the queued replies and the refusal, then close."""
         if not self._is_ending:
@@ -406,6 +435,11 @@ class ServerSession:
         self._replies.clear()
         for stream in self._streams:
             stream.close(broken)
+
+
+def dismissal(last_call: int) -> NotReady:
+    """Return the last message of a session whose node stops. It has accepted no call with a higher id than this."""
+    return NotReady("the node is stopping: continue at another node", last_call=last_call)
 
 
 def check_hello(request: pb.SessionRequest, config: NodeConfig, ring: Ring | None) -> pb.SessionWelcome:

@@ -118,6 +118,7 @@ ADMIN_REQUESTS = st.one_of(
     drawn(cluster_requests.CountRowsRequest),
     drawn(cluster_requests.CancelSplitRequest),
     drawn(cluster_requests.ShowSplitRequest),
+    drawn(cluster_requests.StopNotice),
     drawn(cluster_requests.InventoryRequest),
     drawn(cluster_requests.AcknowledgeLossRequest),
     st.just(cluster_requests.ForceVoterRequest("n1", 0, 0, 7, LogPosition(7, 99))),
