@@ -24,7 +24,7 @@ from kvstore.core.errors import (
     QuorumUnreachable,
     StorageFull,
 )
-from kvstore.core.ids import Millis, NodeId
+from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.requests.cluster_requests import StopNotice
@@ -103,6 +103,8 @@ class Forwards:
         self._avoided_until: dict[NodeId, Millis] = {}
         self._stop_notices: set[int] = set()
         """The handles of this node's own notices."""
+        self.named_leaders: dict[GroupId, NodeId] = {}
+        """For each partition, the leader that a peer named when it last refused a request."""
         self.held: deque[_HeldMessage] = deque(maxlen=RECENT_MAX)
         """Messages that wait for the first heartbeat of their sender's process."""
 

@@ -78,7 +78,9 @@ class ReadRouter:
             return
         partition = self._replicas.partition(request.group)
         if partition is None:
-            self._redirects.to_leader(out, handle, request, self._redirects.find_replica(out, place), forwarded)
+            is_for_any_replica = not isinstance(request, OutcomeRequest) and request.level == ReadLevel.FOLLOWER
+            find = self._redirects.find_replica if is_for_any_replica else self._redirects.find_leader
+            self._redirects.to_leader(out, handle, request, find(out, place), forwarded)
             return
         if not forwarded and not isinstance(partition, LeaderPartition):
             is_redirected = self._redirects.forward_if_recovering(out, handle, request, partition)
@@ -124,7 +126,7 @@ class ReadRouter:
         if partition is None or (isinstance(partition, LeaderPartition) and not partition.raft.is_leader):
             leader = partition.raft.leader if partition is not None else None
             self._redirects.to_leader(
-                out, handle, request, leader or self._redirects.find_replica(out, place), forwarded
+                out, handle, request, leader or self._redirects.find_leader(out, place), forwarded
             )
         elif lacks_retention(partition):
             self._first_readers.wait(out, handle, request, partition)

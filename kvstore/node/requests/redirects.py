@@ -6,7 +6,7 @@ multileader partition. The `forward_...` methods return whether they have forwar
 """
 
 from kvstore.core.errors import NoLeader, NotLeader, NotReady, QuorumUnreachable
-from kvstore.core.ids import NodeId
+from kvstore.core.ids import Millis, NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.liveness import Liveness
@@ -41,6 +41,25 @@ class Redirects:
         if forwarded:
             raise NotLeader(f"{to} is the leader", leader=to)
         self._forwards.forward(out, handle, request, to)
+
+    def find_leader(self, out: StepOutput, place: Place) -> NodeId | None:
+        """Return the likely leader of a partition if it works; otherwise, and in other modes, as `find_replica`.
+
+        A wrong guess does no harm: that node refuses the request and names the leader.
+        """
+        replicas = place.partition.replicas
+        if place.keyspace.settings.mode != "leader":
+            return self.find_replica(out, place)
+
+        named = self._forwards.named_leaders.get(place.partition.group)
+        leader = named if named is not None and named in replicas else replicas[0]
+        if self._works(leader, out.now.monotonic) and not self._liveness.slowness(leader, out.now.monotonic):
+            return leader
+        return self.find_replica(out, place)
+
+    def _works(self, peer: NodeId, now: Millis) -> bool:
+        is_avoided = self._forwards.avoided_ms(peer, now) > 0
+        return self._liveness.is_up(peer) and not self._liveness.has_stalled(peer) and not is_avoided
 
     def find_replica(self, out: StepOutput, place: Place) -> NodeId | None:
         """Return a replica that is up.
@@ -92,8 +111,7 @@ class Redirects:
         for node in commit_order(place.partition.group, place.partition.replicas):
             if node == self._me:
                 break
-            is_avoided = self._forwards.avoided_ms(node, out.now.monotonic)
-            if self._liveness.is_up(node) and not self._liveness.has_stalled(node) and not is_avoided:
+            if self._works(node, out.now.monotonic):
                 self._forwards.forward(out, handle, request, node)
                 return True
         return False

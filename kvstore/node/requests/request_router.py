@@ -81,18 +81,21 @@ class RequestRouter:
 
     def _on_forward_reply(self, out: StepOutput, forwarded: Forwarded, answer: Answer) -> None:
         """Handle the answer of another node. If it names another leader, it did nothing: forward the request there."""
+        request = forwarded.request
         leader = None
         if isinstance(answer, Failure):
-            request = forwarded.request
             is_for_one_node = isinstance(request, OutcomeRequest | FeedRequest) and request.node
             leader = None if is_for_one_node else answer.leader  # the leader would send it back
             self._forwards.on_failure(out.now.monotonic, forwarded.to, answer)
+        if leader is not None and isinstance(request, WriteRequest | ReadRequest | PageRequest | FeedRequest):
+            self._forwards.named_leaders[request.group] = NodeId(leader)
+
         if leader is None or forwarded.hops == HOPS_MAX or not self._open_requests.is_open(forwarded.handle):
             out.reply(forwarded.handle, answer)
         elif leader != self._me:
-            self._forwards.forward(out, forwarded.handle, forwarded.request, NodeId(leader), hops=forwarded.hops + 1)
+            self._forwards.forward(out, forwarded.handle, request, NodeId(leader), hops=forwarded.hops + 1)
         else:
-            self._route(out, forwarded.handle, forwarded.request, forwarded=True)
+            self._route(out, forwarded.handle, request, forwarded=True)
 
     def start_internal(self, out: StepOutput, request: Request, deadline: Millis) -> int:
         """Route a request of this node itself. Return the handle under which its answer will come."""

@@ -95,7 +95,7 @@ class WriteRouter:
         if partition is None or (isinstance(partition, LeaderPartition) and not partition.carrier.raft.is_leader):
             leader = partition.raft.leader if partition is not None else None
             self._redirects.to_leader(
-                out, handle, request, leader or self._redirects.find_replica(out, place), forwarded
+                out, handle, request, leader or self._redirects.find_leader(out, place), forwarded
             )
             return
         with before_any_change:
