@@ -6,6 +6,12 @@ its *ticket*, which comes back in the event `Persisted` or `RowsWritten`. A repl
 that the node completes the step for it. The `snapshot_groups` of a batch are the groups whose snapshots it changes.
 """
 
+from collections.abc import Iterable
+from itertools import islice
+from typing import Final
+
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.node.members.liveness import Liveness
 from kvstore.node.members.position_reports import PositionReports
 from kvstore.node.pending_writes import PendingWrites
 from kvstore.node.replicas.raft_group import RaftGroup
@@ -16,6 +22,8 @@ from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.peer_disks import PeerDisks
 from kvstore.storage.disk_history import DiskHistory
+
+SUBSTITUTE_WITNESSES: Final = 2
 
 
 class DiskWrites:
@@ -30,6 +38,7 @@ class DiskWrites:
         history: DiskHistory,
         peer_disks: PeerDisks,
         position_reports: PositionReports,
+        liveness: Liveness,
         disk_space: DiskSpace,
         flush_scheduler: FlushScheduler,
     ) -> None:
@@ -39,6 +48,7 @@ class DiskWrites:
         self._history = history
         self._peer_disks = peer_disks
         self._position_reports = position_reports
+        self._liveness = liveness
         self._disk_space = disk_space
         self._flush_scheduler = flush_scheduler
 
@@ -54,7 +64,6 @@ class DiskWrites:
 
     def on_persisted(self, out: StepOutput, ticket: int) -> None:
         self._history.on_persisted(ticket)
-        self._position_reports.on_persisted(out.now.monotonic)
         log_ends, snapshot_groups = self._pending_writes.on_persisted(
             ticket, out.effects, self._replicas.snapshots.on_written
         )
@@ -66,6 +75,28 @@ class DiskWrites:
             receiver = self._replicas.touch(group) or self._replicas.touch_hint_store(group)
             if receiver is not None:
                 receiver.on_persisted(out, end)
+
+        self._position_reports.add_receivers(out.now.monotonic, self._relying_nodes(out, log_ends))
+
+    def _relying_nodes(self, out: StepOutput, written_groups: Iterable[GroupId]) -> list[NodeId]:
+        """Return the nodes that count on completed writes, and must be able to prove that the disk had them."""
+        # Votes, hints and snapshots are acknowledged by the messages that have waited for the disk.
+        nodes = list(out.effects.send)
+        for group in written_groups:
+            replica = self._replicas.by_id(group)
+            if replica is not None:
+                nodes += self._witnesses_of(replica.voters)
+        return nodes
+
+    def _witnesses_of(self, replicas: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
+        """Return all replicas of a group, because any of them may form the next majority with this node.
+
+        If no other replica is up, some other peers remember the position instead.
+        """
+        liveness = self._liveness
+        if any(map(liveness.is_up, replicas)):
+            return replicas
+        return tuple(islice(filter(liveness.is_up, liveness.peers), SUBSTITUTE_WITNESSES))
 
     def on_rows_written(self, out: StepOutput, ticket: int) -> None:
         for group in self._pending_writes.on_rows_written(ticket, self._replicas.snapshots.on_written):

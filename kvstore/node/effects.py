@@ -54,7 +54,7 @@ class DiskCondition(IntEnum):
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
-    """Sent to every peer at each heartbeat: the sender's identity, and the receiver's as recorded by the sender."""
+    """Sent to every peer at intervals: the sender's identity, and the receiver's as recorded by the sender."""
 
     incarnation: Incarnation
     boot: int
@@ -91,6 +91,8 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """The receiver's monotonic clock as the sender knows it (`members/round_trip.py`); 0 if it does not."""
     leader_zone: str = ""
     """The sender's `raft.leader_zone`."""
+    pause_ms: int = 0
+    """How much later than usual the next heartbeat comes (`members/heartbeat_pauses.py`)."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

@@ -228,7 +228,7 @@ class Node:
 
     def _run_timers(self, out: StepOutput, is_heartbeat: bool) -> None:
         self._alarms.fire(out, is_heartbeat=is_heartbeat)
-        self._position_reports.on_time(out, is_heartbeat=is_heartbeat)
+        self._position_reports.on_time(out)
         if is_heartbeat:
             self._health_checks.run(out)
 
@@ -402,6 +402,7 @@ class Node:
             history=self.history,
             peer_disks=self._peer_disks,
             position_reports=self._position_reports,
+            liveness=self.liveness,
             disk_space=self.disk_space,
             flush_scheduler=self.flush_scheduler,
         )

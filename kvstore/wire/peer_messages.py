@@ -265,6 +265,7 @@ def _put_node_heartbeat(addressed: pb.Addressed, message: NodeHeartbeat) -> None
     to.monotonic = message.monotonic
     to.echo = message.echo
     to.leader_zone = message.leader_zone
+    to.pause_ms = message.pause_ms
     if message.member_list is not None:
         to.member_list = msgspec.msgpack.encode(message.member_list)
     if message.seen is not None:
@@ -294,6 +295,7 @@ def _node_heartbeat_of(it: pb.NodeHeartbeat) -> NodeHeartbeat:
         monotonic=it.monotonic,
         echo=it.echo,
         leader_zone=it.leader_zone,
+        pause_ms=it.pause_ms,
     )
 
 

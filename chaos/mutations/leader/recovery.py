@@ -6,6 +6,7 @@ from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, re
 from kvstore.core.ids import Index, Millis
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node import peer_frames
+from kvstore.node.disk_writes import DiskWrites
 from kvstore.node.members import liveness
 from kvstore.node.members.identity import Identity
 from kvstore.node.members.liveness import Liveness
@@ -62,6 +63,16 @@ RULES = (
         combine(
             replace_with(peer_frames, "is_rolled_back", return_false), replace_with(liveness, "refutes", return_false)
         ),
+    ),
+    Rule(
+        "replicas-learn-disk-positions",
+        "Soon after a write, the other replicas of its group know how far the disk is written.",
+        replace_with(DiskWrites, "_witnesses_of", lambda self, replicas: ()),
+    ),
+    Rule(
+        "lone-replicas-report-disk-positions",
+        "A replica that writes alone tells other nodes how far its disk is written.",
+        replace_with(DiskWrites, "_witnesses_of", lambda self, replicas: replicas),
     ),
     Rule(
         "replaced-disk-is-noticed",

@@ -6,6 +6,7 @@ member_tracker.py     keeps the peers equal to the members; `address_book.py` ha
 liveness.py           what heartbeats say about the peers; `failure_detector.py` rates their delays
 round_trip.py         measures the distance of a peer by its heartbeats
 zones.py              gives the distances to quorum reads, and the leader zone to Raft groups
+heartbeat_pauses.py   fewer heartbeats for the peers that share no replica with this node
 position_reports.py   extra heartbeats after disk writes
 peer_clocks.py        replaces a clock that is far ahead; otherwise `clock_guard.py` refuses writes
 report_sender.py      delivers reports to the leader of the metadata group

@@ -42,11 +42,11 @@ class PhiAccrualDetector:
         self._heartbeat_at: Millis | None = None
         self._message_at: Millis | None = None
 
-    def on_heartbeat(self, now: Millis) -> None:
-        """Record a heartbeat."""
+    def on_heartbeat(self, now: Millis, pause_ms: int = 0) -> None:
+        """Record a heartbeat. The pause that it announces counts neither as silence nor toward the next interval."""
         if self._heartbeat_at is not None:
             self._add(max(0, now - self._heartbeat_at))
-        self._heartbeat_at = now
+        self._heartbeat_at = Millis(now + pause_ms)
         self.on_message(now)
 
     def on_message(self, now: Millis) -> None:
@@ -88,7 +88,8 @@ class PhiAccrualDetector:
         """Return the level of suspicion, from 0 upwards; 0 for a node from which no message was received yet."""
         if self._message_at is None:
             return 0.0
-        deviations = (max(0, now - self._message_at) - self.mean) / self.deviation
+        silent_since = max(self._message_at, self._heartbeat_at or 0)
+        deviations = (max(0, now - silent_since) - self.mean) / self.deviation
         return _tail(deviations)
 
 

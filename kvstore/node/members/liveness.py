@@ -41,6 +41,10 @@ class Peer:
 
     failure_detector: PhiAccrualDetector
     last_frame_at: Millis | None = None
+    pause_ends_at: int = 0
+    """The end of the pause that its last heartbeat announced."""
+    heartbeats_to_skip: int = 0
+    """What is left of the pause that this node has announced to it (`heartbeat_pauses.py`)."""
     up: bool = False
     boot: int = 0
     incarnation: int = 0
@@ -76,6 +80,11 @@ class Peer:
         """Record that it is down. Its next process may be of another version."""
         self.up = False
         self.newest_level = format_levels.FIRST_LEVEL
+        self.heartbeats_to_skip = 0
+
+    def was_heard_within(self, duration_ms: int, now: Millis) -> bool:
+        """Return whether it has been silent for at most this time, apart from an announced pause."""
+        return self.last_frame_at is not None and now - max(self.last_frame_at, self.pause_ends_at) <= duration_ms
 
 
 class PeerChange(Enum):
@@ -139,7 +148,7 @@ class Liveness:
         self._removed = listed.removed
         return former
 
-    def heartbeat_for(self, peer: NodeId, now: Instant, *, extra: bool = False) -> NodeHeartbeat:
+    def heartbeat_for(self, peer: NodeId, now: Instant, *, extra: bool = False, pause_ms: int = 0) -> NodeHeartbeat:
         identity = self.identity
         history = self.history
         known = self.peers[peer]
@@ -167,6 +176,7 @@ class Liveness:
             monotonic=now.monotonic,
             echo=known.monotonic_clock.at(now.monotonic),
             leader_zone=self.leader_zone,
+            pause_ms=pause_ms,
         )
 
     def is_stale(self, sender: NodeId, incarnation: Incarnation) -> bool:
@@ -203,39 +213,59 @@ class Liveness:
         peer = self.peers[sender]
         peer.last_incarnation = heartbeat.incarnation
         if heartbeat.incarnation in peer.earlier_incarnations:
-            if peer.last_frame_at is not None and now.monotonic - peer.last_frame_at <= self._timeout_ms:
+            if peer.was_heard_within(self._timeout_ms, now.monotonic):
                 return None
             peer.earlier_incarnations.remove(heartbeat.incarnation)
         if peer.incarnation not in (0, heartbeat.incarnation):
             peer.earlier_incarnations.add(peer.incarnation)
+
         restarted = peer.boot not in (0, heartbeat.boot)
-        if restarted or not peer.up or now.monotonic - self.next_heartbeat_at > MISSED_HEARTBEATS * self._heartbeat_ms:
+        is_this_node_late = now.monotonic - self.next_heartbeat_at > MISSED_HEARTBEATS * self._heartbeat_ms
+        if restarted or not peer.up or is_this_node_late:
             peer.failure_detector.reset_interval()
-        if not heartbeat.extra:
-            peer.failure_detector.on_heartbeat(now.monotonic)
-            peer.round_trip.on_echo(heartbeat.echo, now.monotonic)
+        if peer.boot != heartbeat.boot:
+            peer.heartbeats_to_skip = 0  # the new process ignores this node's messages until it has a heartbeat
+
         peer.boot = heartbeat.boot
         peer.incarnation = heartbeat.incarnation
         peer.last_frame_at = now.monotonic
-        peer.clock_ahead_ms = heartbeat.wall - now.wall - self.clocks.correction_ms
-        if not heartbeat.extra:
-            self.clocks.on_heartbeat(sender, heartbeat.wall, now.monotonic)
-            self.clocks.choose_reference(self.peers, {sender, *self._peers_up()})
         peer.newest_level = heartbeat.newest_level
         peer.holds_level = heartbeat.holds_level
         peer.members_epoch = heartbeat.members_epoch
         peer.leader_zone = heartbeat.leader_zone
         peer.disk_condition = heartbeat.disk_condition
-        peer.monotonic_clock.observe(heartbeat.monotonic, now.monotonic)
         self._heartbeats[sender] = heartbeat
-        peer.has_checked_disk |= heartbeat.seen is None or heartbeat.seen.incarnation == self.identity.incarnation
-        peer.knows_this_start = heartbeat.seen is not None and heartbeat.seen.boot == self.identity.boot
+
+        self._record_times(sender, heartbeat, now)
+        self._record_disks(peer, heartbeat)
+        return PeerChange.RESTARTED if restarted else None
+
+    def _record_times(self, sender: NodeId, heartbeat: NodeHeartbeat, now: Instant) -> None:
+        peer = self.peers[sender]
+        peer.clock_ahead_ms = heartbeat.wall - now.wall - self.clocks.correction_ms
+        peer.monotonic_clock.observe(heartbeat.monotonic, now.monotonic)
+        if heartbeat.extra:
+            return
+
+        peer.pause_ends_at = now.monotonic + heartbeat.pause_ms
+        peer.failure_detector.on_heartbeat(now.monotonic, heartbeat.pause_ms)
+        peer.round_trip.on_echo(heartbeat.echo, now.monotonic)
+
+        # The choice sorts the clocks of all peers, which is too much work for every heartbeat of every peer.
+        is_urgent = self.clocks.on_heartbeat(sender, heartbeat.wall, now.monotonic)
+        if is_urgent or not peer.up:
+            self.clocks.choose_reference(self.peers, {sender, *self._peers_up()})
+
+    def _record_disks(self, peer: Peer, heartbeat: NodeHeartbeat) -> None:
+        seen = heartbeat.seen
+        peer.has_checked_disk |= seen is None or seen.incarnation == self.identity.incarnation
+        peer.knows_this_start = seen is not None and seen.boot == self.identity.boot
+
         if self.history is not None and heartbeat.incarnation not in peer.disks:
             peer.first_seen_at[heartbeat.incarnation] = self.history.persisted
         _check_disk(peer, heartbeat)
         if len(peer.disks) > 1 and heartbeat.has_recovered and not peer.is_behind:
-            self._mark_replaced_disks(peer, heartbeat.seen)
-        return PeerChange.RESTARTED if restarted else None
+            self._mark_replaced_disks(peer, seen)
 
     def _mark_replaced_disks(self, peer: Peer, echo: DiskSeen | None) -> None:
         """Record that the peer's other disks lack what its present one acknowledges, however far they were written.
@@ -322,7 +352,7 @@ class Liveness:
         silent = [
             name
             for name, peer in self.peers.items()
-            if peer.up and peer.last_frame_at is not None and now.monotonic - peer.last_frame_at > self._timeout_ms
+            if peer.up and not peer.was_heard_within(self._timeout_ms, now.monotonic)
         ]
         for name in silent:
             self.peers[name].mark_down()

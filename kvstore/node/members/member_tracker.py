@@ -25,6 +25,7 @@ from kvstore.node.config import NodeConfig
 from kvstore.node.config.founders import description_of, founders_of
 from kvstore.node.effects import NODE_LEVEL, ClusterFormation, NodeHeartbeat
 from kvstore.node.members.address_book import AddressBook
+from kvstore.node.members.heartbeat_pauses import HeartbeatPauses
 from kvstore.node.members.identity import LOST_INCARNATION, Identity
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.members.report_sender import ReportSender
@@ -92,6 +93,7 @@ class MemberTracker:
         self._report_sender = report_sender
         self._functions = functions
         self._refused_peers = refused_peers
+        self._pauses = HeartbeatPauses(liveness, config.raft.heartbeat_ms)
         self._repeat_at = Millis(0)
         self.addresses = AddressBook(founders_of(config), liveness)
 
@@ -120,13 +122,14 @@ class MemberTracker:
             self._adopt(out, listed)
 
     def send_heartbeats(self, out: StepOutput) -> None:
-        """Send a heartbeat to each peer, and what is repeated until it has arrived."""
+        """Send the regular heartbeats, and what is repeated until it has arrived."""
         listed = self._identity.member_list
         liveness = self._liveness
         is_due = out.now.monotonic >= self._repeat_at
         liveness.timeline = self._timeline
-        for name, peer in liveness.peers.items():
-            heartbeat = liveness.heartbeat_for(name, out.now)
+        for name, pause_ms in self._pauses.next_receivers(self._replicas.ring).items():
+            peer = liveness.peers[name]
+            heartbeat = liveness.heartbeat_for(name, out.now, pause_ms=pause_ms)
             if is_due and listed is not None and (not peer.up or peer.members_epoch < listed.epoch):
                 heartbeat = msgspec.structs.replace(heartbeat, member_list=listed)
             out.send(NODE_LEVEL, name, heartbeat)

@@ -22,6 +22,8 @@ DELAY_MS_MAX: Final = 1_000
 """A heartbeat whose time is further behind than this is late, or the peer's clock was set back."""
 SET_BACK_AFTER_MS: Final = 30_000
 """After this time with only such heartbeats, the clock counts as set back."""
+JUMP_MS_MIN: Final = 100
+"""A smaller change of a peer's offset can wait for this node's next heartbeat."""
 CUT_OFF_AHEAD_MS_MAX: Final = 24 * 3_600_000
 """Without any peer, a smaller jump may be right: a virtual machine's monotonic clock does not count a pause."""
 
@@ -51,17 +53,22 @@ class PeerClocks:
     def is_replaced_by_majority(self) -> bool:
         return self._has_majority and self.correction_ms > 0
 
-    def on_heartbeat(self, peer: NodeId, wall: Millis, now: Millis) -> None:
-        """Record a peer's time. A heartbeat can only be delayed, so the largest offset is the most accurate."""
+    def on_heartbeat(self, peer: NodeId, wall: Millis, now: Millis) -> bool:
+        """Record a peer's time. Return whether `choose_reference` has to run at once, before its next regular call."""
         offset = wall - now
         self._was_ahead = self.correction_ms > 0
+        is_first = peer not in self._offsets
         known = self._offsets.get(peer, offset)
+
         if offset >= known - DELAY_MS_MAX:
-            offset = max(offset, known)
+            offset = max(offset, known)  # a heartbeat can only be delayed, so the largest offset is the most accurate
         elif now - self._late_since.setdefault(peer, now) < SET_BACK_AFTER_MS:
-            return
+            return not self._can_check
+
         self._offsets[peer] = offset
         self._late_since.pop(peer, None)
+        has_jumped = abs(offset - known) > JUMP_MS_MIN
+        return is_first or has_jumped or not self._can_check
 
     def choose_reference(self, peers: Collection[NodeId], up: Collection[NodeId]) -> None:
         """Choose the clock that this node's is compared with.

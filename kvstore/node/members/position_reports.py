@@ -1,13 +1,15 @@
-"""Tells the peers soon after each disk write how far this node's disk is written.
+"""Tells the peers that rely on a disk write how far this node's disk is written.
 
 Peers remember that *position*, and so can prove later that the disk was rolled back to an older copy
 (`storage/rollback.py`). Every heartbeat has it, but a rollback to a moment after the last one would go unnoticed. So an
-*extra* heartbeat follows each write after a short delay.
+*extra* heartbeat follows each write after a short delay. Only the peers that `DiskWrites` names get it, so the cost of
+a write does not depend on the size of the cluster.
 
-While frames leave anyway, it goes with them after half that delay, and the other peers get the position with the next
-regular heartbeat. Frames of its own would take a tenth of a busy node's time.
+While frames leave for these peers anyway, it goes with them after half that delay, and the others wait for a later
+frame or the next regular heartbeat. Frames of its own would take a tenth of a busy node's time.
 """
 
+from collections.abc import Iterable
 from typing import Final
 
 from kvstore.core.ids import NEVER, Millis, NodeId
@@ -19,33 +21,37 @@ DELAY_MS: Final = 10
 
 
 class PositionReports:
-    """The timer of the extra heartbeat."""
+    """The timer and the receivers of the extra heartbeat."""
 
     def __init__(self, liveness: Liveness) -> None:
         self._liveness = liveness
+        self._receivers: set[NodeId] = set()
         self.due_at = NEVER
 
-    def on_persisted(self, now: Millis) -> None:
-        if self.due_at == NEVER and self._liveness.peers:
+    def add_receivers(self, now: Millis, nodes: Iterable[NodeId]) -> None:
+        """Plan a report for nodes that rely on a completed write. This node itself may be among them."""
+        self._receivers.update(nodes)
+        self._receivers.discard(self._liveness.identity.me)
+        if self.due_at == NEVER and self._receivers:
             self.due_at = Millis(now + DELAY_MS)
 
-    def on_time(self, out: StepOutput, *, is_heartbeat: bool) -> None:
-        """Send a report that is due, unless this step sends the regular heartbeats."""
-        if self.due_at > out.now.monotonic:
-            return
-        self.due_at = NEVER
-        if not is_heartbeat:
-            for peer in self._liveness.peers:
-                self._send(out, peer)
+    def on_time(self, out: StepOutput) -> None:
+        """Send a report that is due."""
+        if self.due_at <= out.now.monotonic:
+            self._send(out, sorted(self._receivers))
 
     def add_to_frames(self, out: StepOutput) -> None:
         """Let a report that is nearly due leave with the frames of this step."""
         if self.due_at - out.now.monotonic > DELAY_MS // 2:
             return
-        self.due_at = Millis(out.now.monotonic + DELAY_MS)
-        for peer in self._liveness.peers:
-            if peer in out.effects.send:
-                self._send(out, peer)
+        with_frame = [peer for peer in out.effects.send if peer in self._receivers]
+        if with_frame:
+            self._send(out, with_frame)
 
-    def _send(self, out: StepOutput, peer: NodeId) -> None:
-        out.send(NODE_LEVEL, peer, self._liveness.heartbeat_for(peer, out.now, extra=True))
+    def _send(self, out: StepOutput, receivers: list[NodeId]) -> None:
+        for peer in receivers:
+            if peer in self._liveness.peers:
+                out.send(NODE_LEVEL, peer, self._liveness.heartbeat_for(peer, out.now, extra=True))
+
+        self._receivers.difference_update(receivers)
+        self.due_at = Millis(out.now.monotonic + DELAY_MS) if self._receivers else NEVER

@@ -1,0 +1,61 @@
+"""Sends fewer heartbeats to the peers that share no replica with this node, so that a large idle cluster costs little.
+
+A *partner* is a peer with a replica of one of this node's partitions. It gets every heartbeat, because failover
+depends on them. For the other peers, this node skips up to four heartbeats in five. Each heartbeat announces the
+*pause* that follows it, and the receiver does not count that time as silence. So it suspects this node no more often
+than before, and detects a silent failure later by at most the pause. A closed connection is noticed at once.
+"""
+
+from math import ceil
+from typing import Final
+
+from kvstore.core.format_levels import Feature
+from kvstore.core.ids import NodeId
+from kvstore.node.members.liveness import Liveness, Peer
+from kvstore.placement.ring import Ring
+
+OTHERS_PER_HEARTBEAT: Final = 4
+"""The mean number of peers besides the partners that get a heartbeat, until the pauses have reached their limit."""
+SKIPPED_MAX: Final = 4
+
+
+class HeartbeatPauses:
+    """Chooses the receivers of each regular heartbeat."""
+
+    def __init__(self, liveness: Liveness, heartbeat_ms: int) -> None:
+        self._liveness = liveness
+        self._heartbeat_ms = heartbeat_ms
+        self._ring: Ring | None = None
+        self._others: set[NodeId] = set()
+        """The nodes of that ring which are no partners."""
+
+    def next_receivers(self, ring: Ring | None) -> dict[NodeId, int]:
+        """Return the peers that get this heartbeat, each with the milliseconds of the pause after it."""
+        if ring is not self._ring:
+            self._ring = ring
+            self._others = set() if ring is None else _without_common_partition(ring, self._liveness.identity.me)
+        skipped = min(SKIPPED_MAX, ceil(len(self._others) / OTHERS_PER_HEARTBEAT) - 1)
+
+        receivers = {}
+        for name, peer in self._liveness.peers.items():
+            may_wait = name in self._others and self._is_up_to_date(peer)
+            if may_wait and peer.heartbeats_to_skip:
+                peer.heartbeats_to_skip -= 1
+            else:
+                peer.heartbeats_to_skip = skipped if may_wait else 0
+                receivers[name] = peer.heartbeats_to_skip * self._heartbeat_ms
+        return receivers
+
+    def _is_up_to_date(self, peer: Peer) -> bool:
+        has_member_list = peer.members_epoch >= self._liveness.identity.members_epoch
+        reads_pauses = peer.newest_level >= Feature.HEARTBEAT_PAUSES.level  # an older node would see a failure
+        return peer.up and has_member_list and reads_pauses
+
+
+def _without_common_partition(ring: Ring, me: NodeId) -> set[NodeId]:
+    """Return the members that share no partition with this node."""
+    replica_sets = {partition.replicas for keyspace in ring.keyspaces for partition in keyspace.partitions}
+    replica_sets.update(change.before + change.after for change in ring.changes)
+
+    partners = {node for replicas in replica_sets if me in replicas for node in replicas}
+    return {name for name, node in ring.nodes.items() if node.is_member} - partners - {me}
