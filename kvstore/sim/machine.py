@@ -173,6 +173,9 @@ class Machine:
         self.steps = 0
         self.stepped_at: Micros = 0
         """When the clocks were read for the latest step."""
+        self.before_step: Callable[[], None] | None = None
+        self.busy_until: Micros = 0
+        """No step begins before this time. With these two fields, a benchmark lets steps take their CPU time."""
         self._scheduler, self._streams, self._network = scheduler, streams, network
         self._rng = streams.stream(f"machine {self.name}")
         self._step_us_min, self._step_us_choices = step_us[0], step_us[1] - step_us[0] + 1
@@ -427,12 +430,17 @@ class Machine:
         node = self.node
         if node is None or start_number != self.starts:
             return
+        if self._scheduler.now < self.busy_until:
+            self._scheduler.after(self.busy_until - self._scheduler.now, self._step, start_number)
+            return
         self._is_due = False
         if self.paused:
             return
         events, self._inbox = self._inbox, []
         self.steps += 1
         self.stepped_at = now = self._scheduler.now
+        if self.before_step is not None:
+            self.before_step()
         try:
             effects = node.step(self.clock.instant(now), events)
         except Exception as error:

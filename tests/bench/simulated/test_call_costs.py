@@ -1,0 +1,50 @@
+"""Bounds for the work of all nodes for one put and one get. The counts come from the simulator, so they are exact.
+
+A change that exceeds a bound has made calls slower. Lower a bound when a change has saved work.
+"""
+
+import pytest
+
+from bench.simulated.node_meter import idle_rate, metered
+from kvstore.testing import SimCluster
+
+MODES = ("leader", "leaderless", "multileader")
+CALLS = 100
+BOUNDS = {
+    # Steps, frames and fsyncs on three nodes, and on nine. There, successive puts go to different replicas, so they
+    # do not share the reports of disk positions.
+    ("leader", "put"): {3: (7.8, 3.8, 2.7), 9: (13, 8, 3.1)},
+    ("leader", "get"): {3: (1.2, 0.2, 0), 9: (1.4, 0.4, 0)},
+    ("leaderless", "put"): {3: (8.5, 4.4, 3.1), 9: (13, 8, 3.1)},
+    ("leaderless", "get"): {3: (3.7, 2.2, 0), 9: (4.4, 2.4, 0)},
+    ("multileader", "put"): {3: (8.3, 4.5, 3.1), 9: (13.5, 8.5, 3.1)},
+    ("multileader", "get"): {3: (1.3, 0.3, 0), 9: (2.6, 1.2, 0)},
+}
+
+
+def cost_of(cluster, idle, call):
+    with metered(cluster) as meter:
+        for number in range(CALLS):
+            call(f"key{number}")
+        cluster.sleep(0.05)  # deferred messages and reports of disk positions are part of the cost
+    return meter.work.without(idle, meter.seconds).divided_by(CALLS)
+
+
+@pytest.mark.parametrize("nodes", [3, 9])
+def test_calls_of_one_client_stay_within_their_bounds(nodes):
+    with SimCluster(nodes, seed=1) as cluster:
+        db = cluster.client()
+        spaces = {mode: db.keyspace(db.create_keyspace(mode, mode=mode).name) for mode in MODES}
+        for space in spaces.values():
+            space.put_many({f"warm-up{number}": b"value" for number in range(50)})
+        cluster.sleep(1.5)
+        idle = idle_rate(cluster, 0.6)
+
+        costs = {}
+        for mode, space in spaces.items():
+            costs[mode, "put"] = cost_of(cluster, idle, lambda key, space=space: space.put(key, b"value"))
+            costs[mode, "get"] = cost_of(cluster, idle, space.get)
+
+    for call, cost in costs.items():
+        steps, frames, fsyncs = BOUNDS[call][nodes]
+        assert cost.steps <= steps and cost.frames <= frames and cost.fsyncs <= fsyncs, (call, cost)
