@@ -48,7 +48,7 @@ class HeartbeatPauses:
 
     def _is_up_to_date(self, peer: Peer) -> bool:
         has_member_list = peer.members_epoch >= self._liveness.identity.members_epoch
-        reads_pauses = peer.newest_level >= Feature.HEARTBEAT_PAUSES.level  # an older node would see a failure
+        reads_pauses = Feature.HEARTBEAT_PAUSES.is_at(peer.newest_level)  # an older node would see a failure
         return peer.up and has_member_list and reads_pauses
 
 
