@@ -119,6 +119,8 @@ def _verdict_fields(verdict: Verdict) -> Fields:
     fields: Fields = {"answer": verdict.answer.value, "findings": verdict.findings, "steps": verdict.steps}
     if verdict.excused:
         fields["excused"] = sorted(verdict.excused)
+    if verdict.lost_writes is not None:
+        fields["lost_writes"] = verdict.lost_writes
     if isinstance(verdict, IsolationVerdict):
         fields["anomalies"] = [[anomaly.name, anomaly.description] for anomaly in verdict.anomalies]
     if (counterexample := verdict.counterexample) is not None:
@@ -142,7 +144,7 @@ def _verdict(fields: Fields) -> Verdict:
     )
     if "anomalies" not in fields:
         excused = frozenset(Excused(Reason(reason), subject) for reason, subject in fields.get("excused", ()))
-        return Verdict(*common, excused=excused)
+        return Verdict(*common, excused=excused, lost_writes=fields.get("lost_writes"))
     return IsolationVerdict(
         *common, anomalies=tuple(Anomaly(name, tuple(lines)) for name, lines in fields["anomalies"])
     )

@@ -17,6 +17,9 @@ from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Instant, Operation, Outcome
 from chaos.models.crdt import KeyHistory, Value
 
+_MISSING = "is missing, which was never removed"
+_WRONG_SUM = "is certain, and no subset of"
+
 
 class Sums:
     """The sums of all subsets of some amounts.
@@ -93,7 +96,7 @@ def _check_in_order(history: KeyHistory, reads: list[Operation], missed: int) ->
 def _value_errors(certain: int, sums: Sums, value: object) -> Iterator[str]:
     wanted = value if isinstance(value, int) else 0
     if wanted - certain not in sums:
-        yield f"{certain} is certain, and no subset of {sums.count} more adds results in {wanted}"
+        yield f"{certain} {_WRONG_SUM} {sums.count} more adds results in {wanted}"
 
 
 def _must_include(count: Operation, missed: int) -> bool:
@@ -149,7 +152,11 @@ def check_final(histories: Iterable[KeyHistory], final: Mapping[str, Value | Non
             errors += _element_errors(history, value, lambda write: write.outcome is Outcome.OK, lambda write: True)
         findings += (f"key {history.key!r} is {value!r} in the end: {what}" for what in errors)
         excused |= history.excused
-    return verdict_of(tuple(findings), excused)
+
+    # A wrong sum does not show how many additions it lacks.
+    missing = sum(_MISSING in finding for finding in findings)
+    has_counters = any(_WRONG_SUM in finding for finding in findings)
+    return verdict_of(tuple(findings), excused, None if has_counters else missing)
 
 
 def _read_errors(history: KeyHistory, replicas: int) -> Iterator[str]:
@@ -180,7 +187,7 @@ def _element_errors(history: KeyHistory, value: object, must: Rule, may: Rule) -
     for element, include in history.includes.items():
         excludes = history.excludes.get(element, [])
         if element not in present and must(include) and not any(map(may, excludes)):
-            yield f"{element} is missing, which was never removed: {include}"
+            yield f"{element} {_MISSING}: {include}"
         if element in present and any(map(must, excludes)):
             if include.output is False:
                 yield f"{element} is back: {next(filter(must, excludes))}"

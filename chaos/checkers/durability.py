@@ -29,12 +29,25 @@ def check(
     for operation in operations:
         if is_write(operation):
             writes.setdefault(operation.key, []).append(operation)
+
     findings: list[str] = []
+    lost_writes = 0
     for key in dict.fromkeys((*writes, *final)):
         finding = _check_key(key, writes.get(key, []), final.get(key, ABSENT), initial(key))
         if finding:
             findings.append(finding)
-    return verdict_of(tuple(findings))
+            lost_writes += _count_lost(writes.get(key, []), final.get(key, ABSENT))
+    return verdict_of(tuple(findings), lost_writes=lost_writes)
+
+
+def _count_lost(writes: list[Operation], held: Hashable) -> int:
+    """Return the number of acknowledged writes that began after the final value was written."""
+    sources = [write for write in writes if write.outcome is not Outcome.FAILED and written_value(write) == held]
+    return sum(
+        all(source.returned_at is not None and source.returned_at < write.invoked_at for source in sources)
+        for write in writes
+        if write.outcome is Outcome.OK
+    )
 
 
 def _check_key(key: Hashable, writes: list[Operation], held: Hashable, initial: Hashable) -> str:

@@ -18,6 +18,7 @@ def check(
 ) -> Verdict:
     """Check the final versions of each key, tombstones included. A key that is not in `final` was never written."""
     findings: list[str] = []
+    lost_writes = 0
     judged_keys = set()
     excused: set[Excused] = set()
     for history in histories:
@@ -29,14 +30,14 @@ def check(
         acknowledged = sum(1 << index for index, write in enumerate(history.writes) if write.is_acknowledged)
         missing = history.find_missing(acknowledged, versions, lww)
         if missing:
-            findings.append(
-                f"key {history.key!r}: lost: {history.describe(missing)}; left: {_format_versions(versions)}"
-            )
+            lost_writes += missing.bit_count()
+            left = ", ".join(repr(name) for name, _, _ in versions) or "nothing"
+            findings.append(f"key {history.key!r}: lost: {history.describe(missing)}; left: {left}")
         excused |= history.excused
     findings += (
         f"key {key!r}: {versions} were never written" for key, versions in final.items() if key not in judged_keys
     )
-    return verdict_of(tuple(findings), excused)
+    return verdict_of(tuple(findings), excused, lost_writes)
 
 
 def _returned_versions(history: KeyHistory, versions: tuple[Version, ...], lww: bool) -> Iterator[str]:
@@ -46,7 +47,3 @@ def _returned_versions(history: KeyHistory, versions: tuple[Version, ...], lww: 
         write = history.writes[index]
         done = "deleted" if write.is_delete else "replaced"
         yield f"key {history.key!r}: {history.describe(back)} returned after it was {done} by {write.operation}"
-
-
-def _format_versions(versions: tuple[Version, ...]) -> str:
-    return ", ".join(f"{name} at {stamp}" for name, stamp, _ in versions) or "nothing"

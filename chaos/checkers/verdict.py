@@ -41,11 +41,15 @@ class Verdict:
     steps: int = 0  # configurations examined: the cost of the check
     excused: frozenset[Excused] = field(default=frozenset(), kw_only=True)
     """The anomalies that it found, and that are inherent in the mode."""
+    lost_writes: int | None = field(default=None, kw_only=True)
+    """The number of acknowledged writes that are lost, if the checker counts them. One finding may cover many."""
 
     def __str__(self) -> str:
         return self.answer.value + (f": {'; '.join(self.findings)}" if self.findings else "")
 
 
-def verdict_of(findings: tuple[str, ...], excused: Iterable[Excused] = ()) -> Verdict:
+def verdict_of(findings: tuple[str, ...], excused: Iterable[Excused] = (), lost_writes: int | None = None) -> Verdict:
     """Return the verdict of a checker that always finishes: valid exactly if there are no findings."""
-    return Verdict(Answer.INVALID if findings else Answer.VALID, findings, excused=frozenset(excused))
+    if not findings:
+        return Verdict(Answer.VALID, excused=frozenset(excused))
+    return Verdict(Answer.INVALID, findings, excused=frozenset(excused), lost_writes=lost_writes)

@@ -347,9 +347,16 @@ class KeyHistory:
         return self._expired.over_at(wall_of(Stamp(stamp)))[1]
 
     def describe(self, writes: int) -> str:
-        """Describe the writes of a set; more than three are only counted."""
-        named = [str(self.writes[index].operation) for index in members(writes)]
-        return " and ".join(named[:3]) + (f" and {len(named) - 3} more" if len(named) > 3 else "")
+        """Describe the writes of a set; more than three are only counted.
+
+        Those that no other write of the set has replaced come first: the others are only missing as a consequence.
+        """
+        replaced = 0
+        for index in members(writes):
+            replaced |= self.may[index]
+        ordered = members(writes & ~replaced) + members(writes & replaced)
+        named = " and ".join(str(self.writes[index].operation) for index in ordered[:3])
+        return named + (f" and {len(ordered) - 3} more" if len(ordered) > 3 else "")
 
 
 def members(writes: int) -> list[int]:

@@ -1,11 +1,11 @@
 """Texts that the page and the terminal share: durations, counts, foreign values, and the verdict in one line."""
 
 import re
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Sequence
 
 from chaos.availability import FaultFreePeriod, FaultImpact, is_read, recovery_times
 from chaos.checkers.verdict import Answer
-from chaos.history import REFUSED, Operation, Outcome
+from chaos.history import LOOKED_UP, REFUSED, Operation, Outcome
 from chaos.recording import CheckResult, FaultInterval, Recording
 from chaos.reporting.statistics import Figures
 from kvstore.benchmark.latencies import quantile
@@ -13,6 +13,8 @@ from kvstore.benchmark.latencies import quantile
 VALUE_WIDTH = 40
 """Maximum characters of a value; the middle of a longer one is left out."""
 LINE_WIDTH = 280
+_ELEMENTS_MAX = 3
+_PAIRS_MAX = 8
 _ADJECTIVES = re.compile(r"(\w+[ -])?(linearizable|serializable|consistent|convergent|durable)")
 """Names of checks that are adjectives for the history; other names are sentences."""
 _TIMED_GAP_S = 0.5
@@ -62,19 +64,53 @@ def shorten(text: str, width: int) -> str:
 
 
 def format_value(value: Hashable, width: int = VALUE_WIDTH) -> str:
-    """Format a foreign key or value: quoted, escaped, and shortened."""
-    return shorten("nothing" if value is None else repr(value), width)
+    """Format a foreign key or value: quoted, escaped, and shortened. Of a long list only the end is shown."""
+    if isinstance(value, frozenset):
+        value = tuple(sorted(value, key=repr))
+    if not isinstance(value, tuple):
+        return shorten("nothing" if value is None else repr(value), width)
+
+    pairs = [each for each in value if isinstance(each, tuple) and len(each) == 2]
+    if value and len(pairs) == len(value):
+        shown = [f"{format_value(name, width)} = {format_value(each, width)}" for name, each in pairs[:_PAIRS_MAX]]
+        return ", ".join(shown) + (f" and {len(pairs) - _PAIRS_MAX:,} more" if len(pairs) > _PAIRS_MAX else "")
+    last = ", ".join(format_value(each, width) for each in value[-_ELEMENTS_MAX:])
+    return f"[{'… ' if len(value) > _ELEMENTS_MAX else ''}{last}]"
 
 
 def format_request(operation: Operation) -> str:
-    """Describe an operation's request: `put 'a'`, `cas 'a' → 'b'`."""
+    """Describe an operation's request: `put 'a'`, `cas from 'a' to 'b'`. Quorums and other parameters are left out."""
     match operation.kind, operation.input:
         case kind, None:
             return kind
         case "txn", tuple(parts):
             return ", ".join(_part(part) for part in parts)
         case "cas", (expected, new):
-            return f"cas {format_value(expected, 24)} → {format_value(new, 24)}"
+            return f"cas from {format_value(expected, 24)} to {format_value(new, 24)}"
+        case "transfer", (source, target, amount):
+            return f"transfer {format_value(amount)} from {format_value(source)} to {format_value(target)}"
+
+        # `chaos.models.causal_register`
+        case "write", (str(name), tuple(), str(), _, _, _):
+            return f"write {format_value(name)}"
+        case "delete" | "sweep", (str(), tuple(), str(), _, _, _):
+            return "delete"
+
+        # `chaos.models.crdt`
+        case "include" | "count", (added, int(), bool(), *_):
+            return f"add {format_value(added)}"
+        case "exclude", (removed, int(), bool()):
+            return f"remove {format_value(removed)}"
+
+        # `chaos.checkers.isolation.causal`
+        case "write", (int(), tuple(puts), tuple(deletes)):
+            changes = [f"put {format_value(key)}" for key in puts] + [f"delete {format_value(key)}" for key in deletes]
+            return ", ".join(changes)
+        case "read", (int(), _):
+            return "read"
+
+        case ("read" | "scan") as kind, int():
+            return kind
         case kind, value:
             return f"{kind} {format_value(value)}"
 
@@ -86,25 +122,82 @@ def format_result(operation: Operation) -> str:
         return f"no answer{found[operation.outcome]}"
     if operation.outcome is Outcome.FAILED:
         return "refused" if operation.receipt == REFUSED else "failed"
-    if operation.kind == "txn" and isinstance(operation.output, tuple):
-        return ", ".join(_part(part) for part in operation.output if is_read(part)) or "ok"
-    if operation.output is None:
-        return "nothing" if operation.input is None and operation.kind != "delete" else "ok"
-    if operation.kind == "cas":
-        return "ok" if operation.output is not False else "refused"
+
+    match operation.kind, operation.output:
+        case "txn", tuple(parts):
+            return ", ".join(_part(part) for part in parts if is_read(part)) or "ok"
+        case "cas" | "transfer", False:
+            return "refused"
+        case "cas" | "transfer", _:
+            return "ok"
+        case "write" | "delete" | "sweep", (int(), bool(was_retried)):
+            return "ok after a retry" if was_retried else "ok"
+        case "include" | "exclude" | "count" | "put", bool(was_retried):
+            return "ok after a retry" if was_retried else "ok"
+        case "read" | "scan", tuple(versions) if all(map(_is_version, versions)):
+            return _siblings([name for name, _, is_tombstone in versions if not is_tombstone])
+        case "read", tuple(elements) if len(elements) > _ELEMENTS_MAX and isinstance(elements[0], str):
+            return counted(len(elements), "element")
+        case kind, None:
+            return "nothing" if operation.input is None and kind != "delete" else "ok"
     return format_value(operation.output)
 
 
+def format_event(operation: Operation) -> str:
+    """Describe the request and the result: `write 'a' (had seen 'b') → ok`."""
+    match operation.kind, operation.input, operation.output:
+        case "txn", _, tuple(parts) if operation.known_outcome is Outcome.OK:
+            return ", ".join(_part(part) for part in parts)
+        case "write" | "delete", (str(), tuple(read), str(after), _, _, _), _:
+            seen = f" (had seen {_siblings([*read, after] if after else read)})"
+        case _:
+            seen = ""
+    return f"{format_request(operation)}{seen} → {format_result(operation)}"
+
+
+def format_operation(operation: Operation) -> str:
+    """Describe an operation within a sentence: `c1's put 'a' on 'k' at 1.204 s`."""
+    when = f"at {operation.invoked_at:.3f} s"
+    if operation.kind == "txn":
+        return f"{client_of(operation)}'s transaction {when} ({format_event(operation)})"
+    key = "" if operation.key is None else f" on {format_value(operation.key)}"
+    result = format_result(operation)
+    is_shown = result != "ok" and len(result) <= 2 * VALUE_WIDTH
+    return f"{client_of(operation)}'s {format_request(operation)}{key} {when}" + f" (→ {result})" * is_shown
+
+
+def client_of(operation: Operation) -> str:
+    """Return the client. A call whose outcome was looked up is recorded as a process of its own: `c1 at 1.2`."""
+    process = str(operation.process)
+    return process.partition(" at ")[0] if operation.receipt == LOOKED_UP else process
+
+
+def receipt_fact(operation: Operation, name: str) -> Hashable:
+    """Return a fact of an operation's receipt; None if it was not recorded."""
+    facts = operation.receipt if isinstance(operation.receipt, tuple) else ()
+    return next((fact[1] for fact in facts if isinstance(fact, tuple) and len(fact) == 2 and fact[0] == name), None)
+
+
+def _is_version(value: Hashable) -> bool:
+    return isinstance(value, tuple) and tuple(map(type, value)) == (str, int, bool)
+
+
+def _siblings(values: Sequence[Hashable]) -> str:
+    shown = [format_value(value) for value in values[:_ELEMENTS_MAX]]
+    if len(values) > _ELEMENTS_MAX:
+        shown.append(f"{len(values) - _ELEMENTS_MAX} more")
+    return " and ".join(shown) or "nothing"
+
+
 def _part(part: Hashable) -> str:
-    """Format one part of a transaction: `r 'x'`, `append 'x' 7`. Of a long list only the end is shown."""
+    """Format one part of a transaction: `read 'x' = [1, 2]`, `append 7 to 'x'`."""
     match part:
-        case (str(kind), key, None):
-            return f"{kind} {format_value(key, 16)}"
-        case (str(kind), key, tuple(elements)):
-            last = ", ".join(format_value(element, 8) for element in elements[-3:])
-            return f"{kind} {format_value(key, 16)} [{'… ' if len(elements) > 3 else ''}{last}]"
+        case (str(), key, None) if is_read(part):
+            return f"read {format_value(key, 16)}"
+        case (str(), key, value) if is_read(part):
+            return f"read {format_value(key, 16)} = {format_value(value, 16)}"
         case (str(kind), key, value):
-            return f"{kind} {format_value(key, 16)} {format_value(value, 16)}"
+            return f"{'write' if kind == 'w' else kind} {format_value(value, 16)} to {format_value(key, 16)}"
     return format_value(part)
 
 
@@ -156,30 +249,10 @@ def _cause(period: FaultFreePeriod) -> str:
     return f" ({duration(since)} after the last fault, so it was not the cause: the machine may have been busy)"
 
 
-def first_finding(result: CheckResult, history: Iterable[Operation] = ()) -> str:
+def first_finding(result: CheckResult) -> str:
     """Return the first finding of a checker, in one line."""
     findings = result.verdict.findings
-    return shorten(as_sentence(findings[0], history).replace("\n", " "), LINE_WIDTH) if findings else ""
-
-
-def as_sentence(finding: str, history: Iterable[Operation]) -> str:
-    """Return a finding with the reads and writes of siblings in words. Other findings stay as they are."""
-    text = finding
-    for operation in history:
-        if (phrase := _phrase(operation)) is not None:
-            text = text.replace(str(operation), phrase)
-    return finding if text == finding else f"{text[0].upper()}{text[1:]}."
-
-
-def _phrase(operation: Operation) -> str | None:
-    """Describe an operation of `chaos.models.causal_register`."""
-    origin = f"by {operation.process} at {operation.invoked_at:.3f} s"
-    match operation.kind, operation.input, operation.output:
-        case "write" | "delete", (str(name), tuple(), *_), _:
-            return f"the {operation.kind} of {name!r} {origin}"
-        case "read", int(), tuple(versions) if all(isinstance(each, tuple) and each for each in versions):
-            return f"the read {origin} (it found {' and '.join(repr(each[0]) for each in versions) or 'nothing'})"
-    return None
+    return shorten(findings[0].replace("\n", " "), LINE_WIDTH) if findings else ""
 
 
 def violation_title(condition: str) -> str:

@@ -41,8 +41,8 @@ def page(recording: Recording) -> str:
     main = element(
         "main",
         _verdict(recording, figures, title),
+        *(violation(found, recording.nodes) for found in violations_of(recording)),
         checks_section(recording),
-        *map(violation, violations_of(recording)),
         _timeline(recording, figures),
         faults(figures),
         operations(figures),
@@ -80,6 +80,7 @@ def _verdict(recording: Recording, figures: Figures, title: str) -> Markup:
         element("h1", element("span", SIGNS[answer], class_="sign", aria_hidden="true"), title[0].upper() + title[1:]),
         _definition_list("counts", counts),
         _definition_list("facts", facts),
+        *(element("p", note, class_="calm") for note in recording.notes if note.startswith("broken on purpose")),
         _repeat_command(recording.again) if recording.again else None,
         class_=f"verdict {answer.value}",
     )

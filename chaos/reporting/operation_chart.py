@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from chaos.history import Operation, Outcome
 from chaos.reporting.axis import pack_rows
+from chaos.reporting.example_timeline import format_instants
 from chaos.reporting.formatting import format_request, format_result, format_value, shorten
 from chaos.reporting.markup import Markup, element, join
 from chaos.reporting.violations import ViolationContext
@@ -53,7 +54,7 @@ def draw_operations(violation: ViolationContext) -> Markup:
         names.append(element("path", d=f"M0 {top:.1f}H{name_width:.1f}", class_="rule"))
     behind = [element("path", d=f"M{x:.1f} {_TOP}V{top:.1f}", class_="break") for x in breaks]
     behind += _time_labels(placed, top, violation)
-    label = f"{len(placed)} operations by client, in their order. The table below has the same information."
+    label = f"{len(placed)} operations by client, in their order. The timeline above has the same information."
     return join(
         _svg_element(names, name_width, top + _BOTTOM, class_="scene clients", aria_hidden="true"),
         _svg_element([*behind, *rows], width, top + _BOTTOM, class_="scene", role="img", aria_label=label),
@@ -139,12 +140,6 @@ def _time_labels(placed: Sequence[_Placed], top: float, violation: ViolationCont
             text = f"{one.operation.invoked_at:.3f} s"
             yield element("path", d=f"M{one.left:.1f} {_TOP}V{top + 5:.1f}", class_="rule")
             yield element("text", text, x=one.left, y=top + 18, class_="tick")
-
-
-def format_instants(operation: Operation) -> str:
-    """Format the interval of an operation: `1.204–1.233 s`; without an end if there was no response."""
-    end = "…" if operation.returned_at is None else f"{operation.returned_at:.3f} s"
-    return f"{operation.invoked_at:.3f}–{end}"
 
 
 def key_of(violation: ViolationContext) -> str:

@@ -12,12 +12,3 @@ for (const again of document.querySelectorAll(".again")) {
     setTimeout(() => (button.textContent = "Copy"), 2000);
   });
 }
-for (const blamed of document.querySelectorAll(".scene .blamed rect")) {
-  const [frame, box] = [blamed.closest(".scroll"), blamed.getBBox()];
-  const room = frame.clientWidth - frame.firstElementChild.clientWidth;
-  frame.scrollLeft = box.x + box.width / 2 - room / 2; // show the violation first
-}
-addEventListener("beforeprint", () => {
-  // Charts may be wider than the paper; the table below has the same information.
-  for (const table of document.querySelectorAll(".violation details")) table.open = true;
-});

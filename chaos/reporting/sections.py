@@ -8,6 +8,8 @@ from chaos.checkers.verdict import Answer
 from chaos.history import Outcome
 from chaos.recording import CheckResult, Recording
 from chaos.reporting.charts import LATENCY_PARTS, OUTCOMES
+from chaos.reporting.example_timeline import timeline_of
+from chaos.reporting.findings import FindingReader
 from chaos.reporting.formatting import (
     SIGNS,
     affected_nodes,
@@ -15,17 +17,15 @@ from chaos.reporting.formatting import (
     fault_free_sentence,
     format_interval,
     format_recovery,
-    format_request,
-    format_result,
     seconds_text,
     share,
     shorten,
     violation_title,
 )
-from chaos.reporting.markup import Markup, element
-from chaos.reporting.operation_chart import draw_operations, format_instants, key_of
+from chaos.reporting.markup import Markup, element, join
+from chaos.reporting.operation_chart import draw_operations, key_of
 from chaos.reporting.statistics import Figures, OutcomeCounts
-from chaos.reporting.violations import ViolationContext
+from chaos.reporting.violations import ViolationContext, count_of
 from kvstore.benchmark.latencies import quantile
 
 _FINDINGS_MAX = 10
@@ -33,7 +33,6 @@ _FINDING_LENGTH = 600
 _FAULTS_OPEN_MAX = 25
 """More faults than these are summed up by kind."""
 _FAULTS_MAX = 2_000
-_ROLES = {"blamed": "✗", "beside": "open at the same time", "": ""}
 
 
 def section(title: str, *content: Markup | None, kind: str | None = None) -> Markup:
@@ -48,80 +47,92 @@ def checks_section(recording: Recording) -> Markup:
     groups: dict[str, list[CheckResult]] = {}
     for result in recording.check_results:
         groups.setdefault(result.keyspace, []).append(result)
+
+    has_findings = any(result.verdict.findings for result in recording.check_results)
+    reader = FindingReader(recording.history if has_findings else ())
     content: list[Markup] = []
     for keyspace, results in groups.items():
         content += [element("h3", f"Keyspace {keyspace}")] if keyspace else []
-        content.append(element("ul", *map(_check_item, results), class_="checks"))
+        content.append(element("ul", *(_check_item(result, reader) for result in results), class_="checks"))
     return section("Checks", *content, element("p", excused_line(recording.excused)))
 
 
-def _check_item(result: CheckResult) -> Markup:
-    answer, findings = result.verdict.answer, result.verdict.findings
-    more = len(findings) - _FINDINGS_MAX
-    word = {Answer.VALID: "holds", Answer.INVALID: "VIOLATED", Answer.UNKNOWN: "unknown"}[answer]
+def _check_item(result: CheckResult, reader: FindingReader) -> Markup:
+    verdict = result.verdict
+    word = {Answer.VALID: "holds", Answer.INVALID: "VIOLATED", Answer.UNKNOWN: "unknown"}[verdict.answer]
+    shown = verdict.findings[:_FINDINGS_MAX]
+    findings = [element("p", shorten(reader.in_words(finding), _FINDING_LENGTH)) for finding in shown]
+    if more := len(verdict.findings) - len(shown):
+        findings.append(element("p", f"… and {more:,} more"))
+    if verdict.answer is Answer.INVALID and findings:  # its example is above
+        findings = [_details(count_of(verdict), join(*findings))]
     return element(
         "li",
-        element("span", SIGNS[answer], class_="sign", aria_hidden="true"),
+        element("span", SIGNS[verdict.answer], class_="sign", aria_hidden="true"),
         element("span", element("strong", result.check), " ", element("span", word, class_="answer")),
-        *(element("p", shorten(finding, _FINDING_LENGTH)) for finding in findings[:_FINDINGS_MAX]),
-        element("p", f"… and {more:,} more") if more > 0 else None,
-        class_=answer.value,
+        *findings,
+        class_=verdict.answer.value,
     )
 
 
 # --- a violation ------------------------------------------------------------------------------------------------------
 
 
-def violation(found: ViolationContext) -> Markup:
-    """Explain a violation in sentences, as a chart, and as a table."""
-    key = key_of(found)
-    rows = []
-    for operation in found.operations:
-        role = "blamed" if operation in found.blamed else "beside" if operation in found.concurrent else ""
-        mark = f"{_ROLES[role]} {found.names.get(operation, '')}".rstrip()
-        cells = (
-            str(operation.process),
-            format_request(operation),
-            format_result(operation),
-            format_instants(operation),
-            mark,
-        )
-        rows.append(element("tr", *(element("td", cell) for cell in cells), class_=role or None))
-    legend = element(
-        "p",
-        element(
-            "span",
-            element("i", class_="key blamed"),
-            "✗ part of the violation" if found.steps or not found.concurrent else "✗ fits into no order",
-        ),
-        element("span", element("i", class_="key beside"), "open at the same time") if found.concurrent else None,
-        element("span", element("i", class_="key open"), "never answered")
-        if any(operation.outcome is Outcome.UNKNOWN for operation in found.operations)
-        else None,
-        element("span", element("i", class_="key break"), "other operations left out") if found.left_out else None,
-        class_="legend",
-    )
+def violation(found: ViolationContext, nodes: Sequence[str]) -> Markup:
+    """Show how often a check is violated, and one example in sentences and as a timeline."""
+    title = violation_title(found.check)
+    steps = [element("li", shorten(step, _FINDING_LENGTH)) for step in found.steps]
+    sentences = [shorten(sentence, _FINDING_LENGTH) for sentence in found.sentences]
     return section(
-        f"Why: {violation_title(found.check)}",
-        element("p", " ".join(found.sentences), class_="explanation"),
-        element("ul", *(element("li", shorten(step, _FINDING_LENGTH)) for step in found.steps), class_="steps")
-        if found.steps
-        else None,
-        legend,
-        element(
-            "div",
-            draw_operations(found),
-            class_="scroll moving",
-            tabindex="0",
-            role="region",
-            aria_label="operations by client",
-        ),
-        _details(
-            f"The same as a table{f', key {key}' if key else ''}",
-            _table(("client", "request", "result", "from–to", ""), rows),
-        ),
+        title[:1].upper() + title[1:],
+        element("p", f"{found.count[0].upper()}{found.count[1:]}. An example:", class_="count"),
+        element("p", " ".join(sentences), class_="explanation"),
+        element("ul", *steps, class_="steps") if steps else None,
+        _example_timeline(found, nodes) if found.operations else None,
+        _details("The same as a chart", _example_chart(found)) if found.operations else None,
         kind="violation",
     )
+
+
+def _example_timeline(found: ViolationContext, nodes: Sequence[str]) -> Markup:
+    rows = timeline_of(found, nodes)
+    key = key_of(found)
+    head = ["", "time", "client and node", f"key {key}" if key else "operation"]
+    if any(row.clock for row in rows):
+        head.append("vector clock")
+
+    lines = []
+    for row in rows:
+        cells = ["✗" if row.role == "blamed" else "", row.time, row.client, row.event, row.clock]
+        lines.append(element("tr", *(element("td", cell) for cell in cells[: len(head)]), class_=row.role or None))
+
+    remarks = ["Other operations are left out."]
+    if not found.faults:
+        remarks.append("No fault was active during these operations.")
+    if any(" and " in row.clock or "only" in row.clock for row in rows):
+        remarks.append("{n1: 3 and 7} covers the first three writes that n1 accepted, and its seventh.")
+    return join(_table(head, lines, kind="example"), element("p", " ".join(remarks), class_="small"))
+
+
+def _example_chart(found: ViolationContext) -> Markup:
+    keys = [("blamed", "✗ part of the violation")]
+    if found.concurrent:
+        keys.append(("beside", "open at the same time"))
+    if any(operation.outcome is Outcome.UNKNOWN for operation in found.operations):
+        keys.append(("open", "never answered"))
+    if found.left_out:
+        keys.append(("break", "other operations left out"))
+
+    legend = [element("span", element("i", class_=f"key {kind}"), text) for kind, text in keys]
+    chart = element(
+        "div",
+        draw_operations(found),
+        class_="scroll moving",
+        tabindex="0",
+        role="region",
+        aria_label="operations by client",
+    )
+    return join(element("p", *legend, class_="legend"), chart)
 
 
 # --- tables -----------------------------------------------------------------------------------------------------------

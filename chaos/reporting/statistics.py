@@ -48,7 +48,7 @@ class Figures:
     acknowledged_writes: int
     """Writes that were acknowledged to a client."""
     lost_writes: int | None
-    """Number of lost writes found; None if no checker looked for them."""
+    """Number of lost writes found; None if it is not known."""
     step: float
     """Seconds of one interval."""
     intervals: tuple[OutcomeCounts, ...]
@@ -107,7 +107,8 @@ def tally(operations: Iterable[Operation]) -> OutcomeCounts:
 
 
 def _lost(recording: Recording) -> int | None:
+    """Return the number of lost writes; None if no check looked for them, or one could not count them."""
     verdicts = [result.verdict for result in recording.check_results if "lost" in result.check]
-    if not verdicts or any(verdict.answer is Answer.UNKNOWN for verdict in verdicts):
+    if not verdicts or any(verdict.answer is not Answer.VALID and verdict.lost_writes is None for verdict in verdicts):
         return None
-    return sum(len(verdict.findings) for verdict in verdicts)
+    return sum(verdict.lost_writes or 0 for verdict in verdicts)

@@ -9,6 +9,7 @@ from chaos.availability import FaultImpact
 from chaos.checkers.excuses import excused_line
 from chaos.checkers.verdict import Answer
 from chaos.recording import CheckResult, FaultInterval, Recording
+from chaos.reporting.example_timeline import timeline_of
 from chaos.reporting.formatting import (
     LINE_WIDTH,
     SIGNS,
@@ -22,14 +23,16 @@ from chaos.reporting.formatting import (
     share,
     shorten,
     verdict_line,
+    violation_title,
 )
 from chaos.reporting.statistics import Figures, statistics_of
-from chaos.reporting.violations import violations_of
+from chaos.reporting.violations import ViolationContext, count_of, violations_of
 
 if TYPE_CHECKING:
     from rich.console import Console
 
 STYLES = {Answer.VALID: "green", Answer.INVALID: "bold red", Answer.UNKNOWN: "yellow"}
+_ROW_STYLES = {"blamed": "red", "fault": "yellow"}
 _FAULTS_MAX = 20
 _NOTES_MAX = 12
 _CELLS_MAX = 80
@@ -45,12 +48,10 @@ def print_report(recording: Recording, console: "Console") -> None:
     _print(console, _counts(figures))
     _print_timeline(console, recording, figures)
     for result in recording.check_results:
-        _print(console, _format_check(result, recording), STYLES[result.verdict.answer])
+        _print(console, _format_check(result), STYLES[result.verdict.answer])
     _print(console, excused_line(recording.excused))
     for violation in violations_of(recording):
-        _print(console)
-        for sentence in violation.sentences:
-            _print(console, shorten(sentence, LINE_WIDTH))
+        _print_violation(console, violation, recording.nodes)
     if figures.recoveries:
         _print(console)
         _print_faults(console, figures.recoveries)
@@ -113,11 +114,25 @@ def _is_active(band: FaultInterval, since: float, until: float) -> bool:
     return band.began < until and (band.ended is None or band.ended >= since)
 
 
-def _format_check(result: CheckResult, recording: Recording) -> str:
+def _format_check(result: CheckResult) -> str:
     answer = result.verdict.answer
-    finding = first_finding(result, recording.history)
-    because = f": {finding}" if finding else ""
-    return f"{SIGNS[answer]} {result.check}: {answer.value}{because}"
+    detail = count_of(result.verdict) if answer is Answer.INVALID else first_finding(result)
+    return f"{SIGNS[answer]} {result.check}: {answer.value}" + (f": {detail}" if detail else "")
+
+
+def _print_violation(console: "Console", violation: ViolationContext, nodes: Sequence[str]) -> None:
+    _print(console)
+    _print(console, f"{violation_title(violation.check)}, for example:", "bold")
+    for sentence in (*violation.sentences, *violation.steps):
+        _print(console, shorten(sentence, LINE_WIDTH))
+
+    rows = timeline_of(violation, nodes)
+    time_width = max((len(row.time) for row in rows), default=0)
+    client_width = max((len(row.client) for row in rows), default=0)
+    for row in rows:
+        sign = "✗" if row.role == "blamed" else " "
+        line = f"{sign} {row.time:{time_width}}  {row.client:{client_width}}  {row.event}  {row.clock}"
+        _print(console, shorten(line.rstrip(), LINE_WIDTH), _ROW_STYLES.get(row.role))
 
 
 def _print_faults(console: "Console", recoveries: Sequence[FaultImpact]) -> None:

@@ -122,7 +122,8 @@ class Deletes(UniqueKeys):
         is_fresh = self.config.read_quorum + self.config.write_quorum > self.config.copies
         verdict = check_deleted(history, is_fresh, self.config.mode == LEADER)
         yield CheckResult(check="nothing deleted returns", verdict=verdict)
-        yield CheckResult(check="nothing acknowledged is lost", verdict=verdict_of(tuple(find_lost(history))))
+        lost = tuple(find_lost(history))
+        yield CheckResult(check="nothing acknowledged is lost", verdict=verdict_of(lost, lost_writes=len(lost)))
 
 
 def check_deleted(history: Sequence[Operation], is_fresh: bool, is_led: bool) -> Verdict:

@@ -43,10 +43,10 @@ def test_operations_in_words() -> None:
     parts = (("r", "x", None), ("append", "y", 7))
     seen = (("r", "x", (1, 2, 3, 4)), ("append", "y", 7))
     transaction = Operation("c", "txn", None, parts, seen, 0, 1, Outcome.OK)
-    assert format_request(transaction) == "r 'x', append 'y' 7"
-    assert format_result(transaction) == "r 'x' [… 2, 3, 4]"
+    assert format_request(transaction) == "read 'x', append 7 to 'y'"
+    assert format_result(transaction) == "read 'x' = [… 2, 3, 4]"
     swap = Operation("c", "cas", "k", (None, "b"), False, 0, 1, Outcome.OK)
-    assert (format_request(swap), format_result(swap)) == ("cas nothing → 'b'", "refused")
+    assert (format_request(swap), format_result(swap)) == ("cas from nothing to 'b'", "refused")
 
 
 def test_check_names_with_and_without_adjectives() -> None:

@@ -9,7 +9,7 @@ import pytest
 from chaos.checkers.verdict import Answer, Verdict
 from chaos.recording import CheckResult
 from chaos.reporting.html import page, write_report
-from tests.support.chaos.made_recordings import NASTY, nasty, operation, recording, stale_read
+from tests.support.chaos.made_recordings import NASTY, RAW_VALUE, lost_sibling, nasty, operation, recording, stale_read
 
 VOID = {"meta", "br", "link", "img", "input"}
 REFERRING = {"src", "href", "action", "data", "srcset", "xlink:href"}
@@ -77,6 +77,12 @@ def test_the_impossible_operation_is_marked() -> None:
     assert len(marked) == 3  # its bar, its line in the table, and the legend
     assert "✗ get: 'old'" in found.text
     assert "By then the key could only hold" in found.text
+
+
+def test_a_lost_write_is_counted_and_shown_without_raw_values() -> None:
+    text = Page(page(lost_sibling())).text
+    assert "of them lost 2 " in text
+    assert RAW_VALUE.findall(text) == []
 
 
 def test_a_long_history_is_a_small_page() -> None:

@@ -1,5 +1,7 @@
 """Numbers of recordings that can be counted by hand."""
 
+from dataclasses import replace
+
 import pytest
 
 from chaos.checkers.verdict import Answer, Verdict
@@ -42,11 +44,12 @@ def test_an_outcome_looked_up_later_is_no_response() -> None:
 
 
 def test_lost_writes_are_counted_by_the_durability_checks() -> None:
-    lost = CheckResult(
-        check="nothing acknowledged is lost", verdict=Verdict(Answer.INVALID, ("key 'a' …", "key 'b' …"))
-    )
+    verdict = Verdict(Answer.INVALID, ("key 'a' …", "key 'b' …"))
+    uncounted = CheckResult(check="nothing acknowledged is lost", verdict=verdict)
+    lost = CheckResult(check="nothing acknowledged is lost", verdict=replace(verdict, lost_writes=75))
     other = CheckResult(check="linearizable", verdict=Verdict(Answer.INVALID, ("no place for …",)))
-    assert statistics_of(recording(check_results=(lost, other))).lost_writes == 2
+    assert statistics_of(recording(check_results=(lost, other))).lost_writes == 75
+    assert statistics_of(recording(check_results=(lost, uncounted))).lost_writes is None
     assert statistics_of(recording(check_results=(other,))).lost_writes is None
 
 

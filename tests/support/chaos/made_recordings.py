@@ -1,14 +1,21 @@
 """Small recordings whose figures can be counted by hand."""
 
+import re
+from random import Random
 from typing import Any
 
+from chaos.checkers import leaderless_durability
 from chaos.checkers.linearizable import check
 from chaos.checkers.verdict import Answer, Verdict
 from chaos.history import Operation, Outcome
+from chaos.models.causal_register import key_histories
 from chaos.models.register import RegisterModel
 from chaos.recording import CheckResult, FaultInterval, Recording
+from kvstore.core.vector_clocks import draw_node_actor
 
 NASTY = "</script><script>alert(1)</script>\"'&\x00\u202e\ud800"
+RAW_VALUE = re.compile(r"\(\(|\('[^']*',|, (?:False|True|None)\b|frozenset|\] process | -> |\d{15}")
+"""What a report must not show: Python's tuples, the text form of operations, and stamps."""
 
 
 def operation(
@@ -47,6 +54,28 @@ def stale_read() -> Recording:
     verdict = check(history, RegisterModel())
     assert verdict.counterexample is not None
     return recording(*history, check_results=(CheckResult(check="linearizable", verdict=verdict),))
+
+
+def lost_sibling() -> Recording:
+    """c1 writes `a` and replaces it by `b`. Then c2's concurrent `c` wrongly replaces both."""
+    n1 = draw_node_actor(Random(1), "n1")
+    n2 = draw_node_actor(Random(2), "n2")
+    stamp = 114688000090505216
+
+    def write(process: str, at: float, name: str, seen: tuple[str, ...], clock: dict[int, int]) -> Operation:
+        receipt = (("clock", tuple(clock.items())),)
+        parameters = (name, seen, "", 2, False, 0)
+        return Operation(process, "write", "k", parameters, (stamp, False), at, at + 0.1, Outcome.OK, receipt)
+
+    left = (("c", stamp, False),)
+    history = (
+        write("c1", 1.0, "a", (), {n1: 1}),
+        write("c1", 1.5, "b", ("a",), {n1: 2}),
+        write("c2", 3.0, "c", (), {n2: 1}),
+        Operation("c3", "read", "k", 2, left, 5.0, 5.1, Outcome.OK, (("clock", ((n1, 2), (n2, 1))),)),
+    )
+    verdict = leaderless_durability.check(key_histories(history), {"k": left})
+    return recording(*history, check_results=(CheckResult(check="nothing acknowledged is lost", verdict=verdict),))
 
 
 def nasty() -> Recording:
