@@ -27,7 +27,8 @@ def version() -> str:
 @cache
 def stamp() -> str:
     """Return the time of the source in seconds since 1970, and `g` with the hash of its commit, or else `local`."""
-    return _stored_stamp() or _commit_stamp() or _files_stamp()
+    # Git comes first, because a repository that was made from an archive keeps the stamp of that archive.
+    return _commit_stamp() or _stored_stamp() or _files_stamp()
 
 
 def _stored_stamp() -> str | None:
@@ -41,6 +42,9 @@ def _stored_stamp() -> str | None:
 def _commit_stamp() -> str | None:
     if not (_ROOT / ".git").exists():  # git would find the repository of a surrounding project
         return None
+    if any(_ROOT.glob("kvstore-*.dist-info")):  # `pip install --target` has put the package into another repository
+        return None
+
     command = ["git", "log", "-1", "--no-show-signature", "--format=%ct g%H"]
     environment = {name: value for name, value in os.environ.items() if name != "GIT_DIR"}
     try:

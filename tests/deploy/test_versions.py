@@ -77,6 +77,28 @@ def test_a_later_commit_is_an_upgrade(source):
     assert Version("0.1.1") < Version(before) < Version(built_version(source))
 
 
+def commit_all(folder, date):
+    git(folder, "init")
+    git(folder, "add", ".")
+    git(folder, "commit", "-m", "import", date=date)
+
+
+def test_a_repository_made_from_an_archive_has_the_versions_of_its_own_commits(source, tmp_path):
+    git(source, "archive", "--prefix", "fork/", "-o", tmp_path / "archive.tar", "HEAD")
+    with tarfile.open(tmp_path / "archive.tar") as archive:
+        extract(archive, tmp_path)
+    commit_all(tmp_path / "fork", "2031-01-01T00:00:00Z")
+    assert built_version(tmp_path / "fork").startswith(f"{RELEASE}.20310101000000+g")
+
+
+def test_a_package_that_is_installed_into_a_repository_keeps_its_version(source, tmp_path):
+    (wheel,) = WheelBuilder(str(source)).build(versions=["standard"])
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(tmp_path / "application")
+    commit_all(tmp_path / "application", "2031-01-01T00:00:00Z")
+    assert runpy.run_path(str(tmp_path / "application" / MODULE))["version"]() == version_of_wheel(Path(wheel))
+
+
 def test_a_copy_inside_another_repository_has_the_time_of_its_files(source):
     (source / ".git").rename(source.parent / ".git")
     os.utime(source / MODULE, (2e9, 2e9))
