@@ -262,6 +262,9 @@ def level(context: Context, parsed: Parsed) -> CliResult:
         blocks += [StyledLine(), StyledLine("the cluster does not rise to the newest level yet:")]
         blocks += [StyledLine(f"  {why}") for why in waits_for]
     known = [report["format_level"] for report in reports if "format_level" in report]
+    if not waits_for and any(each["level"] < each["newest"] and not each["held"] for each in known):
+        rising = "the level rises by itself within seconds: `kvstore cluster level` shows it"
+        blocks += [StyledLine(), StyledLine(rising)]
     single_groups = max((each.get("single_groups", 0) for each in known), default=0)
     hand_over = next((each["hand_over"] for each in known if each.get("hand_over")), "")
     if single_groups:

@@ -6,13 +6,13 @@ describe the whole cluster. A node is *dead* if it was declared lost for good, n
 
 import msgspec
 
-from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.core.ids import GroupId
 from kvstore.core.staged_names import is_staged
 from kvstore.core.text_format import format_names
 from kvstore.node.metadata.leader import MetadataLeader
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.replicas.registry import Replicas
-from kvstore.placement.ring import Ring
+from kvstore.placement.plan_review import describe_group
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -43,13 +43,20 @@ def members_status(replicas: Replicas) -> dict[str, MemberStatus]:
 def moves_status(replicas: Replicas, metadata_leader: MetadataLeader) -> list[MoveStatus]:
     ring = replicas.ring
     metadata = replicas.metadata
-    if ring is None:
+    if ring is None or not metadata.changes:
         return []
+
+    carried: dict[GroupId, list[GroupId]] = {change.group: [] for change in metadata.changes}
+    for keyspace in ring.keyspaces:
+        for partition in keyspace.partitions:
+            if partition.carrier and partition.carrier in carried:
+                carried[partition.carrier].append(partition.group)
+
     is_leader = replicas.metadata_group.raft.is_leader
     return [
         MoveStatus(
             change.group,
-            _describe(ring, change.group),
+            describe_group(ring, change.group, carried[change.group]),
             change.before,
             change.after,
             change.present_step.name,
@@ -98,10 +105,3 @@ def staged_keyspaces_warnings(metadata: Metadata) -> list[str]:
     names = [keyspace.name for keyspace in metadata.keyspaces.marked if is_staged(keyspace.name)]
     advice = "if it was killed, repeat it, or free their space with kvstore keyspace drop"
     return [f"a restore is filling the hidden keyspaces {format_names(names)}; {advice}"] if names else []
-
-
-def _describe(ring: Ring, group: GroupId) -> str:
-    if group == METADATA_GROUP:
-        return "metadata"
-    place = ring.place_of(group)
-    return f"group {group}" if place is None else f"partition {place.number} of {place.keyspace.name}"

@@ -50,6 +50,13 @@ def test_nodes_of_an_older_version_do_not_fail_a_hold(kvstore: CommandLine) -> N
     assert run.code == 0 and "no answer" not in run.text
 
 
+def test_a_release_says_that_the_level_rises_by_itself(kvstore: CommandLine) -> None:
+    kvstore.client.store.reports = [report("n1", format_level=level())]
+    assert "rises by itself" in kvstore("cluster", "level", "release", "-o", "table").text
+    kvstore.client.store.reports = [report("n1", format_level=level(level=2))]
+    assert "rises" not in kvstore("cluster", "level", "release", "-o", "table").text
+
+
 def test_the_progress_of_the_migration(kvstore: CommandLine) -> None:
     moving = level(level=2, single_groups=7, hand_over="partition 2 from group 2 to 9: sealing")
     kvstore.client.store.reports = [report("n1", format_level=moving), DOWN]
