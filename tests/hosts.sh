@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Operates a cluster on Debian containers with systemd, sshd and sudo. Arguments go to pytest; -s shows the transcript.
+# Installs, upgrades and uninstalls a cluster on Debian containers with systemd, sshd and sudo, and replaces a dead host.
+# Arguments go to pytest; -s shows the transcript.
 # Needs root, debootstrap, overlayfs and cgroup2. Debian and the wheels are downloaded once into .venv/hosts.
 set -euo pipefail
 

@@ -57,7 +57,7 @@ def naming_host(host: str) -> Iterator[None]:
     try:
         yield
     except ConfigError as error:
-        raise ConfigError(f"{host}: {error}") from error
+        raise ConfigError(f"{host}: {error}", **error.facts) from error
 
 
 class Change:
@@ -155,10 +155,20 @@ class Change:
         processes = self.folder.config.node.processes
         if self.state.cores > 2 * processes:
             yield f"uses about {processes} of {self.state.cores} cores: raise node.processes to use more"
+
+        # Older versions refuse the value 0.
+        if _is_older(self.build):
+            return
         limit = self.folder.config.storage.map_bytes_max * processes
         volume = self.host.volume_bytes(self.target.data[0])
         if 0 < limit < volume * 0.75:
-            yield f"uses at most {limit // GIB} of {volume // GIB} GiB: storage.map_bytes_max = 0 allows all"
+            advice = f"uses at most {limit // GIB} of {volume // GIB} GiB: storage.map_bytes_max = 0 allows all"
+            may_roll_back = _is_older(self.state.build) or _is_older(self.state.former_build)
+            yield f"{advice}; set it after `cluster level release`" if may_roll_back else advice
+
+
+def _is_older(build: Build | None) -> bool:
+    return build is not None and build.newest_level < format_levels.NEWEST_LEVEL
 
 
 def _shown(settings: Mapping[str, object], name: str) -> str:

@@ -49,6 +49,8 @@ class ClusterFolder:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.admin = path / ADMIN_FOLDER
+        self.retired: set[Path] = set()
+        """The folders of hosts whose nodes the cluster has removed. `hosts` leaves them out once they are known."""
 
     def create(
         self,
@@ -113,7 +115,9 @@ class ClusterFolder:
         for name in names:
             if not any(name in (folder.member.id, folder.host) for folder in folders):
                 raise ConfigError(f"{self.path} has no host {name!r}: `kvstore cluster add-host` adds one")
-        chosen = [folder for folder in folders if not names or folder.member.id in names or folder.host in names]
+
+        in_use = [folder for folder in folders if folder.path not in self.retired]
+        chosen = [folder for folder in in_use if not names or folder.member.id in names or folder.host in names]
         return sorted(chosen, key=lambda folder: not folder.is_founder)
 
     def add_host(self, host: str, node_id: str | None = None) -> HostFolder:

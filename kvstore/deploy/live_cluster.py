@@ -25,8 +25,9 @@ def _runs_on(member: Member, host: HostFolder) -> bool:
 class LiveCluster:
     """It connects at the first question, because the nodes may not exist before."""
 
-    def __init__(self, folder: ClusterFolder) -> None:
+    def __init__(self, folder: ClusterFolder, timeout_s: float = CALL_S_MAX) -> None:
         self._folder = folder
+        self._timeout_s = timeout_s
         self._ca = str(folder.admin / CA_FILE)
         self._connected: Client | None = None
 
@@ -36,7 +37,9 @@ class LiveCluster:
             url = f"kvs://{','.join(host.member.client for host in self._folder.hosts())}"
             file = self._folder.admin / PASSWORD_FILE
             try:
-                self._connected = connect(url, tls_ca=self._ca, user="root", password_file=file, timeout=CALL_S_MAX)
+                self._connected = connect(
+                    url, tls_ca=self._ca, user="root", password_file=file, timeout=self._timeout_s
+                )
             except Unauthenticated as error:
                 raise ConfigError(f"{file} must have the present password of root: {error}") from error
         return self._connected
@@ -58,6 +61,11 @@ class LiveCluster:
 
     def removed_nodes(self) -> set[str]:
         return {each.node for each in self._client.cluster.plan().members if each.state in _REMOVED}
+
+    def retired_hosts(self, hosts: Collection[HostFolder]) -> list[HostFolder]:
+        """Return the hosts whose first node was removed, and on which no member runs."""
+        removed = self.removed_nodes()
+        return [host for host in hosts if host.member.id in removed and not self.members_on(host)]
 
     def members_on(self, host: HostFolder) -> list[str]:
         return [each.node for each in self._members() if _runs_on(each, host)]

@@ -145,7 +145,10 @@ class Rollout:
         if problem := obstacles():
             self.note(f"{change.folder.host}: waiting until it may stop (--force accepts an outage): {problem}")
             if problem := wait_for(obstacles, self.wait_s):
-                raise ConfigError(f"it may not stop, and was not changed (--force accepts an outage): {problem}")
+                raise ConfigError(
+                    f"it may not stop, and was not changed: {problem}\n"
+                    "If another host is down, first bring it back or replace it. --force accepts an outage."
+                )
 
     def _is_ready(self, change: Change) -> bool:
         return not self.cluster.readiness_problem(change.folder, self._removed)

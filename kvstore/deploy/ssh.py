@@ -28,6 +28,8 @@ _LOADER: Final = (
 )
 _NO_PYTHON: Final = "the host needs Python 3.11 or later: install it, or give its name with --python"
 _PICKLE_PROTOCOL: Final = 5
+_SSH_FAILED: Final = 255
+"""The exit status of `ssh` for its own errors."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -40,6 +42,7 @@ class Ssh:
 
     @contextmanager
     def connect(self, host: str) -> Iterator[Installation]:
+        """If `ssh` fails, the error has the fact `is_unreachable`."""
         # The login shell of the host may be no POSIX shell, so it only starts one.
         words = ["ssh", "-T", "--", host, shlex.join(["sh", "-c", self._script()])]
         with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -50,6 +53,10 @@ class Ssh:
                 connection.send(self.wheel)
                 connection.receive(None)
                 yield cast(Installation, connection)
+            except ConfigError as error:
+                if connection.has_ended and process.wait() == _SSH_FAILED:
+                    error.facts["is_unreachable"] = True
+                raise
             finally:
                 with suppress(BrokenPipeError):
                     process.stdin.close()
@@ -71,6 +78,7 @@ class _Connection:
     def __init__(self, calls: IO[bytes], replies: IO[bytes]) -> None:
         self._calls = calls
         self._replies = replies
+        self.has_ended = False
 
     def __getattr__(self, method: str) -> Callable[..., Any]:
         return partial(self._call, method)
@@ -96,4 +104,6 @@ class _Connection:
                 self.send(f"{ask_password()}\n".encode())
             elif line:
                 output.append(line)
+
+        self.has_ended = True
         raise ConfigError("\n".join(output))

@@ -2,12 +2,14 @@
 
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from kvstore.cli.verbs import deploy
 from kvstore.client.config import config_path, configured_target
-from kvstore.core.errors import ConfigError
+from kvstore.core.errors import ConfigError, Unavailable
+from kvstore.deploy import live_cluster
 from kvstore.deploy.host_folder import HostFolder
 from kvstore.server.tls.node_certificates import NodeCertificates
 from tests.support.certificate_files import CompanyPki
@@ -18,6 +20,7 @@ from tests.support.cli.fake_client import CommandLine
 def cluster(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr(live_cluster, "connect", Mock(side_effect=Unavailable("no node runs")))
     return lambda line, *words: CommandLine(unreachable=True)("cluster", *line.split(), *words)
 
 
@@ -155,3 +158,15 @@ def test_the_authority_is_replaced_in_three_steps(cluster):
         shutil.copy(f"new/admin/{next_file}", "shop/admin")
     cluster("renew shop")
     assert certificates("db1").authorities == Path("new/admin/ca.pem").read_text()
+
+
+def test_a_retired_founder_is_not_visited_for_its_join(cluster, monkeypatch):
+    installed = []
+    monkeypatch.setattr(deploy, "_install_over_ssh", lambda *arguments, starts: installed.extend(arguments[-1]))
+    monkeypatch.setattr(deploy, "_wait_until_ready", lambda cluster, folders, wait_s: None)
+    monkeypatch.setattr(live_cluster.LiveCluster, "removed_nodes", lambda self: {"db1"})
+    monkeypatch.setattr(live_cluster.LiveCluster, "_members", lambda self: [])
+    cluster("init shop db1")
+    cluster("add-host shop db2")
+    assert "OK  ready: db2" in cluster("install shop").text
+    assert [folder.host for folder in installed] == ["db2"]

@@ -47,8 +47,9 @@ pytestmark = [
 
 
 class Workstation:
-    def __init__(self, host):
+    def __init__(self, host, machines):
         self._host = host
+        self.machines = machines
 
     def _command(self, script):
         return self._host.command(f"PATH=~/kv/bin:$PATH; {script}")
@@ -68,8 +69,8 @@ class Workstation:
         return versions
 
     @contextmanager
-    def writing(self):
-        command = self._command("KVSTORE_URL=shop exec python /shared/writers.py")
+    def writing(self, first_key=0):
+        command = self._command(f"KVSTORE_URL=shop exec python /shared/writers.py {first_key}")
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
             assert process.stdout.readline() == "writing\n"
             yield
@@ -82,7 +83,7 @@ class Workstation:
 
 @pytest.fixture
 def workstation(tmp_path):
-    with systemd_hosts(IMAGE, tmp_path, ["ws", "db1", "db2", "db3"]) as hosts:
+    with systemd_hosts(IMAGE, tmp_path, ["ws", "db1", "db2", "db3", "db4"]) as hosts:
         shared = tmp_path / "shared"
         archive = subprocess.check_output(["git", "archive", "--prefix=released/", LEVEL_3], cwd=ROOT)
         subprocess.run(["tar", "-x"], input=archive, cwd=shared, check=True)
@@ -93,7 +94,7 @@ def workstation(tmp_path):
             options = ["--python-version=3.11", "--only-binary=:all:", f"--dest={IMAGE}/wheels"]
             subprocess.run([sys.executable, "-m", "pip", "download", "-qq", *options, file, "fsspec"], check=True)
         shutil.copy(writers.__file__, shared)
-        yield Workstation(hosts["ws"])
+        yield Workstation(hosts["ws"], hosts)
 
 
 def test_a_released_cluster_is_changed_while_it_serves(workstation):
@@ -108,10 +109,15 @@ def test_a_released_cluster_is_changed_while_it_serves(workstation):
         run("kvstore -c shop cluster level release; until kvstore -c shop status > /dev/null; do sleep 2; done")
         run("rm -r shop; kvstore cluster adopt shop db1 db2 db3 --sudo; grep fsspec shop/requirements.txt")
         run("kvstore cluster renew shop --install --sudo")
+        assert "the way back is a backup" in run(f"{APPLY} --rollback", code=1)
+
+    # It dies between two writers, because a multi-leader write may be lost with the only host that has it.
+    workstation.machines["db3"].set_connected(False)
+    with workstation.writing(first_key=1_000_000):
+        replace_the_dead_host(workstation)
         run(f"echo 'node.processes = 2' >> shop/settings.toml; {APPLY}")
         assert workstation.versions() == [__version__] * 6
-        assert "the way back is a backup" in run(f"{APPLY} --rollback", code=1)
-    uninstall(run)
+    uninstall(workstation)
 
 
 def upgrade_and_roll_back(workstation):
@@ -130,19 +136,46 @@ def change_settings(workstation):
     run(INTERRUPTED)
     assert "changed: db2, db3" in run(APPLY)
     assert "900GiB" in run(f"echo KVSTORE_NODE_STORAGE_MAP_BYTES_MAX=900GiB > shop/environment; {APPLY}", code=2)
-    failure = run(f"""rm shop/environment; echo 'listen.redis = "0.0.0.0:22"' >> shop/settings.toml; {APPLY}""", code=1)
+    refusal = run(f"""rm shop/environment; echo 'listen.redis = "0.0.0.0:23"' >> shop/settings.toml; {APPLY}""", code=1)
+    assert "No node was changed" in refusal
+    failure = run(f"sed -i s/0.0.0.0:23/192.0.2.99:6379/ shop/settings.toml; {APPLY}", code=1)  # no host has it
     assert "put back as it was" in failure
     assert "nothing to change" in run(f"sed -i /redis/d shop/settings.toml; {APPLY}")
     assert workstation.versions() == [__version__] * 3
 
 
-def uninstall(run):
+def replace_the_dead_host(workstation):
+    run = workstation.run
+    assert "bring it back or replace it" in run(APPLY, code=1)
+
+    run("kvstore cluster add-host shop db4 --install --sudo --wait 5min")
+    run("kvstore -c shop cluster replace db3 db4 --yes")
+    run("until kvstore -c shop status > /dev/null; do sleep 2; done")
+
+    output = run(f"echo 'replacement.after_s = 900' >> shop/settings.toml; {APPLY}")
+    assert "delete shop/db3" in output
+    assert "changed: db1, db2, db4" in output
+    assert "Renewed the certificates of db1, db2, db4." in run("kvstore cluster renew shop --install --sudo")
+
+    workstation.machines["db3"].set_connected(True)
+    assert "Delete shop/db3" in run("kvstore cluster uninstall shop db3 --sudo --delete-data --yes")
+    assert "nothing to change" in run("kvstore cluster apply shop --sudo")
+    run("kvstore cluster install shop --sudo; ssh db3 test ! -e /etc/kvstore; rm -r shop/db3")
+
+
+def uninstall(workstation):
+    run = workstation.run
     run("ssh db1 sudo touch /var/backups/kvstore/backup")
     run("ssh -tt db1 sudo kvstore node uninstall --yes; ssh db1 sudo ls /var/lib/kvstore")
     run("kvstore cluster install shop --sudo; kvstore -c shop --node db1 -k multileader get 0; echo")
-    run("ssh db3 'echo op:secret | sudo chpasswd; sudo sed -i s/NOPASSWD:// /etc/sudoers.d/op'")
+    run("ssh db4 'echo op:secret | sudo chpasswd; sudo sed -i s/NOPASSWD:// /etc/sudoers.d/op'")
     assert "sudo asks for a password" in run(APPLY, code=1)
+
     typing = "while sleep 3; do echo secret; done | script -E never -qec"
-    run(f"{typing} 'kvstore cluster uninstall shop --sudo --delete-data --yes' /dev/null")
+    command = f"{typing} 'kvstore cluster uninstall shop --sudo --delete-data --yes' /dev/null"
+    workstation.machines["db2"].set_connected(False)
+    assert "not uninstalled: db2; uninstalled: db1, db4" in run(command, code=1)
+    workstation.machines["db2"].set_connected(True)
+    run(command)
     assert not run("for host in db1 db2; do ssh $host sudo find /etc /opt /usr/local /var/lib -name 'kvstore*'; done")
     assert run("ssh db2 sudo ls /var/backups/kvstore") == "backup\n"

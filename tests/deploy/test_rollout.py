@@ -1,5 +1,6 @@
 """`cluster apply` on hosts whose files are real, and whose processes, pip and cluster are fakes."""
 
+import shutil
 import sys
 from contextlib import contextmanager
 from itertools import count
@@ -50,7 +51,8 @@ class FakeService:
     def stop(self):
         self.world.step()
         self.run_id = ""
-        assert sum(not each.run_id for each in self.world.services.values()) == 1, "two hosts are down"
+        down = sum(not each.run_id for each in self.world.services.values())
+        assert down == 1 or self.world.may_all_stop, "two hosts are down"
         self.world.step()
 
     def log_tail(self):
@@ -67,6 +69,10 @@ class World:
         self.run_ids = count()
         self.steps_left = -1
         self.needed = set()
+        self.removed = set()
+        self.unreachable = set()
+        self.visited = []
+        self.may_all_stop = False
         self.is_held = False
         self.format_level = NEWEST_LEVEL - 1
 
@@ -85,6 +91,7 @@ class World:
 
     def run(self, line):
         self.starts.clear()
+        self.visited.clear()
         return CommandLine(unreachable=True)("cluster", *line.split())
 
     def apply(self, options=""):
@@ -92,6 +99,9 @@ class World:
 
     @contextmanager
     def connect(self, name):
+        self.visited.append(name)
+        if name in self.unreachable:
+            raise ConfigError("No route to host", is_unreachable=True)
         host = installation.Installation(self.services[name].layout, sys.executable)
         with host.locked():
             yield host
@@ -110,10 +120,15 @@ class World:
         self.is_held = True
 
     def removed_nodes(self):
-        return set()
+        return self.removed
 
     def members_on(self, host):
-        return [host.host, f"{host.host}-2"]
+        return [node for node in (host.host, f"{host.host}-2") if node not in self.removed]
+
+    def members_elsewhere(self, hosts):
+        return sorted(set(HOSTS) - self.removed - {host.host for host in hosts})
+
+    retired_hosts = live_cluster.LiveCluster.retired_hosts
 
     def stop_obstacles(self, host):
         return ["a quorum needs it"] if host.host in self.needed else []
@@ -143,6 +158,8 @@ def probe(self, name):
 def check_config(layout, python, folder, **variables):
     if any("refused" in file.read_text() for file in folder.glob("environment")):
         raise ConfigError("refused")
+    if ":443" in (folder / "node.toml").read_text():
+        return ["warning: listen.redis: cannot listen on port 443 of 0.0.0.0: Permission denied"]
     return []
 
 
@@ -157,7 +174,7 @@ def world(tmp_path, monkeypatch):
     monkeypatch.setattr(builds, "run_tool", world.run_tool)
     monkeypatch.setattr(installation, "check_config", check_config)
     monkeypatch.setattr(installation, "service_of", lambda layout, python: world.services[layout.state.name])
-    monkeypatch.setattr(live_cluster, "LiveCluster", lambda folder: world)
+    monkeypatch.setattr(live_cluster, "LiveCluster", lambda folder, timeout_s=0: world)
     monkeypatch.setattr(wheel, "pack_wheel", lambda: wheel.Wheel("kvstore.whl", b"", world.code.encode()))
     monkeypatch.setattr(rollout, "POLL_S", 0.001)
     for name in HOSTS:
@@ -285,4 +302,82 @@ def test_unused_cores_and_space_are_named(world, monkeypatch):
     Path("shop/settings.toml").write_text(f"storage.map_bytes_max = {64 << 30}")
     notes = world.apply().err
     assert "2 of 16 cores" in notes
-    assert "128 of 1024 GiB" in notes
+    assert "128 of 1024 GiB: storage.map_bytes_max = 0 allows all; set it after `cluster level release`" in notes
+
+    rollback = world.apply("--rollback")
+    assert "map_bytes_max = 0" not in rollback.err
+    assert "Keep giving --rollback" in rollback.text
+
+
+@pytest.mark.parametrize("command", ["apply shop --yes --wait 10ms", "install shop", "renew shop --install"])
+def test_a_host_whose_nodes_were_removed_is_left_out(world, command):
+    world.removed = {"db1", "db2", "db2-2"}
+    key = Path("shop/db2/node.key").read_bytes()
+    outcome = world.run(command)
+    assert outcome.code == 0
+    assert world.visited == ["db1", "db3"], "db1 still has the member db1-2"
+    assert "db2 is left out, because the cluster has removed its node: delete shop/db2" in outcome.err
+    assert Path("shop/db2/node.key").read_bytes() == key
+
+
+def test_a_retired_host_is_not_installed_even_by_name(world):
+    world.removed = {"db2", "db2-2"}
+    outcome = world.run("install shop db2")
+    assert (outcome.code, world.visited) == (1, [])
+    assert "--id NEW" in outcome.err
+
+
+def test_all_hosts_are_visited_while_the_cluster_does_not_answer(world):
+    world.removed_nodes = Mock(side_effect=Unavailable("its certificates have expired"))
+    assert world.run("renew shop --install").code == 0
+    assert world.visited == HOSTS
+    assert "OK  started: db1" in world.run("install shop db1").text
+
+
+def test_a_founder_is_awaited_if_its_cluster_runs(world):
+    assert "OK  ready: db1" in world.run("install shop db1").text
+
+
+def test_a_member_without_a_folder_is_named(world):
+    shutil.rmtree("shop/db3")
+    assert "no folder for these members, so they are left out: db3" in world.run("renew shop --install").err
+
+
+def test_a_plan_of_new_hosts_needs_a_confirmation(world):
+    world.services["db4"] = FakeService(world, "db4")
+    world.run("add-host shop db4")
+    assert "add --yes" in world.run("apply shop db4").err
+    assert not world.starts
+
+
+def test_the_advice_for_an_unreachable_host_is_to_bring_it_back_or_replace_it(world):
+    world.unreachable = {"db2"}
+    outcome = world.apply()
+    assert (outcome.code, world.starts) == (1, [])
+    assert "db2: No route to host" in outcome.err
+    assert "bring it back or replace it" in outcome.err
+
+
+def test_an_uninstall_goes_on_past_a_dead_host_and_can_be_repeated(world):
+    world.may_all_stop = True
+    world.unreachable = {"db2"}
+    outcome = world.run("uninstall shop --delete-data --yes")
+    assert outcome.code == 1
+    assert "not uninstalled: db2; uninstalled: db1, db3" in outcome.err
+    assert [bool(files) for files in world.files()] == [False, True, False]
+
+    world.unreachable = set()
+    assert world.run("uninstall shop --delete-data --yes").code == 0
+    assert not any(world.files())
+
+
+def test_the_uninstall_of_a_retired_host_names_its_folder(world):
+    world.removed = {"db2", "db2-2"}
+    assert "Delete shop/db2" in world.run("uninstall shop db2 --delete-data --yes").text
+
+
+def test_a_port_that_the_node_may_not_bind_changes_no_host(world):
+    Path("shop/settings.toml").write_text('listen.redis = "0.0.0.0:443"')
+    outcome = world.apply()
+    assert (outcome.code, world.starts) == (1, [])
+    assert "Permission denied; choose a port from 1024 on" in outcome.err

@@ -15,6 +15,7 @@ from kvstore.cli.verbs.deploy import (
     SECTION,
     SSH_OPTIONS,
     WAIT,
+    choose_hosts,
     cluster_folder,
     deployment_commands,
     end_lone_founding,
@@ -31,14 +32,20 @@ if TYPE_CHECKING:
     from kvstore.deploy.host_folder import HostFolder
     from kvstore.deploy.rollout import Rollout
 
+UNREACHABLE = (
+    "if the host is down, first bring it back or replace it (docs/operate/resize.md): hosts that share a quorum with "
+    "it may not stop. If its nodes run and only SSH fails, correct that, or name the other hosts"
+)
+
 
 def apply(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.deploy.live_cluster import LiveCluster
     from kvstore.deploy.rollout import Rollout
 
     cluster = cluster_folder(parsed.word("dir"))
-    folders = cluster.hosts(texts(parsed, "hosts"))
+    folders = choose_hosts(context, cluster, texts(parsed, "hosts")).folders
     sources = sources_of(cluster)
+
     with ExitStack() as connections, closing(LiveCluster(cluster)) as live:
         try:
             changes = _find_changes(parsed, folders, sources, connections)
@@ -54,16 +61,24 @@ def apply(context: Context, parsed: Parsed) -> CliResult:
             _confirm_plan(context, rollout)
             rollout.run()
         except ConfigError as error:
-            raise CommandRefused(str(error), "correct the cause, and repeat the command", 1) from error
+            remedy = UNREACHABLE if error.facts.get("is_unreachable") else "correct the cause, and repeat the command"
+            raise CommandRefused(str(error), remedy, 1) from error
+
     if rollout.wait_s:
         end_lone_founding(context, parsed, cluster, [each.folder for each in changes if not each.state.is_running])
     warn_of_lone_founder(context, cluster)
+
     nodes = [change.folder.member.id for change in changes]
     text = f"OK  changed: {', '.join(nodes)}" if nodes else "OK  nothing to change"
-    if rollout.held_level:
+    release = f"kvstore -c {folders[0].config.cluster.id} cluster level release"
+    if parsed.flag("rollback"):
+        text += f"""
+Keep giving --rollback to stay on this version: without it, `cluster apply` upgrades again.
+If the upgrade has held the format level, it stays held until: {release}"""
+    elif rollout.held_level:
         text += f"""
 Format level {rollout.held_level} is held, so --rollback can take this back. To end that and get all new features:
-  kvstore -c {folders[0].config.cluster.id} cluster level release"""
+  {release}"""
     return report(text, nodes=nodes, held_level=rollout.held_level or None)
 
 
@@ -86,14 +101,15 @@ def _find_changes(
 
 
 def _confirm_plan(context: Context, rollout: "Rollout") -> None:
-    if rollout.changes:
-        context.note("The plan:")
+    if not rollout.changes:
+        return
+
+    context.note("The plan:")
     if rollout.held_level:
         context.note(f"  hold format level {rollout.held_level}")
     for change in rollout.changes:
         context.note(f"  {change.folder.host}: {'; '.join(change.steps())}")
-    if not all(change.is_new for change in rollout.changes):
-        context.confirm("Apply this plan?")
+    context.confirm("Apply this plan?")
 
 
 COMMANDS = deployment_commands(
@@ -112,6 +128,7 @@ COMMANDS = deployment_commands(
         examples=(Example("cluster apply shop --sudo"), Example("cluster apply shop --sudo --rollback")),
         about="Shows a plan, and checks the build and the files on all hosts. Then each host restarts when it may\n"
         "stop. One that does not become ready is put back, and the command ends with code 1. It can be\n"
-        "interrupted and repeated. An upgrade holds the format level until `cluster level release`.",
+        "interrupted and repeated. An upgrade holds the format level until `cluster level release`.\n"
+        "Hosts whose nodes the cluster has removed are left out.",
     ),
 )

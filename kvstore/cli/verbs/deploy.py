@@ -3,11 +3,11 @@
 import os
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count
@@ -21,6 +21,7 @@ from kvstore.system import require_posix
 if TYPE_CHECKING:
     from kvstore.deploy.change import Sources
     from kvstore.deploy.cluster_folder import ClusterFolder
+    from kvstore.deploy.host.installation import Installation
     from kvstore.deploy.host_folder import HostFolder
     from kvstore.deploy.ssh import Ssh
     from kvstore.deploy.wheel import Wheel
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 SECTION = "deployment"
 PORTS = range(1024, 65_001)
 UNSUPERVISED = "systemd does not manage this node: after a reboot or a crash, run `kvstore node start`"
+MEMBERS_WAIT_S = 5
+"""The time for the question who the members are. It is short, because a new cluster cannot answer."""
 
 
 @contextmanager
@@ -75,6 +78,42 @@ def _install_command(cluster: "ClusterFolder", *nodes: str) -> str:
     return shlex.join(["kvstore", "cluster", "install", str(cluster.path), *nodes])
 
 
+class Visit(NamedTuple):
+    """The hosts that a command visits."""
+
+    folders: list["HostFolder"]
+    is_cluster_up: bool
+    """If the cluster has not named its members, all folders count."""
+
+
+def choose_hosts(context: Context, cluster: "ClusterFolder", names: Sequence[str] = ()) -> Visit:
+    """Return the named hosts, or all, without those that the cluster has retired. `cluster` leaves these out, too."""
+    from kvstore.deploy.live_cluster import LiveCluster
+
+    named = cluster.hosts(names)
+    try:
+        with closing(LiveCluster(cluster, MEMBERS_WAIT_S)) as live:
+            cluster.retired = {folder.path for folder in live.retired_hosts(cluster.hosts())}
+            strangers = [] if names else live.members_elsewhere(named)
+    except ConfigError as error:
+        context.warn(f"the hosts were not compared with the members: {error}")
+        return Visit(named, is_cluster_up=False)
+    except KvError:  # it is not installed yet, is stopped, or has expired certificates
+        return Visit(named, is_cluster_up=False)
+
+    if strangers:
+        context.warn(f"{cluster.path} has no folder for these members, so they are left out: {', '.join(strangers)}")
+    for folder in named:
+        if folder.path in cluster.retired:
+            context.warn(f"{folder.host} is left out, because the cluster has removed its node: delete {folder.path}")
+
+    folders = [folder for folder in named if folder.path not in cluster.retired]
+    if not folders:
+        remedy = "to use such a host again, uninstall it, delete its folder, and add it with `add-host --id NEW`"
+        raise CommandRefused("no host is left, and nothing was changed", remedy, 1)
+    return Visit(folders, is_cluster_up=True)
+
+
 def init(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.client.config import config_path
     from kvstore.client.discovery import registered
@@ -120,7 +159,7 @@ Without SSH, copy each host's folder to it, and run this there:
 
 def install_hosts(context: Context, parsed: Parsed) -> CliResult:
     cluster = cluster_folder(parsed.word("dir"))
-    return _start_hosts(context, parsed, cluster, cluster.hosts(texts(parsed, "hosts")))
+    return _start_hosts(context, parsed, cluster, texts(parsed, "hosts"))
 
 
 def add_host(context: Context, parsed: Parsed) -> CliResult:
@@ -130,7 +169,7 @@ def add_host(context: Context, parsed: Parsed) -> CliResult:
     if differences:
         context.warn(f"not copied to {folder.path}, because the other hosts differ: {', '.join(differences)}")
     if parsed.flag("install"):
-        return _start_hosts(context, parsed, cluster, [folder])
+        return _start_hosts(context, parsed, cluster, [folder.member.id])
     warn_of_lone_founder(context, cluster)
     node = folder.member.id
     return report(f"Wrote {folder.path}. Next: {_install_command(cluster, node)} [--sudo]", nodes=[node])
@@ -138,25 +177,31 @@ def add_host(context: Context, parsed: Parsed) -> CliResult:
 
 def renew(context: Context, parsed: Parsed) -> CliResult:
     cluster = cluster_folder(parsed.word("dir"))
+    installs = parsed.flag("install")
+    folders = choose_hosts(context, cluster).folders if installs else cluster.hosts()
+
     cluster.renew(texts(parsed, "host"))
-    nodes = [folder.member.id for folder in cluster.hosts()]
+    nodes = [folder.member.id for folder in folders]
     renewed = f"Renewed the certificates of {', '.join(nodes)}."
-    if not parsed.flag("install"):
+    if not installs:
         return report(f"{renewed} Next: {_install_command(cluster)} [--sudo]", nodes=nodes)
-    _install_over_ssh(context, parsed, cluster, cluster.hosts(), starts=False)
+
+    _install_over_ssh(context, parsed, cluster, folders, starts=False)
     return report(f"{renewed} Running nodes load them within seconds.", nodes=nodes)
 
 
-def _start_hosts(
-    context: Context, parsed: Parsed, cluster: "ClusterFolder", folders: Sequence["HostFolder"]
-) -> CliResult:
+def _start_hosts(context: Context, parsed: Parsed, cluster: "ClusterFolder", names: Sequence[str]) -> CliResult:
+    folders, is_cluster_up = choose_hosts(context, cluster, names)
     _install_over_ssh(context, parsed, cluster, folders, starts=True)
+
+    # A new cluster becomes ready only when all its founders run.
     nodes = [folder.member.id for folder in folders]
+    has_all_founders = all(peer.id in nodes for folder in folders for peer in folder.config.peers)
     wait_s = parsed.seconds("wait")
-    may_lack_founders = any(peer.id not in nodes for folder in folders for peer in folder.config.peers)
-    if not wait_s or may_lack_founders:
+    if not wait_s or not (is_cluster_up or has_all_founders):
         warn_of_lone_founder(context, cluster)
         return report(f"OK  started: {', '.join(nodes)}", nodes=nodes, ready=False)
+
     context.note("waiting until the nodes are ready ...")
     _wait_until_ready(cluster, folders, wait_s)
     end_lone_founding(context, parsed, cluster, folders)
@@ -181,33 +226,43 @@ def warn_of_lone_founder(context: Context, cluster: "ClusterFolder") -> None:
         )
 
 
-def _install_over_ssh(
-    context: Context, parsed: Parsed, cluster: "ClusterFolder", folders: Sequence["HostFolder"], *, starts: bool
-) -> None:
-    """A host that fails does not keep the others from getting their files."""
-    from kvstore.deploy.change import Change
-
-    sources = sources_of(cluster)
-    ssh = ssh_of(parsed, sources.wheel)
+def _on_each_host(
+    context: Context, ssh: "Ssh", folders: Sequence["HostFolder"], work: Callable[["HostFolder", "Installation"], None]
+) -> list[str]:
+    """Do some work on each host, also after one has failed. Print the errors, and return the failed nodes."""
     failed = []
     for folder in folders:
         context.note(f"== {folder.host}")
         try:
             with ssh.connect(folder.host) as host:
-                state = host.describe()
-                change = Change(folder, host, state, state.build or sources.build_for(state))
-                if change.changes_build:
-                    context.note("installing kvstore ...")
-                for note in change.install(sources):
-                    context.note(note)
-                if starts:
-                    host.start()
-                    if not state.has_systemd:
-                        context.note(UNSUPERVISED)
+                work(folder, host)
         except ConfigError as error:
             context.terminal.print_note(f"error: {error}")
             failed.append(folder.member.id)
-    if failed:
+    return failed
+
+
+def _install_over_ssh(
+    context: Context, parsed: Parsed, cluster: "ClusterFolder", folders: Sequence["HostFolder"], *, starts: bool
+) -> None:
+    from kvstore.deploy.change import Change
+
+    def install(folder: "HostFolder", host: "Installation") -> None:
+        state = host.describe()
+        change = Change(folder, host, state, state.build or sources.build_for(state))
+        if change.changes_build:
+            context.note("installing kvstore ...")
+        for note in change.install(sources):
+            context.note(note)
+
+        if starts:
+            host.start()
+            if not state.has_systemd:
+                context.note(UNSUPERVISED)
+
+    sources = sources_of(cluster)
+    ssh = ssh_of(parsed, sources.wheel)
+    if failed := _on_each_host(context, ssh, folders, install):
         again = _install_command(cluster, *failed) + (" --sudo" if ssh.uses_sudo else "")
         raise CommandRefused(f"not installed: {', '.join(failed)}", f"correct the cause above, then: {again}", 1)
 
@@ -283,22 +338,36 @@ def _warn_of_other_members(context: Context, cluster: "ClusterFolder") -> None:
 
 
 def uninstall_hosts(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.deploy.change import check_same_node, naming_host
+    from kvstore.deploy.change import check_same_node
     from kvstore.deploy.wheel import pack_wheel
 
     cluster = cluster_folder(parsed.word("dir"))
     folders = cluster.hosts(texts(parsed, "hosts"))
-    if len(folders) < len(cluster.hosts()):
+    is_whole_cluster = len(folders) == len(cluster.hosts())
+    if not is_whole_cluster:
         _refuse_members(cluster, folders)
     deletes_data = confirm_uninstall(context, parsed, ", ".join(folder.host for folder in folders))
-    ssh = ssh_of(parsed, pack_wheel())
-    kept = {}
-    for folder in folders:
-        with naming_host(folder.host), ssh.connect(folder.host) as host:
-            check_same_node(folder, host.describe())
-            kept[folder.member.id] = host.uninstall(deletes_data)
+
+    def uninstall(folder: "HostFolder", host: "Installation") -> None:
+        check_same_node(folder, host.describe())
+        kept[folder.member.id] = host.uninstall(deletes_data)
         context.note(f"{folder.host}: uninstalled; kept {', '.join(kept[folder.member.id]) or 'nothing'}")
-    return report(f"OK  uninstalled: {', '.join(kept)}", nodes=list(kept), kept=kept)
+
+    kept: dict[str, list[str]] = {}
+    if failed := _on_each_host(context, ssh_of(parsed, pack_wheel()), folders, uninstall):
+        # Naming only the failed hosts would be refused, because an uninstalled cluster cannot confirm that they left.
+        remedy = (
+            "correct the cause above and repeat the same command, or run `kvstore node uninstall` there; "
+            f"if a machine is lost for good, delete its folder in {cluster.path}"
+        )
+        raise CommandRefused(
+            f"not uninstalled: {', '.join(failed)}; uninstalled: {', '.join(kept) or 'none'}", remedy, 1
+        )
+
+    text = f"OK  uninstalled: {', '.join(kept)}"
+    if not is_whole_cluster:
+        text += f"\nDelete {', '.join(str(folder.path) for folder in folders)}: a removed node cannot return."
+    return report(text, nodes=list(kept), kept=kept)
 
 
 def _refuse_members(cluster: "ClusterFolder", folders: Sequence["HostFolder"]) -> None:
@@ -366,7 +435,8 @@ COMMANDS = deployment_commands(
             Example("cluster install shop db2", "without root"),
         ),
         about="Installs this version of kvstore on hosts that have none, and checks and replaces their files.\n"
-        "It can be repeated, and never restarts or upgrades a node: `cluster apply` does that.",
+        "It can be repeated, and never restarts or upgrades a node: `cluster apply` does that. Hosts\n"
+        "whose nodes the cluster has removed are left out.",
     ),
     CliCommand(
         ("cluster", "adopt"),
@@ -389,7 +459,8 @@ COMMANDS = deployment_commands(
         arguments=(FOLDER, HOSTS),
         options=(DELETE_DATA, *SSH_OPTIONS),
         examples=(Example("cluster uninstall shop db4 --sudo --delete-data", "db4 has left the cluster"),),
-        about="Backups are never deleted. Unless all hosts are uninstalled, their nodes must have left the cluster.",
+        about="Backups are never deleted. Unless all hosts are uninstalled, their nodes must have left the cluster.\n"
+        "The command goes on past a host that fails, names it at the end, and can be repeated.",
     ),
     CliCommand(
         ("cluster", "add-host"),

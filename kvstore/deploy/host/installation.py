@@ -26,6 +26,7 @@ from kvstore.deploy.host.layout import (
     CONFIG_FILE,
     DATA_FOLDER,
     DATA_VARIABLE,
+    DROP_IN_FILE,
     ENVIRONMENT_FILE,
     FILES,
     READ_AT_START,
@@ -33,12 +34,15 @@ from kvstore.deploy.host.layout import (
     UNIT_FILES,
     Layout,
     has_data,
+    text_of,
 )
 from kvstore.deploy.host.service import KVSTORE, Service, run_tool, service_of
 from kvstore.system.files import replace_file
 
 HIDDEN_BY_UNIT: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 _NOT_IN_UNITS: Final = re.compile(r"""["'\\$\x00-\x1f]""")
+_FORBIDDEN_PORT: Final = re.compile(r"cannot listen on port .*: Permission denied")
+_BIND_CAPABILITY: Final = "CAP_NET_BIND_SERVICE"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -168,7 +172,10 @@ class Installation:
             for file in layout.settings.glob("*"):  # the configuration may name further files
                 if file.name not in FILES:
                     Path(staged, file.name).symlink_to(file)
-            return check_config(layout, python, Path(staged), **{DATA_VARIABLE: target.data[0]})
+            warnings = check_config(layout, python, Path(staged), **{DATA_VARIABLE: target.data[0]})
+
+        _check_ports(layout, target, warnings)
+        return warnings
 
     def place(self, target: Target) -> None:
         """Put the files in place, and leave a running node alone."""
@@ -282,6 +289,20 @@ def check_config(layout: Layout, python: str, folder: Path, **variables: str) ->
     except ConfigError as error:
         raise ConfigError(str(error).replace(str(folder), str(layout.settings))) from None
     return warnings.replace(str(folder), str(layout.settings)).splitlines()
+
+
+def _check_ports(layout: Layout, target: Target, warnings: list[str]) -> None:
+    """Refuse a port that the node may not bind. check-config only warns, because it may run on another machine."""
+    forbidden = [warning for warning in warnings if _FORBIDDEN_PORT.search(warning)]
+    if not forbidden:
+        return
+
+    # The check ran without the capabilities of the service.
+    overrides = layout.path_of(DROP_IN_FILE).parent.glob("*.conf")
+    units = [target.files.get(UNIT_FILE, ""), *map(text_of, overrides)]
+    if not any(_BIND_CAPABILITY in unit for unit in units):
+        problem = forbidden[0].removeprefix("warning: ")
+        raise ConfigError(f"{problem}; choose a port from 1024 on, or give the service {_BIND_CAPABILITY}")
 
 
 def _check_data(layout: Layout, target: Target) -> None:

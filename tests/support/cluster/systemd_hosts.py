@@ -78,6 +78,10 @@ class Host:
         login = ["/usr/bin/setpriv", "--reuid", user, "--regid", user, "--init-groups", "--reset-env"]
         return [*enter, *login, "bash", "-ec", f"cd; export LANG=C.UTF-8; {script}"]
 
+    def set_connected(self, is_connected):
+        """Take its link to the private network down or up. For the other hosts, it is dead meanwhile."""
+        _ip(f"-n {self._network} link set eth0 {'up' if is_connected else 'down'}")
+
     def _boot(self):
         words = ["nsenter", f"--net=/run/netns/{self._network}", "unshare", "--mount", "sh", "-ec", BOOT]
         with (self._folder / "console").open("a") as log:

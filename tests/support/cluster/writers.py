@@ -1,4 +1,7 @@
-"""A program that writes slowly in all modes, with default settings, until its input ends. It prints what was lost."""
+"""A program that writes slowly in all modes, with default settings, until its input ends. It prints what was lost.
+
+Its argument is the number of its first key.
+"""
 
 import json
 import sys
@@ -18,7 +21,7 @@ CONVERGENCE_S = 30
 def write_and_check(space, stop):
     acknowledged = []
     failed = 0
-    for key in map(str, count()):
+    for key in map(str, count(int(sys.argv[1]))):
         try:
             space.put(key, key.encode())
             acknowledged.append(key)
@@ -39,7 +42,7 @@ def write_and_check(space, stop):
 def main():
     stop = threading.Event()
     with kvstore.connect(timeout=30) as db, ThreadPoolExecutor() as threads:
-        for mode in MODES:
+        for mode in set(MODES) - {each.name for each in db.list_keyspaces()}:
             db.create_keyspace(mode, mode=mode)
         results = {mode: threads.submit(write_and_check, db.keyspace(mode), stop) for mode in MODES}
         print("writing", flush=True)
