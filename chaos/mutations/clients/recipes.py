@@ -4,33 +4,43 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.recipes import renewal
 from kvstore.client.recipes.election import AsyncElection
-from kvstore.client.recipes.job import AsyncJob
-from kvstore.client.recipes.job_store import STAMPS_PER_S, Entry, JobStore
+from kvstore.client.recipes.held_job import HeldJob
+from kvstore.client.recipes.job_store import STAMPS_PER_S, Claim, Entry, JobStore
 from kvstore.client.recipes.mirror_state import MirrorState
 
 Method = Callable[..., Any]
 
 
-async def _remove_unread(self: AsyncJob[Any], tx: Any) -> None:
+async def _remove_unread(self: HeldJob, tx: Any) -> bool:
     await tx.delete(self._keys[-1])
+    return True
 
 
-async def _claim_without_transaction(self: JobStore, entry: Entry) -> tuple[Entry, bytes] | None:
+async def _delete_newer_unchecked(self: AsyncTransactionSpace[Any], key: Any, version: Any) -> bool:
+    await self.delete(key)
+    route = await self._route(self._deadline(None))
+    del self._attempt.read_write_set.checks[route, self._stored_key(key)]
+    return True
+
+
+async def _claim_without_transaction(self: JobStore, entry: Entry) -> Claim | None:
     data = await self.keys.get(entry.key)
     if data is None:
         return None
-    taken = Entry(await self.now() + self.visibility, entry.id, entry.attempts + 1, is_running=True)
+    now = await self.now()
+    taken = Entry(now + self.visibility, entry.id, entry.attempts + 1, is_running=True)
     await self.keys.put(taken.key, data)
     await self.keys.delete(entry.key)
-    return taken, data
+    return Claim(taken, data, now, entry.due)
 
 
 def _expiring_with_visibility(claim: Method) -> Method:
     async def broken(self: JobStore, entry: Entry) -> Any:
         if taken := await claim(self, entry):
-            await self.keys.expire(taken[0].key, 0.9 * self.visibility / STAMPS_PER_S)
+            await self.keys.expire(taken.entry.key, 0.9 * self.visibility / STAMPS_PER_S)
         return taken
 
     return broken
@@ -48,7 +58,12 @@ RULES = (
     Rule(
         "finishing-reads-the-job",
         "A transaction that finishes a job fails if another worker has taken it.",
-        replace_with(AsyncJob, "_remove", _remove_unread),
+        replace_with(HeldJob, "_remove", _remove_unread),
+    ),
+    Rule(
+        "finishing-checks-the-renewed-job",
+        "A transaction that is older than the renewal of its job also fails if another worker takes the job.",
+        replace_with(AsyncTransactionSpace, "delete_newer", _delete_newer_unchecked),
     ),
     Rule(
         "jobs-are-taken-atomically",

@@ -2,15 +2,17 @@
 
     put     the key is the job, unique in the run
     take    output the number of the attempt
+    release output the number of the attempt that a shutdown has interrupted, which may therefore come again
     scan    at the end: the jobs in `effect/`, once for each committed transaction, and the dead and remaining ones
 
 A worker finishes a job in a transaction that writes a new key. If the job's name ends with `+`, that transaction also
-adds the job without this sign. A worker dies by a cancellation, after which it does not touch its job.
+adds the job without this sign. A worker dies by a cancellation, after which it does not touch its job. Only in a
+`with` block is that a shutdown, which returns the job. Work in such a block outlasts the visibility timeout.
 """
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import count
 from typing import Final, cast
@@ -49,7 +51,7 @@ class Queues(Workload):
     clients = 2
     background_clients = 3
     pause_s = 0.55
-    mix = (("finish", 10), ("stall", 2), ("extend", 2), ("retry", 3), ("die", 2), ("reject", 1))
+    mix = (("finish", 10), ("stall", 2), ("extend", 2), ("retry", 3), ("die", 2), ("reject", 1), ("block", 4))
 
     def __init__(self, config: WorkloadConfig) -> None:
         super().__init__(config)
@@ -86,11 +88,17 @@ class Queues(Workload):
 
         async def take_effect(tx: AsyncTransaction[bytes]) -> None:
             await stall()
+            if kind == "block":
+                await tx.get(EFFECTS)  # takes the snapshot, so that the job is renewed after it
+                await asyncio.sleep(me.rng.uniform(0, 2 * VISIBILITY_S))
             await job.finish(tx=tx)
             await tx.put(f"{EFFECTS}{next(self._numbers)}", job.value)
             if job.value.endswith(b"+"):
                 await _queue_of(me).put(job.value[:-1], tx=tx)
             await stall()
+
+        async def commit() -> None:
+            await me.db.run_transaction(take_effect, level=me.rng.choice(("serializable", "snapshot")))
 
         if kind == "extend":
             await me.try_unrecorded("extension", job.extend())
@@ -98,8 +106,10 @@ class Queues(Workload):
             await job.retry()
         elif kind == "reject":
             await job.reject()
+        elif kind == "block":
+            await _in_block(me, job, commit)
         else:
-            await me.db.run_transaction(take_effect, level=me.rng.choice(("serializable", "snapshot")))
+            await commit()
 
     async def finish(self, me: RecordingClient) -> None:
         until = me.calls.now() + DRAIN_S
@@ -111,6 +121,15 @@ class Queues(Workload):
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         return list(check_readable(history)) or check(history)
+
+
+async def _in_block(me: RecordingClient, job: AsyncJob[bytes], work: Callable[[], Awaitable[None]]) -> None:
+    async with job:
+        try:
+            await work()
+        except asyncio.CancelledError:
+            me.record_event("release", job.value.decode(), job.attempt)
+            raise
 
 
 async def _jobs_in(me: RecordingClient, prefix: str) -> CallResult:
@@ -126,6 +145,7 @@ def check(history: Sequence[Operation]) -> Iterator[CheckResult]:
     added.update({job[:-1]: Outcome.OK for job in final[EFFECTS] if job.endswith("+")})
     found = Counter[Hashable](final[EFFECTS] + final[DEAD] + final[REMAINING])
     takes = Counter((each.key, each.output) for each in history if each.kind == "take")
+    takes.subtract((each.key, each.output) for each in history if each.kind == "release")
     findings = {
         NOT_LOST: [f"{job} is gone" for job, outcome in added.items() if outcome is Outcome.OK and not found[job]],
         ONCE: [f"{job} is found {times} times" for job, times in found.items() if times > 1]

@@ -23,6 +23,7 @@ from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl, ttl_ms_of
 from kvstore.client.recipes.owned_key import OwnedKey
 from kvstore.client.recipes.renewal import RENEWALS_PER_TTL, Renewal
+from kvstore.client.recipes.retries import RETRY_S, Retries
 from kvstore.client.records import KeyspaceInfo, Record
 from kvstore.client.transactions.acquisition import Acquisition, Caller, current_caller
 from kvstore.client.transactions.lock_turn import LockTurn
@@ -35,6 +36,7 @@ from kvstore.core.errors import (
     LockHeld,
     LockLost,
     PreconditionFailed,
+    UnknownKeyspace,
     WrongMode,
 )
 
@@ -98,10 +100,15 @@ class AsyncLock:
     ) -> None:
         if view._options.snapshot is not None:
             warn_once("as_of has no effect on locks")
-        self._keys = view._raw_space(view._options.durable("locks"))
+        self._location = view._location(view._options.durable("locks"))
+        self._keys = self._location.keys
         self._runtime = view._runtime
-        self._clock, self._rng = view._runtime.clock, view._runtime.rng
-        self._name, self._ttl_s, self._timeout = encode_key(name), ttl_ms_of(ttl) / 1000, timeout
+        self._clock = view._runtime.clock
+        self._rng = view._runtime.rng
+
+        self._name = encode_key(name)
+        self._ttl_s = ttl_ms_of(ttl) / 1000
+        self._timeout = timeout
         self._renews = renew
         self._codec = view._codec
         self._value = None if value is None else view._codec.encode(value)
@@ -152,19 +159,27 @@ class AsyncLock:
         """
         return await self._acquire(self._new_acquisition(), blocking, timeout)
 
+    async def acquire_with_value(self, value_for: Callable[[int], bytes], timeout: Duration) -> int:
+        """Like `acquire`, and store a value that depends on the fence. For elections."""
+        return await self._acquire(self._new_acquisition(), timeout=timeout, value_for=value_for)
+
+    def abandon_latest(self) -> None:
+        """Release the lock in the background if it is held. For elections."""
+        self._abandon(self._latest)
+
     def _new_acquisition(self) -> Acquisition:
-        return Acquisition(self._runtime.operation_ids.client, OwnedKey(self._keys, self._name, b"", self._ttl_s))
+        return Acquisition(self._runtime.operation_ids.client, OwnedKey(self._location, self._name, b"", self._ttl_s))
 
     def _new_key(self) -> OwnedKey:
         """Return the key for one attempt. By default its value names the host and process, with a random number."""
         if self._value is not None:
-            return OwnedKey(self._keys, self._name, self._value, self._ttl_s)
+            return OwnedKey(self._location, self._name, self._value, self._ttl_s)
         owner = f"{self._runtime.describe_process()} {self._rng.getrandbits(64):016x}"
         value = owner.encode()
         if isinstance(self._codec, Structured):
             with suppress(CodecError):  # its type admits no text
                 value = self._codec.encode(owner)
-        return OwnedKey(self._keys, self._name, value, self._ttl_s, is_unique=True)
+        return OwnedKey(self._location, self._name, value, self._ttl_s, is_unique=True)
 
     async def _acquire(
         self,
@@ -177,15 +192,7 @@ class AsyncLock:
         wait_s = self._wait_seconds(blocking, timeout)
         own.succeed(self._latest)
         try:
-            while not own.fence:
-                try:
-                    await self._attempt(own, ATTEMPT_S if wait_s == inf else wait_s, value_for)
-                except KvError as error:
-                    may_pass = error.retryable or isinstance(error, LockLost)
-                    if wait_s < inf or not may_pass or self._clock() + POLL_DELAY_S_MAX >= block_deadline.get():
-                        raise
-                    own.leave_queue()
-                    await sleep(POLL_DELAY_S_MAX)
+            await self._attempt_until_held(own, wait_s, value_for)
         except BaseException as error:
             own.end()
             own.leave_queue()
@@ -193,20 +200,46 @@ class AsyncLock:
                 raise
         return own.fence
 
+    async def _attempt_until_held(
+        self, own: Acquisition, wait_s: float, value_for: Callable[[int], bytes] | None
+    ) -> None:
+        retries = Retries(self._location, f"a client that waits for {self._name!r}")
+        deadline = self._clock() + wait_s
+        attempt_s = ATTEMPT_S if wait_s == inf else wait_s
+
+        while not own.fence:
+            try:
+                await self._attempt(own, attempt_s, value_for)
+            except KvError as error:
+                # The requests of a limited wait have been repeated during an outage already, but not after a restore.
+                is_restore_in_time = isinstance(error, UnknownKeyspace) and self._clock() + RETRY_S < deadline
+                if wait_s < inf and not is_restore_in_time:
+                    raise
+
+                own.leave_queue()
+                if isinstance(error, LockHeld) and self._clock() + RETRY_S < block_deadline.get():
+                    retries.on_success()  # only this attempt has ended
+                else:
+                    await retries.pause_after(error)
+                if wait_s < inf:
+                    attempt_s = max(deadline - self._clock(), 0.001)
+
     def _wait_seconds(self, blocking: bool, timeout: Duration | None) -> float:
         if blocking not in (True, False) or (not blocking and timeout is not None):
             raise InvalidRequest("acquire takes either blocking=False or timeout=SECONDS")
         if not blocking:
             return 0
         given = self._timeout if timeout is None else timeout
-        return self._keys._options.timeout_s if given is None else wait_seconds_of(given)
+        return self._location.options.timeout_s if given is None else wait_seconds_of(given)
 
     async def _attempt(self, own: Acquisition, wait_s: float, value_for: Callable[[int], bytes] | None) -> None:
-        deadline = self._keys._deadline(max(wait_s, REQUEST_S_MIN) if wait_s else None)
+        deadline = self._location.deadline_of(max(wait_s, REQUEST_S_MIN) if wait_s else None)
         waits_until = min(deadline, self._clock() + wait_s)
         if self._latest is not own:
             await self._wait_for_other_callers(own, waits_until)
             self._latest = own
+
+        await self._location.info(max(deadline - self._clock(), 0.001))
         own.key = self._new_key()
         own.turn = await create_turn(self._keys, self._name, self._ttl_s, deadline)
         await own.turn.wait(waits_until)

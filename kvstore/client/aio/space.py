@@ -69,6 +69,7 @@ from kvstore.client.options import (
 )
 from kvstore.client.recipes.election import AsyncElection
 from kvstore.client.recipes.lease import AsyncLease
+from kvstore.client.recipes.location import Location
 from kvstore.client.recipes.mirror import AsyncMirror
 from kvstore.client.recipes.queue import AsyncQueue
 from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
@@ -1067,15 +1068,16 @@ class AsyncSpace(AsyncEditableSpace[V]):
         """
         return AsyncLock(self, name, ttl, timeout, renew=renew, value=value)
 
-    def lease(self, ttl: Ttl = 10) -> AsyncLease[V]:
+    def lease(self, ttl: Ttl = 10, *, reregister: bool = False) -> AsyncLease[V]:
         """Return a lease, whose keys expire at most `ttl` after this process has died or lost contact with the cluster.
 
             async with db.lease(ttl=10) as lease:
                 await lease.put("services/api/1", b"10.0.0.1:80")
 
-        The client renews it in the background. It needs a keyspace with a leader.
+        The client renews it in the background. With `reregister=True` it also writes the keys again after they have
+        vanished, for example in a long outage. It needs a keyspace with a leader.
         """
-        return AsyncLease(self, ttl)
+        return AsyncLease(self._location(self._options.durable("leases")), ttl, reregister)
 
     def election(self, name: Key, ttl: Ttl = 10) -> AsyncElection[V]:
         """Return a candidate or observer of an election. A leader that fails is replaced after `ttl`.
@@ -1085,17 +1087,22 @@ class AsyncSpace(AsyncEditableSpace[V]):
 
         The election is stored as JSON under the key `name`. It needs a keyspace with a leader.
         """
-        return AsyncElection(self, name, ttl)
+        return AsyncElection(self._location(self._options.durable("elections")), name, ttl)
 
-    def queue(self, name: Key, *, visibility: Ttl = 30, attempts: int = 5, backoff: Ttl = 1) -> AsyncQueue[V]:
+    def queue(
+        self, name: Key, *, visibility: Ttl = 30, attempts: int = 5, backoff: Ttl = 1, time_limit: Ttl | None = None
+    ) -> AsyncQueue[V]:
         """Return a job queue that is stored below `name/`. It needs a keyspace with a leader.
 
             await db.queue("mails").put(b"ada@example.org", delay="5m")
 
-        A job that its worker has not finished within `visibility` is delivered again. After an exception it waits for
-        `backoff`, which doubles each time. When it has used up its `attempts`, it becomes a dead letter.
+        A job is delivered again if its worker has neither finished nor renewed it within `visibility`. A `with` block
+        renews its job, at most for `time_limit`. After an exception a job waits for `backoff`, which doubles each time.
+        When it has used up its `attempts`, it becomes a dead letter.
         """
-        return AsyncQueue(self.space(encode_key(name) + b"/"), visibility, attempts, backoff)
+        jobs = self.space(encode_key(name) + b"/")
+        location = jobs._location(self._options.durable("queues"))
+        return AsyncQueue(location, visibility, attempts, backoff, time_limit)
 
     async def parameters(
         self,
@@ -1186,7 +1193,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
             group=group,
         )
 
-    def mirror(self, prefix: str | bytes = "") -> AsyncMirror[V]:
+    def mirror(self, prefix: str | bytes = "", *, local_expiry: bool = False) -> AsyncMirror[V]:
         """Return a local, read-only mapping of the keys with a prefix, which a watch keeps current.
 
             async with db.mirror("config/") as config:
@@ -1194,8 +1201,11 @@ class AsyncSpace(AsyncEditableSpace[V]):
 
         It drops expired keys and recovers from lost events, in every mode. Of siblings it has the newest, unless the
         space has a resolver. A value that the codec cannot read is left out, with a warning in the log.
+
+        While it cannot reach the cluster it keeps all keys, because they may have been renewed. With
+        `local_expiry=True` it drops them at their expiry time by the local clock, which suits sessions and permissions.
         """
-        return AsyncMirror(self, prefix)
+        return AsyncMirror(self._location(self._options), prefix, local_expiry)
 
     # --- other views --------------------------------------------------------------------------------------------------
 
@@ -1282,6 +1292,19 @@ class AsyncSpace(AsyncEditableSpace[V]):
     def _raw_space(self, options: Options) -> "AsyncSpace[bytes]":
         """Return a space for the same keys without a codec."""
         return AsyncSpace(self._runtime, self._keyspace, self._prefix, codecs.raw, options)
+
+    def _location(self, options: Options) -> Location[V]:
+        """Return these keys for a recipe, whose requests have these options."""
+        return Location(
+            runtime=self._runtime,
+            keyspace=self._keyspace,
+            prefix=self._prefix,
+            space=self,
+            codec=self._codec,
+            keys=self._raw_space(options),
+            options=options,
+            deadline_of=self._deadline,
+        )
 
     # --- inspection ---------------------------------------------------------------------------------------------------
 

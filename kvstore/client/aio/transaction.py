@@ -44,6 +44,7 @@ from kvstore.core.edits import Edit, EditResult, apply_edit
 from kvstore.core.errors import ClientClosed, InvalidRequest, KeyTooLarge, KvError, ValueTooLarge
 from kvstore.core.ids import OperationId
 from kvstore.core.ranges import range_after
+from kvstore.core.versions import Version
 
 # ── transaction ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -159,6 +160,25 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
         await self._write(route, Command(0, Kind.DELETE, stored), deadline)
+
+    async def delete_newer(self, key: Key, version: Version) -> bool:
+        """Delete a key that was written after the snapshot; the commit fails unless it still has this version.
+
+        Returns False at level `snapshot`, which cannot write such a key. For internal use.
+        """
+        if not self._attempt.is_serializable:
+            return False
+
+        await self.delete(key)
+        # A serializable transaction takes effect at its commit, where all its reads are validated. So one of them may
+        # be newer than the others.
+        route = await self._route(self._deadline(None))
+        self._attempt.read_write_set.checks[route, self._stored_key(key)] = version.stamp
+        return True
+
+    def may_commit(self) -> bool:
+        """Return whether the transaction is open, or its commit has no known outcome yet. For internal use."""
+        return self._attempt.is_open or self._attempt.end_state == "may be committed"
 
     def _write(self, route: Route, command: Command, deadline: float) -> Awaitable[object]:
         if not route.is_causal:

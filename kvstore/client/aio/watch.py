@@ -142,7 +142,7 @@ class AsyncWatch(KeyspaceView[V]):
 
     # --- start --------------------------------------------------------------------------------------------------------
 
-    def _with_short_polls(self) -> Self:
+    def with_short_polls(self) -> Self:
         """Make more requests while idle, to recover sooner from a lost response. Call it before the watch begins."""
         self._has_short_polls = True
         return self

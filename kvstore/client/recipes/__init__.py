@@ -1,1 +1,10 @@
-"""Recipes: building blocks for applications, written on the public calls of the client."""
+"""Queues, leases, elections and mirrors. The cluster does not know them: they consist of ordinary keys and calls.
+
+    queue       adds and takes jobs: `job_store` has the keys, `due_watch` wakes idle workers
+    job         a job in the hands of a worker, with `held_job` for its key and its renewal
+    lease       keys that live as long as their process, each an `owned_key`
+    election    a lock whose holder announces itself
+    mirror      a local copy of keys, with `mirror_state` for its content
+
+A space passes each of them a `location`. `renewal` has their timers, and `retries` their common rule for errors.
+"""

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
 
 import msgspec
 
@@ -20,11 +20,10 @@ from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.deadlines import SECONDS_MAX, Duration
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl
+from kvstore.client.recipes.location import Location
+from kvstore.client.recipes.retries import Retries
 from kvstore.client.results import EventKind
 from kvstore.core.errors import InvalidRequest, KvError, LockLost
-
-if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
 
 V = TypeVar("V")
 PROGRESS_S: Final = 0.25
@@ -48,6 +47,70 @@ class _Announcement(msgspec.Struct):
     value: str
 
 
+def _announcement_in(data: bytes | None) -> _Announcement | None:
+    try:
+        return msgspec.json.decode(data or b"", type=_Announcement)
+    except msgspec.DecodeError:  # the lock is free, or its holder has not announced itself yet
+        return None
+
+
+class Observer:
+    """Follows the key of an election with a watch, and begins another one if that fails."""
+
+    def __init__(self, location: Location[Any], name: bytes) -> None:
+        self._location = location
+        self._name = name
+        self._retries = Retries(location, f"an observer of election {name!r}")
+        self._events: AsyncWatch[bytes] | None = None
+        self._present: _Announcement | None = None
+        """What the key has, according to the present watch."""
+        self._reported: _Announcement | None = None
+        self._has_reported = False
+
+    async def next_change(self) -> _Announcement | None:
+        """Return the present announcement at the first call, and then each different one."""
+        while True:
+            try:
+                await self._read_state()
+            except KvError as error:
+                self.close()
+                await self._retries.pause_after(error)
+                continue
+
+            self._retries.on_success()
+            if not self._has_reported or self._present != self._reported:
+                self._has_reported = True
+                self._reported = self._present
+                return self._present
+
+    async def _read_state(self) -> None:
+        """Read events up to one that shows what the key has."""
+        events = self._events or await self._begin_watch()
+        while (event := await anext(events)).kind in (EventKind.LAGGING, EventKind.COMPACTED):
+            if event.kind is EventKind.COMPACTED:  # a new snapshot follows
+                self._present = None
+
+        if event.kind is EventKind.EXPIRE:
+            self._present = None
+        elif event.kind is not EventKind.PROGRESS:
+            self._present = _announcement_in(event.value)
+
+    async def _begin_watch(self) -> AsyncWatch[bytes]:
+        check_mode(await self._location.info())
+        keys = self._location.keys
+        events = keys.watch(self._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX)
+        await events.with_short_polls().begin()
+
+        self._events = events
+        self._present = None
+        return events
+
+    def close(self) -> None:
+        if self._events is not None:
+            self._events.close()
+        self._events = None
+
+
 class AsyncElection(Generic[V]):
     """One candidate or observer of an election. Created by `election()`.
 
@@ -60,11 +123,11 @@ class AsyncElection(Generic[V]):
     client is closed, another candidate takes over after the ttl.
     """
 
-    def __init__(self, space: "AsyncSpace[V]", name: Key, ttl: Ttl) -> None:
-        self._codec = space._codec
-        self._keys = space._raw_space(space._options.durable("elections"))
+    def __init__(self, location: Location[V], name: Key, ttl: Ttl) -> None:
+        self._location = location
+        self._codec = location.codec
         self._name = encode_key(name)
-        self._lock = AsyncLock(self._keys.space(codec=codecs.json), name, ttl, None, renew=True)
+        self._lock = AsyncLock(location.keys.space(codec=codecs.json), name, ttl, None, renew=True)
         self._campaign: asyncio.Task[int] | None = None
 
     @property
@@ -80,17 +143,19 @@ class AsyncElection(Generic[V]):
     async def campaign(self, value: V, *, timeout: Duration | None = None) -> int:
         """Wait until this candidate is the leader, and return its fencing token. Observers see the `value`.
 
-        Without a timeout it also waits through outages. Raises LockHeld if another candidate leads until the timeout,
-        which may be 0, and LockLost if `resign` is called meanwhile. After a loss it can be called again.
+        Without a timeout it also waits through outages and restores. Raises LockHeld if another candidate leads until
+        the timeout, which may be 0, and LockLost if `resign` is called meanwhile. After a loss it can be called again.
         """
         if self.is_leader or self._is_campaigning():
             raise InvalidRequest(f"this candidate already leads or campaigns for {self._name!r}: resign first")
-        self._campaign = asyncio.create_task(self._win(self._codec.encode(value), inf if timeout is None else timeout))
+
+        data = self._codec.encode(value)
+        self._campaign = asyncio.create_task(self._win(data, inf if timeout is None else timeout))
         try:
             return await self._campaign
         except asyncio.CancelledError:
             if (caller := asyncio.current_task()) is not None and caller.cancelling():
-                self._lock._abandon(self._lock._latest)  # it may have won in the same moment
+                self._lock.abandon_latest()  # it may have won in the same moment
                 raise
             raise LockLost(f"this candidate for {self._name!r} has resigned", key=self._name) from None
 
@@ -102,7 +167,7 @@ class AsyncElection(Generic[V]):
         def announcement(token: int) -> bytes:
             return msgspec.json.encode(_Announcement(token, data.decode("latin-1")))
 
-        return await self._lock._acquire(self._lock._new_acquisition(), timeout=timeout, value_for=announcement)
+        return await self._lock.acquire_with_value(announcement, timeout)
 
     async def resign(self, *, timeout: Duration | None = None) -> None:
         """End the leadership or the campaign, if there is one. This candidate does not lead even after an error."""
@@ -118,43 +183,24 @@ class AsyncElection(Generic[V]):
 
     async def leader(self, *, timeout: Duration | None = None) -> Leader[V] | None:
         """Return the current leader, or None if there is none."""
-        await self._check_mode(timeout)
-        return self._leader_in(await self._keys.get(self._name, timeout=timeout))
+        check_mode(await self._location.info(timeout))
+        data = await self._location.keys.get(self._name, timeout=timeout)
+        return self._leader_of(_announcement_in(data))
 
     async def observe(self) -> AsyncIterator[Leader[V] | None]:
-        """Yield the current leader and then each change, with None while there is none. It waits through outages."""
-        await self._check_mode(None)
-        events = self._keys.watch(
-            self._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX
-        )._with_short_polls()
+        """Yield the current leader and then each change, with None while there is none.
+
+        It waits through outages and restores.
+        """
+        observer = Observer(self._location, self._name)
         try:
-            known = await self._next_state(events, None)
-            yield self._leader_in(known)
             while True:
-                found = await self._next_state(events, known)
-                if found != known:
-                    known = found
-                    yield self._leader_in(known)
+                yield self._leader_of(await observer.next_change())
         finally:
-            events.close()
+            observer.close()
 
-    async def _next_state(self, events: AsyncWatch[bytes], known: bytes | None) -> bytes | None:
-        """Return the announcement that the key has after the next event."""
-        await events.begin()
-        while (event := await anext(events)).kind in (EventKind.LAGGING, EventKind.COMPACTED):
-            if event.kind is EventKind.COMPACTED:  # a new snapshot follows
-                known = None
-        if event.kind is EventKind.PROGRESS:
-            return known
-        return None if event.kind is EventKind.EXPIRE or self._leader_in(event.value) is None else event.value
-
-    async def _check_mode(self, timeout: Duration | None) -> None:
-        check_mode((await self._keys._route(self._keys._deadline(timeout))).info)
-
-    def _leader_in(self, data: bytes | None) -> Leader[V] | None:
-        try:
-            found = msgspec.json.decode(data or b"", type=_Announcement)
-        except msgspec.DecodeError:  # the lock is free, or its holder has not announced itself yet
+    def _leader_of(self, found: _Announcement | None) -> Leader[V] | None:
+        if found is None:
             return None
         return Leader(self._codec.decode(found.value.encode("latin-1")), found.token)
 

@@ -1,13 +1,18 @@
-"""AsyncJob: one delivery of a job to a worker, which finishes, returns or extends it."""
+"""AsyncJob: one delivery of a job to a worker. Its `with` block renews the job, and then finishes or returns it."""
 
+from asyncio import shield
+from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.codecs import Codec
 from kvstore.client.options import Ttl
-from kvstore.client.recipes.job_store import DEAD, Entry, JobStore, delay_of, log, stamps_of
-from kvstore.core.errors import KvError, LockLost, TransactionConflict
+from kvstore.client.recipes.held_job import HeldJob
+from kvstore.client.recipes.job_store import STAMPS_PER_S, Claim, JobStore, delay_of, log, stamps_of
+from kvstore.client.recipes.renewal import Heartbeat
+from kvstore.core.errors import ClientClosed, KvError, LockLost
 
 V = TypeVar("V")
 DOUBLINGS_MAX: Final = 10
@@ -19,23 +24,31 @@ class AsyncJob(Generic[V]):
         async with job:
             await send(job.value)
 
-    The end of the block finishes the job. After an exception, which is passed on, it calls `retry` instead. If either
-    fails, a warning is logged, and the job is delivered again.
+    The client renews the job during the block, until the queue's `time_limit`. The end of the block finishes the job.
+    After an exception, which is passed on, it calls `retry` instead. If either fails, a warning is logged, and the job
+    is delivered again.
+
+    A shutdown returns the job without counting the attempt: KeyboardInterrupt, SystemExit, the cancellation of the
+    task, or closing the client during the block.
 
     The methods raise LockLost if the job has ended, or if another worker has taken it after its visibility timeout.
     """
 
-    def __init__(self, store: JobStore, codec: Codec[V], entry: Entry, data: bytes) -> None:
-        self.id: str = entry.id
+    def __init__(self, store: JobStore, codec: Codec[V], claim: Claim) -> None:
+        self.id: str = claim.entry.id
         """The id that `put` has returned."""
-        self.attempt: int = entry.attempts
-        """How often the job was taken, including this time."""
+        self.attempt: int = claim.entry.attempts
+        """The number of this attempt, from 1. Those that a shutdown has interrupted do not count."""
         self._store = store
+        self._runtime = store.runtime
         self._codec = codec
-        self._entry = entry
-        self._data = data
-        self._keys = [entry.key]
-        """The keys that the job may have, oldest first. There are several if the outcome of `extend` is unknown."""
+        self._data = claim.data
+        self._held = HeldJob(store, claim)
+
+        self._taken_at = self._runtime.clock()
+        self._client = self._runtime.operation_ids.client
+        """The client id of the process that has taken the job or entered its block. A forked one has another."""
+        self._heartbeat: Heartbeat | None = None
         self._is_settled = False
         """Whether the application has called `finish`, `retry` or `reject`."""
 
@@ -47,81 +60,125 @@ class AsyncJob(Generic[V]):
     async def finish(self, *, tx: AsyncTransactionSpace[Any] | None = None) -> None:
         """Remove the job from the queue.
 
-        With `tx` this is part of that transaction, which must begin after the job was taken. Of all transactions that
-        finish a job, at most one commits. An `extend` during the transaction can cause a TransactionConflict.
+        With `tx` this is part of that transaction. Of all transactions that finish a job, at most one commits. Make it
+        the last step, because the job is not renewed between this call and the commit.
         """
         self._is_settled = True
-        if tx is not None:
-            await self._remove(self._store.keys_in(tx))
-            return
-        for key in self._keys:
-            if await self._store.keys.delete(key):
-                return
-        raise self._lost()
+        if tx is None:
+            self._stop_renewal()
+            await self._held.delete()
+        else:
+            # The renewal continues if the transaction fails, because the application may repeat it.
+            await self._held.delete_in(tx)
 
     async def retry(self, delay: Ttl | None = None) -> None:
         """Return the job to the queue, due after `delay` or the queue's backoff. The last attempt rejects it."""
         backoff = self._store.backoff * 2 ** min(self.attempt - 1, DOUBLINGS_MAX)
         wait = backoff if delay is None else delay_of(delay)
+
         self._is_settled = True
+        self._stop_renewal()
         if self.attempt >= self._store.attempts:
-            await self.reject()
+            await self._held.reject()
         else:
-            await self._rename(Entry(await self._store.now() + wait, self.id, self.attempt).key)
+            await self._held.retry(wait)
 
     async def reject(self) -> None:
         """Move the job to the dead letters, without further attempts."""
         self._is_settled = True
-        await self._rename(DEAD + self.id)
-        self._store.log_dead_letter(self._entry)
+        self._stop_renewal()
+        await self._held.reject()
 
     async def extend(self, visibility: Ttl | None = None) -> None:
-        """Keep the job from other workers for this long from now on; by default for the queue's `visibility`."""
-        wait = self._store.visibility if visibility is None else stamps_of(visibility, "visibility")
-        key = self._entry._replace(due=await self._store.now() + wait).key
-        self._keys.append(key)
-        await self._rename(key)
-        self._keys = [key]
+        """Keep the job from other workers for this long from now on; by default for the queue's `visibility`.
 
-    async def _rename(self, key: str) -> None:
-        async def rename(tx: AsyncTransactionSpace[bytes]) -> None:
-            await self._remove(tx)
-            await tx.put(key, self._data, ttl=await self._store.ttl())
+        A `with` block does this by itself. An explicit call may go beyond the queue's `time_limit`.
+        """
+        duration = self._store.visibility if visibility is None else stamps_of(visibility, "visibility")
+        await self._held.extend(duration)
 
-        await self._store.keys.run_transaction(rename, strategy="optimistic")
-
-    async def _remove(self, tx: AsyncTransactionSpace[bytes]) -> None:
-        """Delete the key of the job. Because it is read first, the commit fails if another worker takes the job."""
-        for key in self._keys:
-            if await tx.get_for_update(key) is not None:
-                await tx.delete(key)
-                return
-        if self._keys != [self._entry.key] and await self._store.keys.get_many(self._keys):
-            raise TransactionConflict(
-                f"job {self.id} was extended after the transaction began; nothing was written: run it again"
-            )
-        raise self._lost()
-
-    def _lost(self) -> LockLost:
-        return LockLost(
-            f"job {self.id} has already ended, or another worker has taken it; nothing was written: for long jobs, "
-            "call extend() or raise the queue's visibility"
-        )
+    # --- the block ----------------------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
+        try:
+            await self._begin_block()
+        except BaseException as error:  # Ctrl-C in a blocking program: nothing else would end the renewal
+            await self._end_block(type(error))
+            raise
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        with suppress(ClientClosed):  # closing has returned the job
+            await self._end_block(kind)
+
+    async def _begin_block(self) -> None:
+        self._stop_renewal()
+        if self._is_inherited:
+            await self._store.check_mode()  # the first call after a fork starts the client
+            self._client = self._runtime.operation_ids.client
+
+        visibility_s = self._store.visibility / STAMPS_PER_S
+        self._heartbeat = Heartbeat(self._runtime, visibility_s, self._renew, self._on_renewal_ended)
+        self._heartbeat.start(self._taken_at)
+        self._runtime.last_calls[self._release] = None
+
+    async def _end_block(self, kind: type[BaseException] | None) -> None:
+        self._stop_renewal()
+        # The block is not open in a forked child, or after closing the client has returned the job.
+        is_open = self._release in self._runtime.last_calls
+        self._runtime.last_calls.pop(self._release, None)
+
+        if kind is None or issubclass(kind, Exception):
+            ending = self._runtime.start_last_call(partial(self._settle, has_failed=kind is not None))
+        elif is_open:
+            ending = self._runtime.start_last_call(self._release)
+        else:
+            return
+
+        # A cancellation at this moment would otherwise cause the completed work to be repeated.
+        await shield(ending)
+
+    async def _settle(self, has_failed: bool) -> None:
         try:
-            if kind is not None:
+            if has_failed:
                 await self.retry()  # also after `finish`, whose transaction may have been rolled back
             elif not self._is_settled:
                 await self.finish()
         except KvError as failure:
-            if kind is None or not isinstance(failure, LockLost):
-                log.warning("job %s of queue %r may be delivered again: %s", self.id, self._store.name, failure)
+            if not (has_failed and isinstance(failure, LockLost)):
+                self._warn_of_repetition(failure)
+
+    async def _release(self) -> None:
+        """Return the job after a shutdown. It goes behind the due jobs, in case that it has caused the shutdown."""
+        self._stop_renewal()
+        try:
+            await self._held.release(keeps_place=False)
+        except LockLost:
+            pass  # the application has ended it
+        except KvError as failure:
+            self._warn_of_repetition(failure)
+
+    @property
+    def _is_inherited(self) -> bool:
+        return self._client != self._runtime.operation_ids.client
+
+    async def _renew(self, timeout_s: float) -> None:
+        # Its requests have the client's timeout: a late renewal still counts unless another worker has taken the job.
+        await self._held.renew()
+
+    def _stop_renewal(self) -> None:
+        # After a fork, the timer belongs to the event loop of the parent.
+        if self._heartbeat is not None and not self._is_inherited:
+            self._heartbeat.stop()
+
+    def _on_renewal_ended(self, reason: KvError) -> None:
+        if not self._is_settled:
+            self._warn_of_repetition(reason)
+
+    def _warn_of_repetition(self, reason: KvError) -> None:
+        log.warning("job %s of queue %r may be delivered again: %s", self.id, self._store.name, reason)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id} of {self._store.name!r}, attempt {self.attempt}>"

@@ -5,6 +5,7 @@
 
 A worker takes a job by renaming its key, in a transaction, to the time at which its visibility timeout ends. So the job
 of a dead worker becomes due again without further writes, and a worker has a job for as long as that key exists.
+A renewal renames the key again.
 
 Times are stamps of the cluster's hybrid clock. The clocks of the clients measure only how long they wait.
 """
@@ -13,17 +14,16 @@ import logging
 import re
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from math import inf
+from typing import Any, Final, NamedTuple, TypeVar
 
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.options import Ttl
+from kvstore.client.recipes.location import Location
 from kvstore.core.errors import InvalidRequest, WrongMode, WrongType
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import TTL_MS_MAX
-
-if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
 
 V = TypeVar("V")
 DUE: Final = "due/"
@@ -56,6 +56,17 @@ class Entry(NamedTuple):
         return cls(int(parts[1], 16), parts[2].decode(), int(parts[3]), parts[4] == b"running")
 
 
+class Claim(NamedTuple):
+    """A job that a worker has taken."""
+
+    entry: Entry
+    data: bytes
+    taken_at: int
+    """The time of the cluster, as a stamp."""
+    former_due: int
+    """Its place in the queue before it was taken."""
+
+
 def stamps_of(duration: Ttl, what: str) -> int:
     """Convert a positive duration to a difference of stamps. Raises InvalidRequest."""
     seconds = seconds_of(duration.total_seconds() if isinstance(duration, timedelta) else duration, what)
@@ -75,32 +86,48 @@ def list_of_values(values: Iterable[V]) -> list[V]:
 
 
 class JobStore:
-    """The keys below the name of a queue, and the settings that the queue shares with its jobs."""
+    """The keys below the name of a queue, and the settings that the queue shares with its jobs.
 
-    def __init__(self, space: "AsyncSpace[Any]", visibility: Ttl, attempts: int, backoff: Ttl) -> None:
+    Its durations are differences of stamps.
+    """
+
+    def __init__(
+        self, location: Location[Any], visibility: Ttl, attempts: int, backoff: Ttl, time_limit: Ttl | None
+    ) -> None:
         if not isinstance(attempts, int) or not 1 <= attempts <= ATTEMPTS_MAX:
             raise InvalidRequest(f"attempts must be a whole number from 1 to {ATTEMPTS_MAX}, got {attempts!r}")
-        self.keys = space._raw_space(space._options.durable("queues"))
-        self.name = space._prefix[:-1].decode(errors="replace")
-        self.visibility = stamps_of(visibility, "visibility")
+
+        self._location = location
+        self.runtime = location.runtime
+        self.keys = location.keys
+        self.name = location.prefix[:-1].decode(errors="replace")
+
         self.attempts = attempts
         self.backoff = delay_of(backoff, "backoff")
+        self.time_limit = None if time_limit is None or time_limit == inf else stamps_of(time_limit, "time_limit")
+        self.visibility = stamps_of(visibility, "visibility")
+        if self.time_limit is not None:
+            self.visibility = min(self.visibility, self.time_limit)
 
-    async def now(self) -> int:
-        """Return the time of the cluster, which is that of a new snapshot. Raises WrongMode."""
-        info = await self.keys.info()
+    async def check_mode(self) -> None:
+        """Raises WrongMode."""
+        info = await self._location.info()
         if info.mode != "leader":
             raise WrongMode(
                 f"keyspace {info.name!r} is {info.mode}: replicas accept writes independently, so two workers could "
                 "take the same job; use a keyspace with a leader"
             )
+
+    async def now(self) -> int:
+        """Return the time of the cluster, which is that of a new snapshot. Raises WrongMode."""
+        await self.check_mode()
         async with self.transaction() as tx:
             await tx.get(DUE)
             return tx.started
 
     def new_id(self) -> str:
         """Return a unique id. Those of one client increase, which orders the jobs that it adds at the same time."""
-        ids = self.keys._runtime.operation_ids
+        ids = self.runtime.operation_ids
         return f"{ids.client:016x}{ids.allocate(1):012x}"
 
     async def ttl(self) -> float | None:
@@ -115,13 +142,15 @@ class JobStore:
         """Return the same keys in the application's transaction, which may have begun in any space."""
         if not isinstance(tx, AsyncTransactionSpace):
             raise InvalidRequest(f"tx must be a transaction, got {tx!r}")
-        return tx.keyspace(self.keys._keyspace).space(self.keys._prefix)
+        return tx.keyspace(self._location.keyspace).space(self._location.prefix)
 
     async def first_entries(self, limit: int) -> list[Entry]:
+        """Return the jobs that are due first, even if that is in the future. Raises WrongMode."""
+        await self.check_mode()
         return [Entry.parse(key) async for key in self.keys.scan(DUE, limit=limit, keys_only=True)]
 
-    async def claim(self, entry: Entry) -> tuple[Entry, bytes] | None:
-        """Take a due job, and return its new entry and its value; None if it is gone or had no attempt left.
+    async def claim(self, entry: Entry) -> Claim | None:
+        """Take a due job; None if it is gone or had no attempt left.
 
         Raises TransactionConflict if another worker takes it at the same time.
         """
@@ -129,12 +158,16 @@ class JobStore:
             data = await tx.get(entry.key)
             if data is None:
                 return None
+
             await tx.delete(entry.key)
             if entry.attempts < self.attempts:
                 taken = Entry(tx.started + self.visibility, entry.id, entry.attempts + 1, is_running=True)
                 await tx.put(taken.key, data, ttl=await self.ttl())
-                return taken, data
+                return Claim(taken, data, taken_at=tx.started, former_due=entry.due)
+
+            # The worker of its last attempt has died.
             await tx.put(DEAD + entry.id, data, ttl=await self.ttl())
+
         self.log_dead_letter(entry)
         return None
 

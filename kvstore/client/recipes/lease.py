@@ -4,24 +4,36 @@ The cluster does not know leases. Each key has the ttl of the lease, and a renew
 """
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, Self, TypeVar
+from typing import Generic, Self, TypeVar
 from weakref import WeakValueDictionary
 
 from kvstore.client.deadlines import Duration, wait_seconds_of
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl, ttl_ms_of
+from kvstore.client.recipes.location import Location
 from kvstore.client.recipes.owned_key import OwnedKey
 from kvstore.client.recipes.renewal import Renewal, complete_all
-from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, LockLost, PreconditionFailed, WrongMode
-
-if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
+from kvstore.core.errors import (
+    ClientClosed,
+    CodecError,
+    DeadlineExceeded,
+    InvalidRequest,
+    KvError,
+    LockHeld,
+    LockLost,
+    PreconditionFailed,
+    Unavailable,
+    WrongMode,
+)
 
 V = TypeVar("V")
+
+log = logging.getLogger("kvstore.client")
 
 
 class AsyncLease(Generic[V]):
@@ -31,25 +43,38 @@ class AsyncLease(Generic[V]):
             await lease.put("services/api/1", b"10.0.0.1:80")
             await lease.wait_lost()
 
-    The keys are deleted at the end of the block, which raises LockLost if the lease was lost and the block itself
-    raises no exception. If the process dies or the client is closed, they expire within the ttl.
+    The keys are deleted at the end of the block, and when the client is closed or the program exits. If the process
+    dies, they expire within the ttl.
 
     The lease is lost if it is not renewed in time, or if one of its keys is written or deleted in another way than
-    through this object. Its other keys then expire, and it cannot be used again.
+    through this object. Its other keys then expire, and it cannot be used again. The end of the block then raises
+    LockLost, unless the block itself raises an exception.
+
+    With `reregister=True` it is never lost. It writes a missing key again as soon as it can, but does not overwrite
+    that of another writer.
     """
 
-    def __init__(self, space: "AsyncSpace[V]", ttl: Ttl) -> None:
-        self._space = space
-        self._keys = space._raw_space(space._options.durable("leases"))
-        self._runtime = space._runtime
+    def __init__(self, location: Location[V], ttl: Ttl, reregister: bool) -> None:
+        self._location = location
+        self._runtime = location.runtime
+        self._reregisters = reregister
         self._ttl_s = ttl_ms_of(ttl) / 1000
         if not self._ttl_s:
             raise InvalidRequest("a lease needs a ttl; use `put` for a key that never expires")
+
         self._owned: dict[bytes, OwnedKey] = {}
         self._mutexes = WeakValueDictionary[bytes, asyncio.Lock]()
-        self._renewal = Renewal(self._runtime, self._ttl_s, self._renew_all)
+        renew = self._register_all if reregister else self._renew_all
+        self._renewal = Renewal(self._runtime, self._ttl_s, renew, self._on_lost, has_deadline=not reregister)
         self._is_started = False
         self._is_revoked = False
+        self._failure: KvError | None = None
+        """The error of the latest renewal."""
+
+    @property
+    def error(self) -> KvError | None:
+        """Why keys may be missing: the lease has ended, or its latest renewal has failed. None otherwise."""
+        return self._renewal.error or self._failure
 
     @property
     def lost(self) -> bool:
@@ -67,17 +92,17 @@ class AsyncLease(Generic[V]):
         has its former value from the next renewal on.
         """
         name = encode_key(key)
-        data = self._space._codec.encode(value)
+        data = self._location.codec.encode(value)
         await self._start(timeout)
+
         async with self._exclusive(name, timeout) as left_s:
             self._check_alive()
             try:
-                if name in self._owned and not if_absent:
-                    await self._rewrite(name, data, left_s)
-                else:
-                    await self._add(name, data, if_absent, left_s)
+                await self._write(name, data, if_absent, left_s)
             except PreconditionFailed as error:
-                raise await self._space._add_current_record(error, key, self._keys._deadline(timeout)) from None
+                with suppress(CodecError):  # the record then keeps its bytes
+                    error.facts["current"] = error.current.decoded(self._location.codec.decode, name)
+                raise
         self._check_alive()
 
     async def delete(self, key: Key, *, timeout: Duration | None = None) -> bool:
@@ -94,13 +119,22 @@ class AsyncLease(Generic[V]):
         self._renewal.fail(LockLost("it was revoked"))
         await complete_all(self._remove(name, timeout) for name in list(self._owned))
 
+    async def _revoke_at_close(self) -> None:
+        with suppress(KvError):  # the keys expire
+            await self.revoke()
+
+    def _on_lost(self) -> None:
+        self._runtime.last_calls.pop(self._revoke_at_close, None)
+
     async def _start(self, timeout: Duration | None) -> None:
         self._check_alive()
-        info = (await self._keys._route(self._keys._deadline(timeout))).info
+        info = await self._location.info(timeout)
         if info.mode != "leader":
             raise WrongMode(f"keyspace {info.name!r} is {info.mode}: a lease needs a keyspace with a leader")
-        if not self._is_started:
+
+        if not self._is_started and not self.lost:
             self._is_started = True
+            self._runtime.last_calls[self._revoke_at_close] = None
             self._renewal.start(self._runtime.clock())
 
     def _check_alive(self) -> None:
@@ -110,20 +144,34 @@ class AsyncLease(Generic[V]):
     @asynccontextmanager
     async def _exclusive(self, name: bytes, timeout: Duration | None) -> AsyncGenerator[float, None]:
         """Wait for the other writes of a key, and yield the rest of the timeout."""
-        deadline = self._keys._deadline(timeout)
+        deadline = self._location.deadline_of(timeout)
         mutex = self._mutexes.setdefault(name, asyncio.Lock())
         try:
             async with asyncio.timeout(deadline - self._runtime.clock()):
                 await mutex.acquire()
         except TimeoutError:
             raise DeadlineExceeded(f"an earlier write of {name!r} has no response yet; nothing was sent") from None
+
         try:
             yield max(deadline - self._runtime.clock(), 0.001)
         finally:
             mutex.release()
 
+    async def _write(self, name: bytes, data: bytes, if_absent: bool, timeout: float) -> None:
+        if if_absent or name not in self._owned:
+            await self._add(name, data, if_absent, timeout)
+            return
+
+        try:
+            await self._rewrite(name, data, timeout)
+        except LockLost:
+            if self._reregisters:
+                await self._add(name, data, False, timeout)
+            else:
+                self._lose(name)
+
     async def _add(self, name: bytes, data: bytes, if_absent: bool, timeout: float) -> None:
-        owned = OwnedKey(self._keys, name, data, self._ttl_s)
+        owned = OwnedKey(self._location, name, data, self._ttl_s)
         self._owned.setdefault(name, owned)  # a renewal that begins during the write must include it
         try:
             await owned.create(timeout, if_absent=if_absent)
@@ -133,17 +181,21 @@ class AsyncLease(Generic[V]):
             self._runtime.run_cleanup(owned.clean_up())
             raise
 
+        if self._reregisters:
+            self._owned[name] = owned  # in place of one that was lost
+
     async def _rewrite(self, name: bytes, data: bytes, timeout: float) -> None:
         owned = self._owned[name]
         former = owned.value
         owned.value = data
         try:
             await owned.renew(timeout)
-        except LockLost:
-            self._renewal.fail(LockLost(f"{name!r} has expired, or another call has written or deleted it", key=name))
         except BaseException:
             owned.value = former
             raise
+
+    def _lose(self, name: bytes) -> None:
+        self._renewal.fail(LockLost(f"{name!r} has expired, or another call has written or deleted it", key=name))
 
     async def _remove(self, name: bytes, timeout: Duration | None) -> bool:
         async with self._exclusive(name, timeout) as left_s:
@@ -156,12 +208,43 @@ class AsyncLease(Generic[V]):
             return True
 
     async def _renew_all(self, timeout: float) -> None:
-        await complete_all(self._renew_key(name, timeout) for name in list(self._owned))
+        try:
+            await complete_all(self._renew_key(name, timeout) for name in list(self._owned))
+        except KvError as error:
+            self._failure = error
+            raise
+        self._failure = None
+
+    async def _register_all(self, timeout: float) -> None:
+        """Like `_renew_all`, but no error is final."""
+        was_registered = self._failure is None
+        try:
+            await self._renew_all(timeout)
+        except ClientClosed:
+            raise
+        except KvError as error:
+            if was_registered:
+                log.warning("a lease cannot renew its keys, and keeps trying: %s", error)
+            raise Unavailable(str(error)) from error
 
     async def _renew_key(self, name: bytes, timeout: float) -> None:
         async with self._exclusive(name, timeout) as left_s:
-            if name in self._owned and not self.lost:
-                await self._rewrite(name, self._owned[name].value, left_s)
+            if name not in self._owned or self.lost:
+                return
+
+            try:
+                await self._owned[name].renew(left_s)
+            except LockLost:
+                if self._reregisters:
+                    await self._register_again(name, left_s)
+                else:
+                    self._lose(name)
+
+    async def _register_again(self, name: bytes, timeout: float) -> None:
+        try:
+            await self._owned[name].create_again(timeout)
+        except LockLost:
+            raise LockHeld(f"{name!r} belongs to another writer until it is deleted or expires", key=name) from None
 
     async def __aenter__(self) -> Self:
         await self._start(None)
@@ -172,6 +255,7 @@ class AsyncLease(Generic[V]):
     ) -> None:
         if self._is_revoked or self._renewal.is_inherited:
             return
+
         was_lost = self.lost
         try:
             await self.revoke()

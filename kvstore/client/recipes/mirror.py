@@ -2,33 +2,34 @@
 
 One task applies the events of a watch with a snapshot, and begins another watch if that one fails. A second task
 removes expired keys, because only some keyspaces have events for those. It first reads a key that is due: the watch may
-lag behind its renewal, or the local clock may be ahead.
+lag behind its renewal, or the local clock may be ahead. If that read fails, the key stays. A mirror of addresses would
+otherwise lose all its servers whenever it cannot reach the cluster.
 """
 
 import asyncio
 import logging
 from collections.abc import AsyncIterator, ItemsView, Iterator, Mapping, ValuesView
-from contextlib import suppress
+from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self, TypeVar
+from typing import Final, Self, TypeVar
 
 from kvstore.client import codecs
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.deadlines import Duration, clocks, seconds_of
 from kvstore.client.keys import Key, encode_key_part
+from kvstore.client.recipes.location import Location
 from kvstore.client.recipes.mirror_state import Change, MirrorState
 from kvstore.client.records import Record
 from kvstore.client.results import Event, EventKind
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError
 
-if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
-
 V = TypeVar("V")
 CHECK_INTERVAL_S: Final = 0.25
 RETRY_S: Final = 1.0
 EXPIRY_READ_S: Final = 2.0
-"""Seconds without an answer after which the local clock decides that a key has expired."""
+"""The timeout of the read that confirms an expiry."""
+GRACE_S: Final = 5.0
+"""Seconds after an outage for which expired keys stay. Their writers may have been cut off, too, and register again."""
 DUE_KEYS_MAX: Final = 10_000
 
 log = logging.getLogger("kvstore.client")
@@ -43,23 +44,36 @@ class AsyncMirror(Mapping[bytes, V]):
                 print(change.kind, change.key, change.value)
 
     The block begins when all keys are loaded. Reads are local, and keys may be given as text. While the cluster is
-    unreachable, the mirror keeps the values that have not expired, and tries again without a limit.
+    unreachable, the mirror keeps its values, sets `is_cut_off`, and tries again without a limit.
     """
 
-    def __init__(self, space: "AsyncSpace[V]", prefix: str | bytes) -> None:
-        self._runtime = space._runtime
+    def __init__(self, location: Location[V], prefix: str | bytes, local_expiry: bool) -> None:
+        self._runtime = location.runtime
         self._client = self._runtime.operation_ids.client
-        self._space = space.space(codec=codecs.stored if isinstance(space._codec, codecs.AsStored) else codecs.raw)
+        self._space = location.space.space(
+            codec=codecs.stored if isinstance(location.codec, codecs.AsStored) else codecs.raw
+        )
         self._prefix = prefix
-        self._state = MirrorState(space._codec, space._options.resolver)
+        self._has_local_expiry = local_expiry
+
+        self._state = MirrorState(location.codec, location.options.resolver)
         self._watch = self._new_watch()
         self._tasks: list[asyncio.Task[None]] = []
         self._changed = asyncio.Event()
         self._has_begun = False
+        self._is_unanswered = False
+        """Whether the latest read of due keys has failed."""
+        self._keeps_expired_until = -inf
+        """The end of the grace period after an outage."""
+        self._has_overdue_keys = False
+        """Whether it keeps keys beyond their expiry time, because of an outage."""
+
         self.is_complete: bool = False
         """Whether all keys are loaded. It is false while they are loaded again after lost events."""
         self.is_cut_off: bool = False
-        """Whether changes may be missing, because a partition is unreachable or lags, or the mirror is closed."""
+        """Whether the content may be out of date, because a partition is or was unreachable or lags, or the mirror is
+        closed.
+        """
         self.error: KvError | None = None
         """Why the watch has failed, until another one has loaded the keys."""
 
@@ -116,36 +130,41 @@ class AsyncMirror(Mapping[bytes, V]):
     # --- following ----------------------------------------------------------------------------------------------------
 
     def _new_watch(self) -> AsyncWatch[bytes]:
-        return self._space.watch(prefix=self._prefix, snapshot=True)._with_short_polls()
+        return self._space.watch(prefix=self._prefix, snapshot=True).with_short_polls()
 
     async def _load(self) -> None:
         """Begin another watch, and read it to the end of its snapshot."""
         self._state.has_ordered_versions = (await self._space.info()).mode != "multileader"
         self._watch = self._new_watch()
         self._begin_snapshot()
+
         try:
             while not self.is_complete:
                 self._on_event(await anext(self._watch))
         except BaseException:
             self._watch.close()
             raise
+
         self.error = None
-        self.is_cut_off = False
+        self._update_cut_off()
 
     def _begin_snapshot(self) -> None:
         self.is_complete = False
         self._state.begin_snapshot()
 
     def _on_event(self, event: Event[bytes]) -> None:
+        wall = clocks.get().wall()
         if event.kind == EventKind.COMPACTED:
             self._begin_snapshot()
         elif event.key:
             exists = event.value is not None
-            self._state.apply(
-                Record(event.key, exists, event.value, event.version, concurrent=event.siblings, expires=event.expires)
+            record = Record(
+                event.key, exists, event.value, event.version, concurrent=event.siblings, expires=event.expires
             )
+            self._state.apply(record, wall)
+
         if not self.is_complete and not event.during_snapshot:
-            self._state.end_snapshot()
+            self._state.end_snapshot(wall)
             self.is_complete = True
         self._changed.set()
 
@@ -164,22 +183,51 @@ class AsyncMirror(Mapping[bytes, V]):
                 self.is_cut_off = True
             await asyncio.sleep(RETRY_S)
 
+    def _update_cut_off(self) -> None:
+        has_no_events = self.error is not None or self._watch.is_cut_off()
+        self.is_cut_off = has_no_events or self._is_unanswered or self._has_overdue_keys
+
+    # --- expiry -------------------------------------------------------------------------------------------------------
+
     async def _check_regularly(self) -> None:
         while True:
-            await asyncio.sleep(CHECK_INTERVAL_S)
-            self.is_cut_off = self.error is not None or self._watch.is_cut_off()
+            await asyncio.sleep(RETRY_S if self._is_unanswered else CHECK_INTERVAL_S)
+            self._update_cut_off()
             await self._remove_expired(clocks.get().wall())
 
     async def _remove_expired(self, wall: float) -> None:
         due = self._state.pop_due(wall, DUE_KEYS_MAX)
-        if not due:
-            return
-        read = {}
-        with suppress(KvError):
-            read = await self._space.read_many([record.key for record in due], timeout=EXPIRY_READ_S)
+        answers = await self._read_due(due)
+
+        is_in_grace = self._runtime.clock() < self._keeps_expired_until
+        self._has_overdue_keys = False
         for record in due:
-            self._state.expire(record, read.get(record.key), wall)
-        self._changed.set()
+            answer = answers.get(record.key)
+            is_confirmed = answer is not None and (answer.exists or not is_in_grace)
+            if is_confirmed or self._has_local_expiry:
+                self._state.expire(record, answer, wall)
+            else:
+                self._state.postpone(record)
+                self._has_overdue_keys = True
+
+        # A reader of the changes must find the flag set if the local clock has decided.
+        self._update_cut_off()
+        if due:
+            self._changed.set()
+
+    async def _read_due(self, due: list[Record[bytes]]) -> dict[bytes, Record[bytes]]:
+        """Return what the cluster has for these keys; nothing if it does not answer."""
+        keys = [record.key for record in due]
+        try:
+            answers = await self._space.read_many(keys, timeout=EXPIRY_READ_S) if keys else {}
+        except KvError:
+            self._is_unanswered = True
+            return {}
+
+        if self._is_unanswered:
+            self._keeps_expired_until = self._runtime.clock() + GRACE_S
+        self._is_unanswered = False
+        return answers
 
     # --- start and end ------------------------------------------------------------------------------------------------
 
@@ -206,11 +254,13 @@ class AsyncMirror(Mapping[bytes, V]):
         """Stop following the keys. The mirror keeps its last content."""
         if self._client != self._runtime.operation_ids.client:
             return  # the tasks belong to the parent of this process
+
         self._runtime.before_close.pop(self.close, None)
         while self._tasks:
             task = self._tasks.pop()
             task.cancel()
             self._runtime.await_on_close(task)
+
         self._watch.close()
         self.is_cut_off = True
         self._changed.set()

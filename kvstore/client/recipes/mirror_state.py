@@ -8,7 +8,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 from kvstore.client.codecs import Codec
 from kvstore.client.options import LAST_WRITER_WINS
-from kvstore.client.records import Record
+from kvstore.client.records import Record, Sibling
 from kvstore.client.results import EventKind
 from kvstore.client.siblings import Way
 from kvstore.core.versions import CausalVersion, Version
@@ -63,17 +63,24 @@ class MirrorState(Generic[V]):
     def begin_snapshot(self) -> None:
         self._unconfirmed = set(self.records)
 
-    def end_snapshot(self) -> None:
-        """Remove the keys that were deleted during the gap."""
+    def end_snapshot(self, wall: float) -> None:
+        """Remove the keys that were deleted during the gap. Those that were due by `wall` are left to `expire`."""
         for key in sorted(self._unconfirmed):
-            self.apply(Record(key, False, None, None))
+            if not self._has_expired(key, wall):
+                self.apply(Record(key, False, None, None))
 
-    def apply(self, record: Record[bytes]) -> None:
+    def apply(self, record: Record[bytes], wall: float = 0) -> None:
         """Adopt a state from the watch, unless a later one is known. After a gap, versions may have begun again."""
         held = self.records.get(record.key) if self.has_ordered_versions else None
         if held is None or record.key in self._unconfirmed or not _is_older(record.version, held.version):
             self._unconfirmed.discard(record.key)
-            self._store(record, EventKind.DELETE)
+            # A multi-leader keyspace reports the removal of an expired value as a delete.
+            is_expiry = not record.exists and self._has_expired(record.key, wall)
+            self._store(record, EventKind.EXPIRE if is_expiry else EventKind.DELETE)
+
+    def _has_expired(self, key: bytes, wall: float) -> bool:
+        held = self.records.get(key)
+        return held is not None and not any(_outlives(each, wall) for each in held.siblings)
 
     def _store(self, record: Record[bytes], removal: EventKind) -> None:
         key = record.key
@@ -82,6 +89,7 @@ class MirrorState(Generic[V]):
             self._schedule_expiry(record)
         else:
             self.records.pop(key, None)
+
         previous = self._encoded.get(key)
         try:
             data = self._resolved(record)
@@ -91,6 +99,7 @@ class MirrorState(Generic[V]):
         except Exception as error:  # of the application's codec or resolver
             log.warning("a mirror leaves out the key %r, because its value cannot be read: %s", key, error)
             data = None
+
         if data is None:
             self.values.pop(key, None)
             self._encoded.pop(key, None)
@@ -101,6 +110,7 @@ class MirrorState(Generic[V]):
         siblings = record.concurrent
         if callable(self._resolver) and len(siblings) > 1:
             return self._codec.encode(self._resolver(record.key, [self._codec.decode(each.value) for each in siblings]))
+
         is_delete_newest = siblings and record.version and record.version.stamp > siblings[-1].version.stamp
         return None if is_delete_newest and self._resolver == LAST_WRITER_WINS else record.content
 
@@ -114,7 +124,7 @@ class MirrorState(Generic[V]):
             heapify(self._expiries)
 
     def pop_due(self, wall: float, limit: int) -> list[Record[bytes]]:
-        """Return records with a value whose expiry time has come. Each must be passed to `expire`."""
+        """Return records with a value whose expiry time has come. Each must be passed to `expire` or `postpone`."""
         due: dict[bytes, Record[bytes]] = {}
         while self._expiries and self._expiries[0][0] <= wall and len(due) < limit:
             expiry, key = heappop(self._expiries)
@@ -122,13 +132,21 @@ class MirrorState(Generic[V]):
                 due[key] = self.records[key]
         return list(due.values())
 
+    def postpone(self, due: Record[bytes]) -> None:
+        """Keep a due record, and let `pop_due` return it again."""
+        if self.records.get(due.key) is due:
+            self._schedule_expiry(due)
+
     def expire(self, due: Record[bytes], read: Record[bytes] | None, wall: float) -> None:
         """Replace a due record by what the cluster has returned for it. Without such an answer, the clock decides."""
         if self.records.get(due.key) is not due:
             return
+
         if read is None or _is_older(read.version, due.version):
-            left = tuple(each for each in due.concurrent if each.expires is None or each.expires.timestamp() > wall)
+            left = tuple(each for each in due.concurrent if _outlives(each, wall))
             read = Record(due.key, bool(left), left[-1].value if left else None, due.version, concurrent=left)
+        if not read.exists:
+            self._unconfirmed.discard(due.key)
         self._store(read, EventKind.EXPIRE)
 
     # --- changes ------------------------------------------------------------------------------------------------------
@@ -148,6 +166,10 @@ class MirrorState(Generic[V]):
 
     def _decoded(self, data: bytes | None) -> V | None:
         return None if data is None else self._codec.decode(data)
+
+
+def _outlives(sibling: Sibling[bytes], wall: float) -> bool:
+    return sibling.expires is None or sibling.expires.timestamp() > wall
 
 
 def _first_expiry(record: Record[bytes]) -> float:

@@ -8,9 +8,10 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import TYPE_CHECKING
+from typing import Any
 
 from kvstore.client.deadlines import Duration
+from kvstore.client.recipes.location import Location
 from kvstore.client.records import Record
 from kvstore.core.errors import (
     DeadlineExceeded,
@@ -21,9 +22,6 @@ from kvstore.core.errors import (
     UnknownKeyspace,
 )
 from kvstore.core.versions import Version
-
-if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
 
 Timeout = Duration | None
 
@@ -40,13 +38,15 @@ class OwnedKey:
     """Its calls may overlap or be cancelled. `is_unique` means that no other holder ever writes the same value."""
 
     def __init__(
-        self, keys: "AsyncSpace[bytes]", name: bytes, value: bytes, ttl_s: float, *, is_unique: bool = False
+        self, location: Location[Any], name: bytes, value: bytes, ttl_s: float, *, is_unique: bool = False
     ) -> None:
-        self._keys = keys
-        self._runtime = keys._runtime
+        self._location = location
+        self._keys = location.keys
+        self._runtime = location.runtime
         self._name = name
         self._ttl_s = ttl_s
         self._unique_value = value if is_unique else None
+
         self._writes: set[asyncio.Task[Version]] = set()
         self._unconfirmed: list[KvError] = []
         """The errors of the writes that may have replaced `version`."""
@@ -61,6 +61,15 @@ class OwnedKey:
         """Write the key for the first time. Raises the errors of `put`."""
         return await self._put(None, timeout, if_absent)
 
+    async def create_again(self, timeout: Timeout) -> None:
+        """Write the key after it was lost. Raises LockLost while it is another writer's, and the errors of `put`."""
+        try:
+            await self.create(timeout)
+        except PreconditionFailed as refused:
+            # An earlier call may have created it, without a response.
+            await self._recover_version(None, refused.current, timeout)
+            await self.renew(timeout)
+
     async def renew(self, timeout: Timeout) -> None:
         """Let the ttl start again. Raises LockLost, and the errors of `put`."""
         await self._change(lambda seen: self._put(seen, timeout), timeout)
@@ -72,9 +81,10 @@ class OwnedKey:
 
     async def clean_up(self) -> None:
         """Delete the key if it is or may be this client's. An outage is awaited for as long as the key may live."""
-        timeout = max(self._ttl_s, self._keys._options.timeout_s)
+        timeout = max(self._ttl_s, self._location.options.timeout_s)
         if self._writes:
             await asyncio.wait(self._writes)
+
         try:
             if self.version is None and self._unconfirmed:
                 await self._recover_version(None, await self._keys.read(self._name, timeout=timeout), timeout)
@@ -102,6 +112,7 @@ class OwnedKey:
             if error.maybe_applied and "operation" in error.facts:
                 self._unconfirmed.append(error)
             raise
+
         if self.version == seen:  # otherwise this response is late
             self.version = version
             self._unconfirmed = []
@@ -116,13 +127,15 @@ class OwnedKey:
             except PreconditionFailed as refused:
                 await self._recover_version(seen, refused.current, timeout)
             except InvalidRequest as error:
-                route = self._runtime.cluster_map.used_routes.get(self._keys._keyspace)
-                is_same = route is not None and route.group_of(self._keys._stored_key(self._name)) == seen.group
-                if is_same and not isinstance(error, UnknownKeyspace):
+                if not isinstance(error, UnknownKeyspace) and self._is_of_present_keyspace(seen):
                     raise
                 self.version = None
                 raise LockLost(f"the keyspace of {self._name!r} was dropped or restored", key=self._name) from error
         raise lost_error(self._name)
+
+    def _is_of_present_keyspace(self, version: Version) -> bool:
+        route = self._runtime.cluster_map.used_routes.get(self._location.keyspace)
+        return route is not None and route.group_of(self._location.prefix + self._name) == version.group
 
     async def _recover_version(self, seen: Version | None, current: Record[bytes], timeout: Timeout) -> None:
         """Replace the outdated version `seen`, unless a concurrent write does so."""
@@ -135,10 +148,13 @@ class OwnedKey:
             return False
         if self._unique_value is not None and current.value == self._unique_value:
             return True
+
         if self._writes:
-            _, pending = await asyncio.wait(self._writes, timeout=self._keys._deadline(timeout) - self._runtime.clock())
+            left_s = self._location.deadline_of(timeout) - self._runtime.clock()
+            _, pending = await asyncio.wait(self._writes, timeout=left_s)
             if pending:
                 raise DeadlineExceeded(f"an earlier renewal of {self._name!r} has no response yet")
+
         for error in self._unconfirmed:
             written = (await self._keys.outcome(error, key=self._name, timeout=timeout)).version
             if written is not None and written.stamp == current.version.stamp:

@@ -46,6 +46,7 @@ class Heartbeat:
         self._retry_s = min(ttl_s / RETRIES_PER_TTL, TIMER_S_MAX)
         self._renew = renew
         self._on_end = on_end
+
         self._timer: asyncio.TimerHandle | None = None
         self._attempt: asyncio.Task[None] | None = None
         self.is_stopped = False
@@ -82,6 +83,7 @@ class Heartbeat:
     async def _call(self) -> None:
         if self.is_stopped:
             return
+
         began = self._runtime.clock()
         try:
             await self._renew(self._interval_s)
@@ -109,16 +111,25 @@ class Renewal:
 
     The cluster counts the ttl from the execution of a write, and the holder from before its request. So the holder's
     time ends first. Any thread may read the properties; the methods and `on_lost` run on the event loop.
+
+    Without `has_deadline` it is lost only by a final error.
     """
 
     def __init__(
-        self, runtime: ClientRuntime, ttl_s: float, renew: Renew, on_lost: Callable[[], None] | None = None
+        self,
+        runtime: ClientRuntime,
+        ttl_s: float,
+        renew: Renew,
+        on_lost: Callable[[], None] | None = None,
+        *,
+        has_deadline: bool = True,
     ) -> None:
         self._runtime = runtime
         self._client = runtime.operation_ids.client
-        self._trusted_s = ttl_s * TRUSTED_SHARE
+        self._trusted_s = ttl_s * TRUSTED_SHARE if has_deadline else inf
         self._renew = renew
         self._on_lost = on_lost
+
         self._heartbeat = Heartbeat(runtime, ttl_s, self._extend, self.fail)
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = asyncio.Event()

@@ -83,6 +83,8 @@ def _in_child() -> None:
 call_in_forked_child(_in_child)
 
 
+LastCall = Callable[[], Coroutine[Any, Any, None]]
+"""Gives back something that the client holds in the cluster. It raises no KvError."""
 CLEANUP_TIMEOUT_S: Final = 1.0
 """Seconds for which `close` waits for pending clean-up requests, such as releasing locks."""
 WRONG_LOOP: Final = (
@@ -131,8 +133,11 @@ class ClientRuntime:
         """The largest stamp in the receipts that the dispatcher has received."""
         self.scan_bytes = 0
         """The size of the pages of all partitions that the last scan received in about a second; 0: not known."""
+        self.last_calls: dict[LastCall, None] = {}
+        """What `close` runs while the client still accepts calls: these delete the keys of leases, and return jobs."""
+        self._running_last_calls: set[Task[None]] = set()
         self.before_close: dict[Callable[[], None], None] = {}
-        """Callbacks that `close` calls first: they release resources for which other clients may be waiting."""
+        """Callbacks that `close` calls next: they release resources for which other clients may be waiting."""
         self.cleanup_tasks: set[Future[Any]] = set()
         """Clean-up tasks without an awaiter. `close` waits for them, for at most CLEANUP_TIMEOUT_S seconds."""
         self._endpoints, self.connect = tuple(endpoints), connect
@@ -161,6 +166,8 @@ class ClientRuntime:
         members = [node.client_address for node in before.nodes.values() if node.is_member and node.client_address]
         self._endpoints = tuple(dict.fromkeys([*self._endpoints, *members]))  # the nodes of the URL may have left
         self.in_flight_limit.clear()
+        self.last_calls = {}
+        self._running_last_calls = set()
         self.before_close, self.cleanup_tasks = {}, set()
         self.direct_node, self._tasks, self._running = None, set(), False
 
@@ -213,6 +220,10 @@ class ClientRuntime:
         if self.closed:
             return
         self.check_loop()
+        await self._make_last_calls()
+        if self.closed:  # by a concurrent call
+            return
+
         self.closed = True
         if not self._running:
             return
@@ -232,7 +243,23 @@ class ClientRuntime:
         for task in list(self._tasks):
             await task
 
+    async def _make_last_calls(self) -> None:
+        while self.last_calls:
+            call, _ = self.last_calls.popitem()
+            self.start_last_call(call)
+        if self._running_last_calls:
+            await wait(self._running_last_calls, timeout=CLEANUP_TIMEOUT_S)
+
     # --- background tasks ---------------------------------------------------------------------------------------------
+
+    def start_last_call(self, call: LastCall) -> Task[None]:
+        """Run a call in the background now. `close` waits for it for a while, before it refuses further calls."""
+        if not self._running:  # after a fork
+            self._start()
+        task = self.run_in_background(call())
+        self._running_last_calls.add(task)
+        task.add_done_callback(self._running_last_calls.discard)
+        return task
 
     def run_cleanup(self, work: Coroutine[Any, Any, None]) -> Task[None]:
         """Run the clean-up of a cancelled call in the background; `close` waits for it for a while."""

@@ -6,8 +6,8 @@ from math import inf
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
-from kvstore.client.deadlines import SECONDS_MAX, Duration
-from kvstore.client.recipes.election import PROGRESS_S, AsyncElection, Leader
+from kvstore.client.deadlines import Duration
+from kvstore.client.recipes.election import AsyncElection, Leader, Observer
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.core.errors import KvError
 
@@ -41,8 +41,8 @@ class Election(Handle, Generic[V]):
     def campaign(self, value: V, *, timeout: Duration | None = None) -> int:
         """Wait until this candidate is the leader, and return its fencing token. Observers see the `value`.
 
-        Without a timeout it also waits through outages. Raises LockHeld if another candidate leads until the timeout,
-        which may be 0, and LockLost if `resign` is called meanwhile. After a loss it can be called again.
+        Without a timeout it also waits through outages and restores. Raises LockHeld if another candidate leads until
+        the timeout, which may be 0, and LockLost if `resign` is called meanwhile. After a loss it can be called again.
         """
         return self._thread.run(self._inner.campaign(value, timeout=timeout))
 
@@ -59,21 +59,16 @@ class Election(Handle, Generic[V]):
         return self._thread.run(self._inner.leader(timeout=timeout))
 
     def observe(self) -> Iterator[Leader[V] | None]:
-        """Yield the current leader and then each change, with None while there is none. It waits through outages."""
-        self._thread.run(self._inner._check_mode(None))
-        events = self._inner._keys.watch(
-            self._inner._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX
-        )._with_short_polls()
+        """Yield the current leader and then each change, with None while there is none.
+
+        It waits through outages and restores.
+        """
+        observer = Observer(self._inner._location, self._inner._name)
         try:
-            known = self._thread.run(self._inner._next_state(events, None))
-            yield self._inner._leader_in(known)
             while True:
-                found = self._thread.run(self._inner._next_state(events, known))
-                if found != known:
-                    known = found
-                    yield self._inner._leader_in(known)
+                yield self._inner._leader_of(self._thread.run(observer.next_change()))
         finally:
-            self._thread.post(events.close)
+            self._thread.post(observer.close)
 
     def __enter__(self) -> Self:
         return self

@@ -26,11 +26,13 @@ FIRST_LINE = MARK + '{}.py by tests/conventions/regenerate.py: do not edit."""\n
 
 INTERNAL = {
     "begin", "begin_early", "begin_scan", "begin_transaction", "convert_row", "pop_event", "is_cut_off",
-    "wait_for_event",
+    "wait_for_event", "with_short_polls", "delete_newer", "may_commit", "acquire_with_value", "abandon_latest",
 }  # fmt: skip
 """Methods that only the client itself calls."""
-COPIED = {"watch", "mirror", "renew"}
-"""Methods whose body is copied because their class of result depends on the arguments, or they need their thread."""
+COPIED = {"watch", "mirror", "renew", "take"}
+"""Methods whose body is copied because their class of result depends on the arguments, or they need their thread, for
+example to notice Ctrl-C.
+"""
 BEGUN_EARLY = {"AsyncWatch", "AsyncMirror"}
 """Classes whose objects begin when they are created, which only a blocking call can wait for."""
 BY_HAND = {"AsyncClient": {"close", "__aenter__", "__aexit__"}}

@@ -1,15 +1,15 @@
 """Generated from kvstore/client/recipes/job.py by tests/conventions/regenerate.py: do not edit."""
 
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from kvstore.client.options import Ttl
 from kvstore.client.recipes.job import AsyncJob
-from kvstore.client.recipes.job_store import log
 from kvstore.client.sync.exclusive_runner import inner_of, runner_of
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.sync.transaction import TransactionSpace
-from kvstore.core.errors import KvError, LockLost
+from kvstore.core.errors import ClientClosed
 
 V = TypeVar("V")
 
@@ -20,8 +20,12 @@ class Job(Handle, Generic[V]):
         with job:
             send(job.value)
 
-    The end of the block finishes the job. After an exception, which is passed on, it calls `retry` instead. If either
-    fails, a warning is logged, and the job is delivered again.
+    The client renews the job during the block, until the queue's `time_limit`. The end of the block finishes the job.
+    After an exception, which is passed on, it calls `retry` instead. If either fails, a warning is logged, and the job
+    is delivered again.
+
+    A shutdown returns the job without counting the attempt: KeyboardInterrupt, SystemExit, the cancellation of the
+    task, or closing the client during the block.
 
     The methods raise LockLost if the job has ended, or if another worker has taken it after its visibility timeout.
     """
@@ -35,7 +39,7 @@ class Job(Handle, Generic[V]):
 
     @property
     def attempt(self) -> int:
-        """How often the job was taken, including this time."""
+        """The number of this attempt, from 1. Those that a shutdown has interrupted do not count."""
         return self._inner.attempt
 
     @property
@@ -46,8 +50,8 @@ class Job(Handle, Generic[V]):
     def finish(self, *, tx: TransactionSpace[Any] | None = None) -> None:
         """Remove the job from the queue.
 
-        With `tx` this is part of that transaction, which must begin after the job was taken. Of all transactions that
-        finish a job, at most one commits. An `extend` during the transaction can cause a TransactionConflict.
+        With `tx` this is part of that transaction. Of all transactions that finish a job, at most one commits. Make it
+        the last step, because the job is not renewed between this call and the commit.
         """
         runner_of(tx, self._thread).run(self._inner.finish(tx=inner_of(tx)))
 
@@ -60,22 +64,22 @@ class Job(Handle, Generic[V]):
         self._thread.run(self._inner.reject())
 
     def extend(self, visibility: Ttl | None = None) -> None:
-        """Keep the job from other workers for this long from now on; by default for the queue's `visibility`."""
+        """Keep the job from other workers for this long from now on; by default for the queue's `visibility`.
+
+        A `with` block does this by itself. An explicit call may go beyond the queue's `time_limit`.
+        """
         self._thread.run(self._inner.extend(visibility))
 
     def __enter__(self) -> Self:
+        try:
+            self._thread.run(self._inner._begin_block())
+        except BaseException as error:
+            self._thread.run(self._inner._end_block(type(error)))
+            raise
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        try:
-            if kind is not None:
-                self.retry()
-            elif not self._inner._is_settled:
-                self.finish()
-        except KvError as failure:
-            if kind is None or not isinstance(failure, LockLost):
-                log.warning(
-                    "job %s of queue %r may be delivered again: %s", self._inner.id, self._inner._store.name, failure
-                )
+        with suppress(ClientClosed):
+            self._thread.run(self._inner._end_block(kind))

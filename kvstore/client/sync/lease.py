@@ -20,14 +20,23 @@ class Lease(Handle, Generic[V]):
             lease.put("services/api/1", b"10.0.0.1:80")
             lease.wait_lost()
 
-    The keys are deleted at the end of the block, which raises LockLost if the lease was lost and the block itself
-    raises no exception. If the process dies or the client is closed, they expire within the ttl.
+    The keys are deleted at the end of the block, and when the client is closed or the program exits. If the process
+    dies, they expire within the ttl.
 
     The lease is lost if it is not renewed in time, or if one of its keys is written or deleted in another way than
-    through this object. Its other keys then expire, and it cannot be used again.
+    through this object. Its other keys then expire, and it cannot be used again. The end of the block then raises
+    LockLost, unless the block itself raises an exception.
+
+    With `reregister=True` it is never lost. It writes a missing key again as soon as it can, but does not overwrite
+    that of another writer.
     """
 
     _inner: AsyncLease[V]
+
+    @property
+    def error(self) -> KvError | None:
+        """Why keys may be missing: the lease has ended, or its latest renewal has failed. None otherwise."""
+        return self._inner.error
 
     @property
     def lost(self) -> bool:

@@ -6,7 +6,9 @@ from typing import Self, TypeVar
 
 from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key
-from kvstore.client.recipes.mirror import AsyncMirror
+from kvstore.client.recipes.mirror import (
+    AsyncMirror,
+)
 from kvstore.client.recipes.mirror_state import Change
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.core.errors import KvError
@@ -23,7 +25,7 @@ class Mirror(Handle, Mapping[bytes, V]):
                 print(change.kind, change.key, change.value)
 
     The block begins when all keys are loaded. Reads are local, and keys may be given as text. While the cluster is
-    unreachable, the mirror keeps the values that have not expired, and tries again without a limit.
+    unreachable, the mirror keeps its values, sets `is_cut_off`, and tries again without a limit.
     """
 
     _inner: AsyncMirror[V]
@@ -35,7 +37,9 @@ class Mirror(Handle, Mapping[bytes, V]):
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether changes may be missing, because a partition is unreachable or lags, or the mirror is closed."""
+        """Whether the content may be out of date, because a partition is or was unreachable or lags, or the mirror is
+        closed.
+        """
         return self._inner.is_cut_off
 
     @property

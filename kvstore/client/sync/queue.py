@@ -1,15 +1,19 @@
 """Generated from kvstore/client/recipes/queue.py by tests/conventions/regenerate.py: do not edit."""
 
 from collections.abc import Iterable
+from math import inf
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from kvstore.client.options import Ttl
-from kvstore.client.recipes.job_store import list_of_values
+from kvstore.client.recipes.job import AsyncJob
+from kvstore.client.recipes.job_search import Delivery
+from kvstore.client.recipes.job_store import STAMPS_PER_S, delay_of, list_of_values
 from kvstore.client.recipes.queue import AsyncQueue, JobCounts
 from kvstore.client.sync.exclusive_runner import inner_of, runner_of
 from kvstore.client.sync.job import Job
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.sync.transaction import TransactionSpace
+from kvstore.core.errors import KvError
 
 if TYPE_CHECKING:
     from kvstore.client.sync.space import Space
@@ -20,7 +24,7 @@ class Queue(Handle, Generic[V]):
     """A queue that delivers each job at least once. Created by `queue()`; threads or tasks may share it.
 
         mails.put(b"ada@example.org")
-        for job in mails:  # calls `take` for ever
+        for job in mails:  # calls `take` until `stop`
             with job:
                 send(job.value)
 
@@ -43,19 +47,45 @@ class Queue(Handle, Generic[V]):
     def take(self, *, timeout: Ttl | None = None) -> Job[V] | None:
         """Wait for a due job, and hide it from other workers for the queue's `visibility`.
 
-        Returns None if there is none within `timeout`; 0 does not wait, and the default has no limit. During an outage
-        it keeps trying, and raises the last error after the `timeout`. Each request has the timeout of the client.
+        Returns None after `stop`, or if it gets no job within `timeout`, which has no limit by default. It keeps trying
+        during an outage or a restore, and `error` then has the reason. With `timeout=0` it tries once, and raises such
+        errors. Each request has the timeout of the client.
+
+        If the call is cancelled or interrupted, a job that it was taking returns to its place in the queue.
         """
-        return (
-            None if (inner := self._thread.run(self._inner.take(timeout=timeout))) is None else Job(inner, self._thread)
-        )
+        wait_s = inf if timeout in (None, inf) else delay_of(timeout or 0, "timeout") / STAMPS_PER_S
+        delivery = Delivery(self._inner._store)
+        try:
+            claim = self._thread.run(self._inner._search.take(delivery, wait_s))
+            return None if claim is None else Job(AsyncJob(self._inner._store, self._inner._codec, claim), self._thread)
+        except BaseException:
+            self._thread.post(delivery.close)
+            raise
+
+    def stop(self) -> None:
+        """Let the workers of this object end after their present jobs. Any thread or signal handler may call it.
+
+        From now on `take` returns None at once, and loops over the queue end. The stored queue does not change.
+        """
+        self._inner.stop()
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether `stop` was called."""
+        return self._inner.is_stopped
+
+    @property
+    def error(self) -> KvError | None:
+        """Why the workers of this object cannot take jobs at present; None if their last attempt has succeeded."""
+        return self._inner.error
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Job[V]:
         job = self.take()
-        assert job is not None, "it waits without a limit"
+        if job is None:
+            raise StopIteration
         return job
 
     @property

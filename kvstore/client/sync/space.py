@@ -890,15 +890,16 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """
         return Lock(self._inner.lock(name, ttl, timeout=timeout, renew=renew, value=value), self._thread)
 
-    def lease(self, ttl: Ttl = 10) -> Lease[V]:
+    def lease(self, ttl: Ttl = 10, *, reregister: bool = False) -> Lease[V]:
         """Return a lease, whose keys expire at most `ttl` after this process has died or lost contact with the cluster.
 
             with db.lease(ttl=10) as lease:
                 lease.put("services/api/1", b"10.0.0.1:80")
 
-        The client renews it in the background. It needs a keyspace with a leader.
+        The client renews it in the background. With `reregister=True` it also writes the keys again after they have
+        vanished, for example in a long outage. It needs a keyspace with a leader.
         """
-        return Lease(self._inner.lease(ttl), self._thread)
+        return Lease(self._inner.lease(ttl, reregister=reregister), self._thread)
 
     def election(self, name: Key, ttl: Ttl = 10) -> Election[V]:
         """Return a candidate or observer of an election. A leader that fails is replaced after `ttl`.
@@ -910,15 +911,21 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """
         return Election(self._inner.election(name, ttl), self._thread)
 
-    def queue(self, name: Key, *, visibility: Ttl = 30, attempts: int = 5, backoff: Ttl = 1) -> Queue[V]:
+    def queue(
+        self, name: Key, *, visibility: Ttl = 30, attempts: int = 5, backoff: Ttl = 1, time_limit: Ttl | None = None
+    ) -> Queue[V]:
         """Return a job queue that is stored below `name/`. It needs a keyspace with a leader.
 
             db.queue("mails").put(b"ada@example.org", delay="5m")
 
-        A job that its worker has not finished within `visibility` is delivered again. After an exception it waits for
-        `backoff`, which doubles each time. When it has used up its `attempts`, it becomes a dead letter.
+        A job is delivered again if its worker has neither finished nor renewed it within `visibility`. A `with` block
+        renews its job, at most for `time_limit`. After an exception a job waits for `backoff`, which doubles each time.
+        When it has used up its `attempts`, it becomes a dead letter.
         """
-        return Queue(self._inner.queue(name, visibility=visibility, attempts=attempts, backoff=backoff), self._thread)
+        return Queue(
+            self._inner.queue(name, visibility=visibility, attempts=attempts, backoff=backoff, time_limit=time_limit),
+            self._thread,
+        )
 
     def parameters(
         self,
@@ -1023,7 +1030,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
             self._thread,
         )
 
-    def mirror(self, prefix: str | bytes = "") -> Mirror[V]:
+    def mirror(self, prefix: str | bytes = "", *, local_expiry: bool = False) -> Mirror[V]:
         """Return a local, read-only mapping of the keys with a prefix, which a watch keeps current.
 
             with db.mirror("config/") as config:
@@ -1031,8 +1038,16 @@ class Space(EditableSpace[V], SpaceHandle[V]):
 
         It drops expired keys and recovers from lost events, in every mode. Of siblings it has the newest, unless the
         space has a resolver. A value that the codec cannot read is left out, with a warning in the log.
+
+        While it cannot reach the cluster it keeps all keys, because they may have been renewed. With
+        `local_expiry=True` it drops them at their expiry time by the local clock, which suits sessions and permissions.
         """
-        return Mirror(self._thread.run(AsyncMirror(self._inner, prefix).begin_early()), self._thread)
+        return Mirror(
+            self._thread.run(
+                AsyncMirror(self._inner._location(self._inner._options), prefix, local_expiry).begin_early()
+            ),
+            self._thread,
+        )
 
     @overload
     def space(

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvstore import codecs
-from kvstore.errors import InvalidRequest, LockLost, PreconditionFailed, ValueTooLarge, WrongMode
+from kvstore.errors import InvalidRequest, LockHeld, LockLost, PreconditionFailed, ValueTooLarge, WrongMode
 from kvstore.testing import SimCluster
 
 
@@ -94,3 +94,56 @@ def test_a_lease_needs_a_ttl_and_a_leader(cluster):
     db.create_keyspace("carts", mode="leaderless")
     with pytest.raises(WrongMode):
         db.keyspace("carts").lease().put("a", b"1")
+
+
+def test_closing_the_client_deletes_the_keys_of_its_leases(cluster):
+    with cluster.client() as db:
+        db.lease(60).put("a", b"1")
+        db.lease(60, reregister=True).put("b", b"1")
+    assert not list(cluster.client().scan())
+
+
+def test_an_outage_delays_closing_only_briefly(cluster):
+    db = cluster.client()
+    lease = db.lease(60)
+    lease.put("a", b"1")
+    cluster.pause("n1")
+    began = cluster.now
+    db.close()
+    assert lease.lost and cluster.now - began < 3
+
+
+@pytest.mark.parametrize("outage_s", [15, 90])
+def test_a_lease_registers_again_after_an_outage_and_a_mirror_never_loses_its_key(cluster, outage_s):
+    with cluster.client().lease(10, reregister=True) as lease:
+        lease.put("api", b"host")
+        with cluster.client().mirror() as servers:
+            cluster.kill("n1")
+            assert not lease.wait_lost(outage_s)
+            assert lease.error is not None and servers.is_cut_off
+
+            cluster.start("n1")
+            cluster.sleep(20)
+            assert lease.error is None and not servers.is_cut_off
+            assert cluster.client().get("api") == b"host"
+        assert list(servers.changes()) == []
+    assert not cluster.client().exists("api")
+
+
+def test_a_lease_that_registers_again_leaves_the_key_of_a_successor_alone(cluster):
+    db = cluster.client()
+    with db.lease(3, reregister=True) as old:
+        old.put("api", b"old")
+        old.put("other", b"old")
+        with db.lease(3) as new:
+            new.put("api", b"new")
+            assert not new.wait_lost(5)
+            assert isinstance(old.error, LockHeld)
+            assert dict(db.scan()) == {b"api": b"new", b"other": b"old"}
+        cluster.sleep(1)
+        assert db.get("api") == b"old" and old.error is None
+
+        db.delete("api")
+        old.put("api", b"changed")
+        cluster.sleep(4)
+        assert db.get("api") == b"changed"

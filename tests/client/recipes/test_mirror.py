@@ -69,19 +69,20 @@ def test_a_key_stays_until_it_expires_even_if_the_local_clock_is_ahead(cluster):
 
 
 @pytest.mark.parametrize("outage_s", [15, 90])
-def test_it_shows_an_outage_and_recovers(cluster, outage_s):
+def test_it_keeps_its_keys_in_an_outage_unless_the_local_clock_is_to_decide(cluster, outage_s):
     db = cluster.client()
     db.put_many({"stays": b"1", "goes": b"1"})
     db.put("expires", b"1", ttl=5)
-    with db.mirror() as mirror:
+    with db.mirror() as mirror, db.mirror("exp", local_expiry=True) as strict:
         cluster.kill(*cluster.nodes)
+        assert next(strict.changes()).kind == "expire" and strict.is_cut_off
         cluster.sleep(outage_s)
-        assert mirror.is_cut_off and set(mirror) == {b"stays", b"goes"}
+        assert mirror.is_cut_off and set(mirror) == {b"stays", b"goes", b"expires"}
         for node in cluster.nodes:
             cluster.start(node, wait=False)
         cluster.wait_ready()
         cluster.client().delete("goes")
-        assert [change[:2] for change in unread(mirror, 8)] == [("expire", b"expires"), ("delete", b"goes")]
+        assert sorted(change[:2] for change in unread(mirror, 8)) == [("delete", b"goes"), ("expire", b"expires")]
         assert not mirror.is_cut_off and mirror.error is None
 
 

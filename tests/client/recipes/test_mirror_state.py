@@ -23,7 +23,7 @@ def test_an_older_version_counts_only_after_a_gap():
     assert state.values == {b"a": 2}
     state.begin_snapshot()
     state.apply(put(b"a", 1))
-    state.end_snapshot()
+    state.end_snapshot(wall=0)
     assert state.values == {b"a": 1}
 
 

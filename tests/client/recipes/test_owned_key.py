@@ -27,9 +27,13 @@ def db(cluster):
     return db
 
 
+def location_of(db):
+    return db._location(db._options.durable("locks"))
+
+
 @pytest.mark.parametrize("has_successor", [False, True])
 def test_a_renewal_without_a_response(cluster, db, has_successor):
-    key = OwnedKey(db, b"a", b"same", 60)
+    key = OwnedKey(location_of(db), b"a", b"same", 60)
     first = cluster.run(key.create(None))
     with pytest.raises(DeadlineExceeded):
         cluster.run(key.renew(ONE_WAY_S))
@@ -47,7 +51,7 @@ def test_a_renewal_without_a_response(cluster, db, has_successor):
 def test_a_creation_without_a_response_is_undone(cluster, db, is_taken):
     if is_taken:
         cluster.run(db.put("a", b"same"))
-    key = OwnedKey(db, b"a", b"same", 60)
+    key = OwnedKey(location_of(db), b"a", b"same", 60)
     with pytest.raises(DeadlineExceeded):
         cluster.run(key.create(ONE_WAY_S))
     assert cluster.run(db.exists("a"))
@@ -57,7 +61,7 @@ def test_a_creation_without_a_response_is_undone(cluster, db, is_taken):
 
 def test_renewals_overlap_with_each_other_and_with_the_deletion(cluster, db):
     async def scenario():
-        key = OwnedKey(db, b"a", b"same", 60)
+        key = OwnedKey(location_of(db), b"a", b"same", 60)
         await key.create(None)
         await asyncio.gather(*(key.renew(None) for _ in range(3)))
         renewal = asyncio.create_task(key.renew(None))

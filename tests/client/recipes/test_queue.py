@@ -188,15 +188,19 @@ def test_eight_workers_seldom_compete_for_a_job(cluster, monkeypatch, is_shared)
     assert len(claims) < 350
 
 
-def test_a_worker_outlasts_an_outage_unless_its_time_is_limited(cluster, db):
+def test_a_worker_outlasts_an_outage_unless_it_tries_only_once(cluster, db, caplog):
     db.queue("q").put(1)
     cluster.kill(1, 2, 3)
     queue = db.with_options(timeout=0.2).queue("q")
     with pytest.raises((errors.Unavailable, errors.DeadlineExceeded)):
-        queue.take(timeout=1)
+        queue.take(timeout=0)
+    assert [queue.take(timeout=1) for _ in range(3)] == [None] * 3
+    assert queue.error.retryable
+    assert caplog.text.count("keeps trying") == 1
     for node in cluster.nodes:
         cluster.start(node, wait=False)
     queue.take().finish()
+    assert queue.error is None
     with pytest.raises(errors.DeadlineExceeded), kvstore.timeout(1):
         queue.take()
 
@@ -226,7 +230,7 @@ def test_jobs_outlast_the_ttl_of_their_keyspace(cluster):
 
 
 def test_mistakes_are_named(db):
-    for name, value in (("attempts", 0), ("visibility", 0), ("backoff", "soon")):
+    for name, value in (("attempts", 0), ("visibility", 0), ("backoff", "soon"), ("time_limit", 0)):
         with pytest.raises(errors.InvalidRequest, match=name):
             db.queue("q", **{name: value})
     for name, value in (("delay", -1), ("tx", db), ("tx", True)):
@@ -243,7 +247,7 @@ def test_one_value_is_not_split_into_jobs(db, value):
         db.queue("q").put_many(value)
 
 
-def test_a_transaction_is_repeated_if_its_job_was_extended_meanwhile(db):
+def test_a_transaction_finishes_a_job_that_was_extended_meanwhile(db):
     def bill(tx, job):
         tx.put("billed", tx.get("billed", 0) + 1)
         job.extend()

@@ -1,0 +1,160 @@
+"""JobSearch: finds and takes the next job for the workers of one queue object.
+
+A worker scans the first keys, and takes the due ones in order. If another worker was faster, it scans again and
+continues at a random one, so that the workers spread out instead of all competing for the first job.
+"""
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+from math import inf
+from typing import Final
+
+from kvstore.client.deadlines import block_deadline
+from kvstore.client.recipes.due_watch import DueWatch
+from kvstore.client.recipes.held_job import HeldJob
+from kvstore.client.recipes.job_store import Claim, Entry, JobStore
+from kvstore.client.recipes.retries import Retries
+from kvstore.core.errors import KvError, TransactionConflict
+
+SCAN_KEYS: Final = 128
+SCAN_VALID_S: Final = 1.0
+"""After this time a worker returns to the first job, which it may have left to a worker that has stopped."""
+
+
+class Delivery:
+    """The way of a job to one caller of `take`. If that caller is interrupted, `close` returns the job."""
+
+    def __init__(self, store: JobStore) -> None:
+        self._store = store
+        self._claiming: asyncio.Task[Claim | None] | None = None
+        self._is_closed = False
+
+    async def claim(self, entry: Entry) -> Claim | None:
+        """Like `JobStore.claim`. It runs in a task, because a commit may take effect after a cancellation."""
+        if self._is_closed:  # a blocking caller was interrupted before its call began on the event loop
+            raise asyncio.CancelledError
+
+        self._claiming = asyncio.create_task(self._store.claim(entry))
+        await asyncio.wait([self._claiming])
+        return self._claiming.result()
+
+    def close(self) -> None:
+        """Return the job in the background, if one was or is being taken."""
+        if self._claiming is not None and not self._is_closed:
+            self._store.runtime.start_last_call(self._give_back)
+        self._is_closed = True
+
+    async def _give_back(self) -> None:
+        assert self._claiming is not None, "`close` has checked it"
+        with suppress(KvError):  # the job is due again after its visibility timeout
+            if claim := await self._claiming:
+                await HeldJob(self._store, claim).release(keeps_place=True)
+
+
+class JobSearch:
+    """Shared by the tasks that take jobs from one queue object."""
+
+    def __init__(self, store: JobStore, retries: Retries) -> None:
+        self._store = store
+        self._runtime = store.runtime
+        self._clock = store.runtime.clock
+        self._retries = retries
+        self._due_watch = DueWatch(store)
+        self._candidates: deque[Entry] = deque()
+        """The due jobs of the last scan that were not tried yet."""
+        self._scanned_at = -inf
+        self._searches: set[asyncio.Timeout] = set()
+        """A timeout for each running call of `take`, by which `stop` ends it."""
+        self.is_stopped = False
+
+    def stop(self) -> None:
+        """End all searches. It takes no lock, so that any thread and any signal handler may call it."""
+        self.is_stopped = True
+        if self._searches:
+            with suppress(RuntimeError):  # the event loop was closed
+                self._loop.call_soon_threadsafe(self._interrupt_searches)
+
+    def _interrupt_searches(self) -> None:
+        while self._searches:
+            self._searches.pop().reschedule(self._loop.time())
+
+    async def take(self, delivery: Delivery, wait_s: float) -> Claim | None:
+        """Return the next job; None after `wait_s` or a stop."""
+        if self._due_watch.client != self._runtime.operation_ids.client:
+            # The waiting workers belong to the parent of this forked process.
+            self._due_watch = DueWatch(self._store)
+            self._searches = set()
+
+        self._runtime.check_loop()
+        self._loop = asyncio.get_running_loop()
+        search = asyncio.timeout(None)
+        try:
+            async with search:
+                # `stop` sets the flag and then reads the set. In the reverse order, one of the two notices the other.
+                self._searches.add(search)
+                return None if self.is_stopped else await self._take_with_retries(delivery, wait_s)
+        except TimeoutError:
+            if not search.expired():
+                raise
+            delivery.close()
+            return None
+        finally:
+            self._searches.discard(search)
+
+    async def _take_with_retries(self, delivery: Delivery, wait_s: float) -> Claim | None:
+        if not wait_s:
+            # A caller that does not wait concludes from None that the queue is empty, so it gets each error.
+            return await self._take_due(delivery)
+
+        deadline = self._clock() + wait_s
+        while True:
+            try:
+                return await self._take_until(delivery, deadline)
+            except KvError as error:
+                await self._retries.pause_after(error, deadline)
+            if self._clock() >= deadline:
+                return None
+
+    async def _take_until(self, delivery: Delivery, deadline: float) -> Claim | None:
+        claim = await self._take_due(delivery)
+        while claim is None and self._clock() < deadline:
+            is_due = await self._due_watch.wait(min(deadline, block_deadline.get()))
+            if not is_due and self._clock() >= deadline:
+                return None
+
+            # If a surrounding `kvstore.timeout` has ended the wait, this raises DeadlineExceeded.
+            claim = await self._take_due(delivery)
+            if claim is None:
+                self._due_watch.on_race_lost()
+            else:
+                self._due_watch.on_race_won()
+        return claim
+
+    async def _take_due(self, delivery: Delivery) -> Claim | None:
+        """Take a job; None if none is due. Each is tried once, because a dead worker's transaction may lock it."""
+        tried: set[Entry] = set()
+        if not self._candidates or self._clock() > self._scanned_at + SCAN_VALID_S:
+            await self._scan(tried, is_contended=False)
+
+        claim = None
+        while claim is None and self._candidates:
+            entry = self._candidates.popleft()
+            with suppress(TransactionConflict):
+                claim = await delivery.claim(entry)
+            if claim is None:
+                tried.add(entry)
+                # A job without attempts left has become a dead letter, which is no sign of another worker.
+                await self._scan(tried, is_contended=entry.attempts < self._store.attempts)
+
+        self._retries.on_success()
+        return claim
+
+    async def _scan(self, tried: set[Entry], is_contended: bool) -> None:
+        entries = [entry for entry in await self._store.first_entries(SCAN_KEYS) if entry not in tried]
+        now = await self._store.now() if entries else 0
+        due = [entry for entry in entries if entry.due <= now]
+
+        first = self._runtime.rng.randrange(len(due)) if due and is_contended else 0
+        self._candidates = deque(due[first:])
+        self._scanned_at = self._clock()

@@ -1,0 +1,240 @@
+"""A job stays with a worker that is alive, and a shutdown costs it no attempt."""
+
+import asyncio
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+
+import pytest
+
+from kvstore import JobCounts
+from kvstore.core import errors
+from kvstore.testing import LocalCluster, SimCluster
+
+
+@pytest.fixture
+def cluster():
+    with SimCluster(1, partitions=2) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def db(cluster):
+    return cluster.client()
+
+
+@pytest.fixture
+def queue(db):
+    queue = db.queue("q", visibility=3, backoff=0)
+    queue.put(b"first")
+    return queue
+
+
+@pytest.fixture
+def rival(cluster):
+    return cluster.client().queue("q")
+
+
+def test_a_block_keeps_its_job_through_a_restart_of_the_node(cluster, queue, rival, caplog):
+    with queue.take():
+        assert rival.take(timeout=7) is None
+        cluster.kill("n1")
+        cluster.start("n1")
+        assert rival.take(timeout=7) is None
+    assert queue.counts() == JobCounts()
+    assert "delivered again" not in caplog.text
+
+
+@pytest.mark.parametrize("time_limit", [2, 8])
+def test_the_time_limit_passes_the_job_of_a_hung_handler_on(cluster, db, rival, caplog, time_limit):
+    queue = db.queue("q", visibility=3, time_limit=time_limit)
+    queue.put(b"")
+    with queue.take():
+        began = cluster.now
+        assert rival.take(timeout=20).attempt == 2
+        assert cluster.now - began == pytest.approx(time_limit, abs=0.2)
+        cluster.sleep(2)
+        assert "time_limit" in caplog.text
+    assert queue.counts() == JobCounts(running=1)
+
+
+def test_a_renewal_does_not_shorten_an_extension(cluster, queue):
+    with queue.take() as job:
+        job.extend(20)
+        cluster.sleep(3)
+        cluster.kill("n1")
+        cluster.sleep(5)
+        cluster.start("n1")
+        assert queue.counts() == JobCounts(running=1)
+
+
+@pytest.mark.parametrize("strategy", ["optimistic", "pessimistic"])
+def test_renewals_do_not_abort_the_transaction_that_finishes_the_job(cluster, db, queue, strategy):
+    with queue.take() as job, db.transaction(strategy=strategy) as tx:
+        tx.get("billed")
+        cluster.sleep(5)
+        job.finish(tx=tx)
+        cluster.sleep(1.5)
+        tx.put("billed", b"1")
+    assert dict(db.scan()) == {b"billed": b"1"}
+
+
+def test_a_long_transaction_at_level_snapshot_is_repeated_once(cluster, db, queue):
+    runs = []
+
+    def bill(tx, job):
+        runs.append(tx.get("billed"))
+        cluster.sleep(5)
+        job.finish(tx=tx)
+
+    with queue.take() as job:
+        db.run_transaction(bill, job, level="snapshot")
+    assert len(runs) == 2
+    assert queue.counts() == JobCounts()
+
+
+@pytest.mark.detects("finishing-checks-the-renewed-job")
+def test_a_transaction_from_before_a_renewal_fails_if_another_worker_takes_the_job(db, queue, rival):
+    job = queue.take()
+    with pytest.raises(errors.TransactionConflict), db.transaction() as tx:
+        tx.get("billed")
+        job.extend()
+        job.finish(tx=tx)
+        tx.put("billed", b"1")
+        assert rival.take(timeout=5)
+
+
+def test_the_renewal_continues_after_a_transaction_has_failed(db, queue, rival):
+    with queue.take() as job:
+        with suppress(KeyError), db.transaction() as tx:
+            job.finish(tx=tx)
+            raise KeyError
+        assert rival.take(timeout=7) is None
+        job.finish()
+
+
+@pytest.mark.parametrize("shutdown", [KeyboardInterrupt, SystemExit])
+def test_a_shutdown_returns_the_job_behind_the_due_ones_and_costs_no_attempt(queue, shutdown):
+    queue.put(b"second")
+    taken = []
+    for _ in range(12):
+        with pytest.raises(shutdown), queue.take(timeout=0) as job:
+            taken.append((job.value, job.attempt))
+            raise shutdown
+    assert taken == [(b"first", 1), (b"second", 1)] * 6
+
+
+def test_closing_the_client_returns_the_job_of_a_block(db, queue, rival):
+    with queue.take():
+        db.close()
+    assert rival.take(timeout=0).attempt == 1
+
+
+@pytest.mark.parametrize("how", ["cancel", "cancel and close", "stop"])
+def test_a_worker_that_ends_at_any_moment_neither_hides_a_job_nor_repeats_one(cluster, how):
+    outcomes = set()
+
+    async def work(queue, done):
+        async for job in queue:
+            async with job:
+                await asyncio.sleep(0.002)
+                done.append(job.value)
+
+    async def end_after(seconds, name):
+        client = cluster.async_client()
+        queue = client.queue(name, attempts=1)
+        await queue.put(b"ada")
+        done = []
+        worker = asyncio.create_task(work(queue, done))
+        await asyncio.sleep(seconds)
+        queue.stop() if how == "stop" else worker.cancel()
+        await asyncio.wait([worker])
+        await (client.close() if how == "cancel and close" else asyncio.sleep(0.2))
+
+        left = await cluster.async_client().queue(name, attempts=1).take(timeout=0)
+        assert (left is None) == bool(done)
+        outcomes.add(bool(done))
+
+    for ms in range(25):
+        cluster.run(end_after(ms / 1000, f"q{ms}"))
+    assert outcomes == {False, True}
+
+
+def test_a_job_keeps_its_place_if_take_is_cancelled(cluster):
+    async def scenario():
+        queue = cluster.async_client().queue("q", attempts=1)
+        ids = await queue.put_many([b""] * 12)
+        taken = []
+        for ms in range(1, 100):
+            with suppress(TimeoutError):
+                job = await asyncio.wait_for(queue.take(), ms / 2000)
+                taken.append(job.id)
+                await job.finish()
+            await asyncio.sleep(1.1)  # the worker forgets its last scan
+            if len(taken) == len(ids):
+                break
+        assert taken == ids
+
+    cluster.run(scenario())
+
+
+def test_stop_ends_waiting_workers_at_once_even_in_an_outage(cluster):
+    async def scenario():
+        queue = cluster.async_client().queue("q")
+        workers = [asyncio.create_task(queue.take()) for _ in range(3)]
+        await asyncio.sleep(1)
+        cluster.kill("n1")
+        workers.append(asyncio.create_task(queue.take()))
+        await asyncio.sleep(1)
+        queue.stop()
+        assert await asyncio.wait_for(asyncio.gather(*workers), 0.01) == [None] * 4
+        assert queue.is_stopped and [job async for job in queue] == []
+
+    cluster.run(scenario())
+
+
+WORKER = """
+import os, signal, sys
+import kvstore
+
+db = kvstore.connect(sys.argv[1])
+db.lease(600).put("worker", b"here")
+queue = db.queue("q", visibility=600)
+signal.signal(signal.SIGTERM, lambda *_: queue.stop())
+signal.signal(signal.SIGUSR1, lambda *_: sys.exit())
+for job in queue:
+    with job:
+        if os.fork() == 0:
+            sys.exit()
+        os.wait()
+        print(job.attempt, queue.counts().running, flush=True)
+        sys.stdin.readline()
+    print("finished", flush=True)
+"""
+
+
+@pytest.mark.cluster
+def test_real_workers_end_at_signals_and_leave_nothing_behind():
+    def run_worker(*steps):
+        command = [sys.executable, "-c", WORKER, cluster.url]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as worker:
+            try:
+                assert worker.stdout.readline() == "1 1\n"
+                for step in steps:
+                    step(worker)
+                assert worker.wait(60) == 0
+            finally:
+                worker.kill()
+
+    def finish(worker):
+        print(file=worker.stdin, flush=True)
+        assert worker.stdout.readline() == "finished\n"
+
+    with LocalCluster(1) as cluster:
+        db = cluster.client()
+        db.queue("q").put(b"")
+        run_worker(lambda worker: worker.send_signal(signal.SIGUSR1))
+        assert db.queue("q").counts() == JobCounts(ready=1)
+        run_worker(finish, lambda worker: worker.terminate())
+        assert not list(db.scan())
