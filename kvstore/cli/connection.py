@@ -1,12 +1,12 @@
 """Connection of a command to a cluster or an embedded database: the client, its addresses, and names for display."""
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from kvstore.cli.global_options import GlobalOptions
 from kvstore.cli.passwords import login_for
@@ -14,12 +14,14 @@ from kvstore.core.errors import ConfigError, KvError, NotConnected
 from kvstore.system import IS_POSIX
 
 if TYPE_CHECKING:
+    from kvstore.client.records import ClusterStatus
     from kvstore.client.sync.client import Client
     from kvstore.client.sync.space import Space
     from kvstore.tls.certificates import TlsFiles
     from kvstore.transport.credentials import CallMetadata
 
-HEALTH_TIMEOUT_S = 1.5
+HEALTH_TIMEOUT_S = 4.5
+"""Long enough to ask a second node, if the first one is cut off."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,12 +103,13 @@ class Connection:
         return {node.id: node.http_address for node in self.client.nodes() if node.http_address}
 
     def health(self) -> Health:
-        """Return one node's view of the cluster's health. Never raises."""
+        """Return the cluster's health. Never raises."""
         try:
-            (report,) = self.client.status(whole_cluster=False, timeout=HEALTH_TIMEOUT_S).nodes
+            # A single node would not do: one that is cut off considers all others down.
+            status = self.client.status(timeout=HEALTH_TIMEOUT_S)
         except KvError as error:
             return Health(f"not reachable ({error.code})", "bad")
-        return health_from(report)
+        return health_from(status)
 
     def close(self) -> None:
         with self.resources:
@@ -125,21 +128,31 @@ def local_cluster_at(endpoints: tuple[str, ...]) -> str | None:
     return found[0].name if found else None
 
 
-def health_from(report: Mapping[str, Any]) -> Health:
-    """Summarize one node's status report of the cluster: `demo 3/3 up`."""
-    down = [name for name, peer in report.get("peers", {}).items() if not peer["up"]]
-    count = len(report.get("peers", {})) + 1
-    parts = [f"{report['cluster']} {count - len(down)}/{count} up"]
+def health_from(status: "ClusterStatus") -> Health:
+    """Summarize the status reports of all nodes, as `status` does: `demo 3/3 up`."""
+    from kvstore.client.cluster_view import combine_reports
+
+    view = combine_reports(status.nodes, status.healthy)
+    missing = [node for node in view.nodes if node.state == "DOWN" and node.membership != "dead"]
+    down = [node.id for node in missing if not node.is_cut_off]
+    cut_off = [node.id for node in missing if node.is_cut_off]
+
+    parts = [f"{view.cluster} {view.up}/{view.members} up"]
     if down:
         parts.append(f"{' '.join(down)} down")
-    led = [group for group in report.get("groups", ()) if group.get("mode", "leader") == "leader"]
-    without = sum(group["leader"] is None for group in led)
-    if without:
-        parts.append(f"{without} without leader")
-    hints = sum(sum(group.get("hints", {}).values()) for group in report.get("groups", ()))
-    if hints:
-        parts.append(f"{hints:,} hints")
-    style = "bad" if without else "warn" if down or not report.get("ready") else "good"
+    if cut_off:
+        parts.append(f"{' '.join(cut_off)} cut off")
+    if view.without_leader:
+        parts.append(f"{view.without_leader} without leader")
+    if view.hints:
+        parts.append(f"{view.hints:,} hints")
+
+    if view.without_leader:
+        style = "bad"
+    elif any(node.state != "up" and node.membership != "dead" for node in view.nodes):
+        style = "warn"
+    else:
+        style = "good"
     return Health(" · ".join(parts), style)
 
 

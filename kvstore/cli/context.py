@@ -1,6 +1,8 @@
 """The context of a command: settings, terminal, connection (opened on first use) and, in the shell, the shell."""
 
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,7 +14,7 @@ from kvstore.cli.lexer import Word
 from kvstore.cli.registry import Registry
 from kvstore.cli.rendering import Renderer
 from kvstore.cli.results import Column, Shape
-from kvstore.cli.terminal import Terminal, escape_controls
+from kvstore.cli.terminal import Terminal, cancellable_input, escape_controls
 
 if TYPE_CHECKING:
     from kvstore.cli.shell.interpreter import Shell
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
     from kvstore.client.sync.space import Space
 
 VALUE_SHOWN_MAX = 100
+CANCELLED = "cancelled, nothing was changed"
 Place = tuple[str, int, bytes]
 """Identifies a key: cluster, id of the keyspace, key."""
 Connect = Callable[[GlobalOptions], Connection]
@@ -52,13 +55,16 @@ class Context:
     """The global options on the line of the command in progress, without the defaults that `settings` also has."""
     deferred_notes: list[str] = field(default_factory=list)
     """Notes to print after the result, collected while it is printed."""
+    untimed_s: float = 0.0
+    """Seconds of the command in progress that are no latency: loading the client, connecting, waiting for input."""
     _connection: Connection | None = field(default=None)
 
     @property
     def connection(self) -> Connection:
         """The connection, opened on first use. Raises NotConnected, ConfigError."""
         if self._connection is None:
-            self._connection = self._connect(self.settings)
+            with self._untimed():
+                self._connection = self._connect(self.settings)
             if self._connection.note:
                 self.note(self._connection.note)
         return self._connection
@@ -141,7 +147,7 @@ class Context:
                 raise CommandRefused("- is standard input, from which the shell reads its commands", "use @FILE")
             if self.terminal.stdin_is_terminal:
                 self.note("reading the value from standard input; Ctrl-D ends it")
-            return self.terminal.stdin.read()
+            return self.read_input()
         try:
             return read_file(word[1:])
         except CommandRefused as error:
@@ -227,8 +233,23 @@ class Context:
         self.terminal.flush()
         self.terminal.stderr.write(f"{escape_controls(question)} [y/N] ".encode())
         self.terminal.stderr.flush()
-        if self.terminal.stdin.readline().strip().lower() not in (b"y", b"yes"):
-            raise CommandRefused("cancelled, nothing was changed", exit_code=1)
+        with self._untimed(), cancellable_input():
+            answer = self.terminal.stdin.readline()
+        if answer.strip().lower() not in (b"y", b"yes"):
+            raise CommandRefused(CANCELLED, exit_code=1)
+
+    def read_input(self) -> bytes:
+        """Return all of standard input. Raises InputCancelled."""
+        with self._untimed(), cancellable_input():
+            return self.terminal.stdin.read()
+
+    @contextmanager
+    def _untimed(self) -> Iterator[None]:
+        began = time.perf_counter()
+        try:
+            yield
+        finally:
+            self.untimed_s += time.perf_counter() - began
 
 
 def read_file(name: str) -> bytes:

@@ -5,11 +5,12 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from kvstore.cli import error_messages
-from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.context import CANCELLED, CommandRefused, Context
 from kvstore.cli.formats import millis
 from kvstore.cli.option_scope import check_global_options, report_own_options
 from kvstore.cli.registry import CliCommand, Parsed
 from kvstore.cli.results import BytesResult, CliResult, DoneResult, ResponseInfo
+from kvstore.cli.terminal import InputCancelled
 from kvstore.core.errors import KvError
 
 FAILED, INTERRUPTED = 1, 130
@@ -21,10 +22,13 @@ def execute(context: Context, command: CliCommand, parsed: Parsed, given: Mappin
     """Run the command and return its exit code. An OSError is raised to the caller, unless it concerns only the
     output. `given` are the global options on its line.
     """
-    began, result = time.perf_counter(), None
+    began = time.perf_counter()
+    result = None
+    context.untimed_s = 0.0
     context.creates_database = command.creates_database
     context.only_reads = context.shell is None and command.path in (("get",), ("scan",), ("export",))
     context.given = given
+
     try:
         check_global_options(context, command, parsed)
         result = command.run(context, parsed)
@@ -38,6 +42,9 @@ def execute(context: Context, command: CliCommand, parsed: Parsed, given: Mappin
     except (KvError, CommandRefused) as error:
         context.terminal.flush()
         return error_messages.report(context, error, command)
+    except InputCancelled:
+        context.terminal.print_note(CANCELLED)
+        return INTERRUPTED
     except KeyboardInterrupt:
         message = "interrupted" + (": the write may or may not have happened" if command.writes else "")
         context.terminal.print_note(message)
@@ -78,12 +85,14 @@ def _footer(context: Context, command: CliCommand, result: CliResult, began: flo
     """Return a function that makes the footer of a result in the table format. It is called after the result is
     shown.
     """
+    ended = time.perf_counter()
 
     def footer() -> str:
         if not context.is_for_people or not _shows_time(context, command, result):
             return ""
-        spent_ms = (time.perf_counter() - began) * 1000
-        return format_timing(result.response_info, spent_ms)
+        # A table may fetch its rows while it is shown, whereas a write is over when its command returns.
+        until = ended if isinstance(result, DoneResult) else time.perf_counter()
+        return format_timing(result.response_info, (until - began - context.untimed_s) * 1000)
 
     return footer
 

@@ -5,6 +5,7 @@ import sys
 from getpass import getpass
 from typing import TYPE_CHECKING, Final
 
+from kvstore.cli.terminal import cancellable_input
 from kvstore.core.errors import InvalidRequest
 
 if TYPE_CHECKING:
@@ -42,7 +43,8 @@ def login_for(settings: "GlobalOptions", configured: "ClientCredentials", *, may
 def ask_password(prompt: str) -> str:
     """Read a line from the terminal without echo. Raises InvalidRequest if it is empty."""
     try:
-        password = getpass(prompt)
+        with cancellable_input():
+            password = getpass(prompt)
     except EOFError:
         password = ""
     if not password:

@@ -27,6 +27,19 @@ _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]
 """Matches control characters other than tab and newline, and those that change the direction of text."""
 
 
+class InputCancelled(KeyboardInterrupt):
+    """Ctrl-C was pressed while a command waited for the user. Commands ask before they change anything."""
+
+
+@contextmanager
+def cancellable_input() -> Iterator[None]:
+    """Raise InputCancelled for Ctrl-C within the block."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        raise InputCancelled from None
+
+
 @dataclass(slots=True)
 class Terminal:
     """The three standard streams and their properties."""

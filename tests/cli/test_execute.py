@@ -1,5 +1,6 @@
 """The footer with time and acknowledgements, and errors that occur while a result is printed."""
 
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -49,3 +50,17 @@ def test_stale_reads_name_their_replica(monkeypatch: pytest.MonkeyPatch) -> None
         stale = replace(fake_client.READ, node="n2", staleness_ms=staleness)
         monkeypatch.setattr(fake_client, "READ", stale)
         assert f"({output})" in kvstore("get", "a", "-v", is_terminal=True).text
+
+
+def test_the_time_of_connecting_is_no_latency(monkeypatch: pytest.MonkeyPatch) -> None:
+    kvstore = CommandLine()
+    connect = kvstore.connect
+    now = [0.0]
+
+    def connect_slowly(settings):
+        now[0] += 3
+        return connect(settings)
+
+    monkeypatch.setattr(time, "perf_counter", lambda: now[0])
+    monkeypatch.setattr(kvstore, "connect", connect_slowly)
+    assert " 0.00 ms (" in kvstore("put", "a", "1", is_terminal=True).text

@@ -104,7 +104,7 @@ def txn(context: Context, parsed: Parsed) -> CliResult:
 
     file = parsed.text("file") or "-"
     try:
-        text = (context.terminal.stdin.read() if file == "-" else read_file(file)).decode(ENCODING, ERRORS)
+        text = (context.read_input() if file == "-" else read_file(file)).decode(ENCODING, ERRORS)
     except KeyboardInterrupt:
         raise CommandRefused("interrupted: nothing was written", exit_code=INTERRUPTED) from None
     tx = _begin_transaction(context, parsed)

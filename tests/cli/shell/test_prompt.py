@@ -269,12 +269,16 @@ def test_the_text_of_the_health_summary(shell: ShellDriver) -> None:
     shell.run_line("\\c")
     store = shell.line.client.store
     assert health_of(shell.shell) == Health("fake 3/3 up", "good")
-    first = report("n1")
-    first["peers"]["n3"]["up"] = False
-    store.reports = [first]
+
+    silent = {"node": "n3", "healthy": False, "problems": ["does not answer"]}
+    store.reports = [report("n1"), report("n2"), silent]
     assert health_of(shell.shell) == Health("fake 2/3 up · n3 down", "warn")
-    first["groups"][1]["leader"] = None
-    assert health_of(shell.shell) == Health("fake 2/3 up · n3 down · 1 without leader", "bad")
+    silent["cut_off"] = True
+    assert health_of(shell.shell) == Health("fake 2/3 up · n3 cut off", "warn")
+    store.reports[0]["groups"][1] |= {"leader": None, "role": "follower"}
+    store.reports[1]["groups"][1]["leader"] = None
+    assert health_of(shell.shell) == Health("fake 2/3 up · n3 cut off · 1 without leader", "bad")
+
     store.error = NotConnected("gone")
     assert health_of(shell.shell) == Health("not reachable (NotConnected)", "bad")
 
