@@ -119,6 +119,12 @@ The shell (kvstore, or kvstore shell)
 
 Paint = Callable[[str, str], str]
 SECTIONS = ("data", "inspection and repair", "keyspaces", "users and rights", "deployment", "nodes", "shell", "general")
+FIRST_STEPS = (
+    ("kvstore local up", "start three nodes on this machine; kvstore local down stops them"),
+    ("kvstore put user:1 Ada", "write a key"),
+    ("kvstore get user:1", "read it"),
+    ("kvstore demo", "watch five nodes survive crashes and network partitions"),
+)
 NAME_COLUMNS = 12
 CALL_COLUMNS = 28
 OPTION_COLUMNS = 26
@@ -211,6 +217,9 @@ def overview(registry: Registry, where: Availability, paint: Paint = plain) -> s
             f"{paint('kvstore', 'strong')}: a replicated key-value store",
             "",
             "  kvstore [OPTIONS] VERB [ARGUMENTS] [OPTIONS]     without a verb: start the shell",
+            "",
+            paint("first steps", "strong"),
+            *(f"  {line.ljust(OPTION_COLUMNS)}{text}" for line, text in FIRST_STEPS),
         ]
     width = NAME_COLUMNS if where is Availability.CLI else CALL_COLUMNS
     for section in SECTIONS:

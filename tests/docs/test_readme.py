@@ -12,6 +12,7 @@ README = ROOT / "README.md"
 DEPENDENCIES = sysconfig.get_path("purelib")
 """pip need not install them again. The kvstore of the checkout is editable, so it is not in this folder."""
 COMMANDS = {"bash": "{}", "python": "python -W error - <<'END'\n{}END\n"}
+TEST_COMMAND = "cat > test_readme.py <<'END'\n{}END\npython -m pytest -q test_readme.py\n"
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -32,12 +33,14 @@ def shell(tmp_path: Path) -> ExampleRunner:
 
 def test_readme_from_top_to_bottom(shell: ExampleRunner) -> None:
     examples = [example for example in examples_of(README.read_text(encoding="utf-8")) if not example.is_exempt]
-    script = "".join(COMMANDS[example.language].format(example.text) for example in examples)
+    commands = [TEST_COMMAND if "def test_" in example.text else COMMANDS[example.language] for example in examples]
+    script = "".join(command.format(example.text) for command, example in zip(commands, examples, strict=True))
     try:
         printed = shell.script(script.replace("git+URL", str(ROOT)))
     finally:
         shell.script("kv/bin/kvstore local down || true")
     outputs = [example.output for example in examples if example.output]
     assert outputs and all(output in printed for output in outputs), printed
+    assert "1 passed" in printed
     (installed,) = shell.home.glob("kv/lib/python*/site-packages/kvstore")
     assert content(installed) == content(ROOT / "kvstore") | content(ROOT / "proto" / "kvstore")
