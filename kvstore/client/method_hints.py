@@ -55,13 +55,21 @@ METHODS = {
     "values": _SCAN,
 }
 """By method of another store: the call that does the same here."""
+_QUORUMS = "use replicas=3, read_quorum=2, write_quorum=2 for N, R and W"
 ARGUMENTS = {
+    ("create_keyspace", "exist_ok"): "use if_absent=True",
+    ("create_keyspace", "if_not_exists"): "use if_absent=True",
+    ("create_keyspace", "n"): _QUORUMS,
+    ("create_keyspace", "r"): _QUORUMS,
+    ("create_keyspace", "w"): _QUORUMS,
+    ("create_keyspace", "replication_factor"): "use replicas=number",
     ("put", "ex"): "use ttl=seconds",
     ("put", "expire"): "use ttl=seconds",
     ("put", "keep_ttl"): "use update(key, change, keep_ttl=True)",
     ("put", "keepttl"): "use update(key, change, keep_ttl=True)",
     ("put", "nx"): "use if_absent=True",
     ("put", "px"): "use ttl=seconds",
+    ("put", "w"): "use write=number",
     ("scan", "count"): "use limit=number",
     ("scan", "match"): "use a prefix, or start and end",
     ("scan", "reverse"): "scans only ascend, so use reversed(list(…)) on a small range, or keys that count down",

@@ -10,7 +10,8 @@ first digits: `#3fa2`. One in 65,536 of those fits a given node by chance.
 """
 
 from collections import Counter
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from hashlib import blake2s
 from random import Random
 from typing import Final, NamedTuple
@@ -68,15 +69,18 @@ class ActorNames(NamedTuple):
 NO_NAMES: Final = ActorNames()
 
 
-@dataclass(frozen=True, slots=True)
-class VectorClock:
+@dataclass(frozen=True, slots=True, eq=False)
+class VectorClock(Mapping[str, int]):
     """The writes that a version covers: `{n1: 3}` are those that n1 accepted, up to its third in the partition.
 
     `{n1: 3 and 7}` and `{n1: only 7}` leave out earlier writes of the same node, which are siblings.
+
+    A clock is a mapping from nodes to their latest writes: `clock["n1"]`, `dict(clock)`. Clocks of one key are ordered
+    like sets: `a < b` if b descends from a, and neither `a <= b` nor `a >= b` holds if they are concurrent.
     """
 
-    context: Context = field(hash=False)
-    names: ActorNames = field(default=NO_NAMES, compare=False)
+    context: Context
+    names: ActorNames = NO_NAMES
 
     @property
     def counters(self) -> dict[str, int]:
@@ -85,11 +89,53 @@ class VectorClock:
 
     def descends_from(self, other: "VectorClock") -> bool:
         """Return whether this clock covers every write that the other one does."""
-        return includes(self.context, other.context)
+        return includes(self.context, _context_of(other))
 
     def is_concurrent_with(self, other: "VectorClock") -> bool:
         """Return whether each clock covers a write that the other one lacks."""
         return not self.descends_from(other) and not other.descends_from(self)
+
+    def __getitem__(self, node: str) -> int:
+        """Return the counter of a node; 0 if the clock covers none of its writes.
+
+        A node that has crashed may have several entries, such as `n1#3fa2`. Its plain name then gives their sum.
+        """
+        return sum(count for name, count in self.counters.items() if _is_entry_of(name, node))
+
+    def __contains__(self, node: object) -> bool:
+        return any(_is_entry_of(name, node) for name in self.counters)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.counters)
+
+    def __len__(self) -> int:
+        return len(set(map(abs, self.context)))
+
+    def __bool__(self) -> bool:
+        """An empty clock is true as well, so that `if record.clock` asks whether the mode has clocks."""
+        return True
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, VectorClock):
+            return self.descends_from(other) and other.descends_from(self)
+        return self.counters == other if isinstance(other, Mapping) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash(frozenset(abs(actor) for actor, counter in self.context.items() if counter))
+
+    def __ge__(self, other: "VectorClock") -> bool:
+        return self.descends_from(other) if isinstance(other, VectorClock) else NotImplemented
+
+    def __gt__(self, other: "VectorClock") -> bool:
+        if not isinstance(other, VectorClock):
+            return NotImplemented
+        return self.descends_from(other) and not other.descends_from(self)
+
+    def __le__(self, other: "VectorClock") -> bool:
+        return other >= self if isinstance(other, VectorClock) else NotImplemented
+
+    def __lt__(self, other: "VectorClock") -> bool:
+        return other > self if isinstance(other, VectorClock) else NotImplemented
 
     def __repr__(self) -> str:
         entries = (f"{name}: {_writes_text(upto, single)}" for name, upto, single in self._entries())
@@ -100,6 +146,16 @@ class VectorClock:
         names = self.names.among(self.context).by_actor()
         get = self.context.get
         return sorted((names[actor], get(actor, 0), get(-actor, 0)) for actor in set(map(abs, self.context)))
+
+
+def _context_of(clock: object) -> Context:
+    if not isinstance(clock, VectorClock):
+        raise TypeError(f"a vector clock is compared with another one, such as record.clock, not {clock!r}")
+    return clock.context
+
+
+def _is_entry_of(name: str, node: object) -> bool:
+    return node in (name, name.partition("#")[0])
 
 
 def _writes_text(upto: int, single: int) -> str:

@@ -8,6 +8,7 @@ from typing import Any, Self, TypeVar, overload
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT
+from kvstore.client.convergence import SETTLE_TIMEOUT_S
 from kvstore.client.deadlines import Duration
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest
@@ -194,6 +195,18 @@ class Cluster(ABC):
     @abstractmethod
     def heal(self) -> None:
         """Remove the partition and all other network faults."""
+
+    def settle(self, *, timeout: Duration = SETTLE_TIMEOUT_S) -> None:
+        """Wait until the replicas on all running nodes agree, in every keyspace.
+
+            cluster.heal()
+            cluster.settle()
+
+        Raises Unavailable after the timeout, with what is missing. An `async def` test awaits `settle` of its client.
+        """
+        stopped = [node for node in self.nodes if self.state(node) != "up"]
+        with self.client() as db:
+            db.settle(without=stopped, timeout=timeout)
 
     def pause_repair(self) -> None:
         """Pause hinted handoff and anti-entropy, so that a stale leaderless replica stays so until a read repairs it.

@@ -2,6 +2,7 @@
 
 import os
 import sys
+from unittest.mock import Mock
 
 import pytest
 
@@ -224,6 +225,20 @@ def test_ctrl_c_during_a_write_reports_an_unknown_outcome(
     assert (wrote.code, read.code) == (130, 130)
     assert "may or may not have happened" in wrote.err
     assert read.err == "interrupted\n"
+
+
+@pytest.mark.parametrize("words", [("del", "--prefix", "a"), ("put", "a", "-")])
+def test_ctrl_c_at_a_question_says_that_nothing_was_changed(kvstore: CommandLine, words: tuple[str, ...]) -> None:
+    kvstore("put", "a", "1")
+    terminal = kvstore.terminal(is_terminal=True)
+    terminal.stdin = Mock(**{"read.side_effect": KeyboardInterrupt, "readline.side_effect": KeyboardInterrupt})
+    assert run_program(words, terminal, kvstore.connect, {}) == 130
+    assert terminal.stderr.getvalue().endswith(b"cancelled, nothing was changed\n")
+
+
+def test_the_help_begins_with_the_first_steps(kvstore: CommandLine) -> None:
+    first_lines = "\n".join(kvstore("--help").text.splitlines()[:10])
+    assert all(f"kvstore {verb}" in first_lines for verb in ("local up", "put", "get", "demo"))
 
 
 def test_arguments_are_bytes(kvstore: CommandLine) -> None:

@@ -39,6 +39,8 @@ GUESSES = [
     (lambda db: db.delete_many(["k"]), AttributeError, "use batch()"),
     (lambda db: db.put("k", b"", ex=60), TypeError, "use ttl="),
     (lambda db: db.put("k", b"", tll=60), TypeError, "unexpected keyword argument 'tll'"),
+    (lambda db: db.create_keyspace("carts", exist_ok=True), TypeError, "use if_absent=True"),
+    (lambda db: db.create_keyspace("new", mode="leaderless", n=3, r=2, w=2), TypeError, "read_quorum=2"),
     (lambda db: db.scan(reverse=True), TypeError, "use reversed("),
     (lambda db: db.batch().counter("k"), AttributeError, "use db.counter("),
     (lambda db: db.create_keyspace("new", partitions=1).put("k", b""), AttributeError, "db.keyspace(name).put("),

@@ -4,6 +4,8 @@ import pickle
 import re
 from random import Random
 
+import pytest
+
 from kvstore.core.causality import encode_context
 from kvstore.core.vector_clocks import ActorNames, VectorClock, draw_node_actor
 from kvstore.core.versions import CausalVersion, Version
@@ -49,3 +51,32 @@ def test_names_change_neither_the_token_nor_comparisons():
     parsed = Version.parse(str(named))
     assert repr(pickle.loads(pickle.dumps(named))) == f"<CausalVersion {{n1: 3}} {parsed}>"
     assert (named == parsed, named != parsed, len({named, parsed})) == (True, False, 1)
+
+
+def test_a_clock_is_a_mapping_from_nodes_to_counters():
+    clock = VectorClock({N2: 1, N1: 3}, NAMES)
+    assert (clock["n1"], clock["n3"]) == (3, 0)
+    assert "n1" in clock and "n3" not in clock
+    assert list(clock) == ["n1", "n2"] and len(clock) == 2
+    assert dict(clock) == {"n1": 3, "n2": 1} == clock
+    assert VectorClock({}), "it was true before it had a length"
+
+
+def test_the_counter_of_a_restarted_node_is_the_sum_of_its_actors():
+    clock = VectorClock({N1: 3, N1_RESTARTED: 2}, NAMES)
+    assert clock["n1"] == 5
+    assert sorted(clock.values()) == [2, 3]
+
+
+def test_clocks_are_partially_ordered():
+    older = VectorClock({N1: 1}, NAMES)
+    left = VectorClock({N1: 2}, NAMES)
+    right = VectorClock({N1: 1, N2: 1}, NAMES)
+    with_gap = VectorClock({N1: 1, -N1: 3}, NAMES)
+    assert older < left and left > older and older <= older and not older < older
+    for other in (right, with_gap):
+        assert not (left <= other or left >= other or left == other)
+        assert left.is_concurrent_with(other)
+    assert len({older, VectorClock({N1: 1}), left}) == 2
+    with pytest.raises(TypeError, match=r"record\.clock"):
+        left.descends_from({"n1": 1})

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -33,8 +34,20 @@ def partition(context: Context, parsed: Parsed) -> CliResult:
 
 
 def heal(context: Context, parsed: Parsed) -> CliResult:
-    cluster_of(context).heal()
-    return DoneResult(message="all network faults were removed", facts={"sides": []})
+    cluster = cluster_of(context)
+    cluster.heal()
+    message = "all network faults were removed"
+    if not parsed.flag("wait"):
+        return DoneResult(message=message, facts={"sides": []})
+
+    from kvstore.client.convergence import SETTLE_TIMEOUT_S
+
+    stopped = [node for node in cluster.nodes if cluster.state(node) != "up"]
+    # The default connection may lead to another cluster than the one that was healed.
+    with closing(context.connect(replace(context.settings, cluster=cluster.name))) as connection:
+        connection.client.settle(without=stopped, timeout=context.settings.timeout or SETTLE_TIMEOUT_S)
+    exception = f", apart from those on {' '.join(stopped)}" if stopped else ""
+    return DoneResult(message=f"{message}; the replicas agree{exception}", facts={"sides": [], "not_running": stopped})
 
 
 def pause_repair(context: Context, parsed: Parsed) -> CliResult:
@@ -164,7 +177,14 @@ COMMANDS = (
         examples=(Example("local duplicate"), Example("local duplicate 50% n2")),
         about=_ABOUT,
     ),
-    local_command("heal", "end all network faults", heal),
+    local_command(
+        "heal",
+        "end all network faults",
+        heal,
+        options=(Option("wait", kind=ArgumentType.FLAG,
+                        help="then wait until the replicas on all running nodes agree (90s, or --timeout)"),),
+        examples=(Example("local heal --wait"),),
+    ),
     local_command(
         "pause-repair",
         "pause hinted handoff and anti-entropy, to watch read repair",

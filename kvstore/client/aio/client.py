@@ -1,12 +1,12 @@
 """AsyncClient: the asyncio client of a cluster. `Client` runs it on a thread."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from os import fspath
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Never, Self, TypeVar
 
 from google.protobuf.message import Message
 
@@ -17,8 +17,10 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.split_admin import AsyncSplitAdmin
 from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
 from kvstore.client.config import Target, target_of
+from kvstore.client.convergence import SETTLE_TIMEOUT_S, wait_for_agreement
 from kvstore.client.deadlines import Duration, seconds_of
 from kvstore.client.ignored_options import check_acks_apply, report_unmet_settings
+from kvstore.client.method_hints import unknown_argument
 from kvstore.client.options import (
     TIMEOUT_DEFAULT_S,
     AcksLevel,
@@ -242,6 +244,7 @@ class AsyncClient(AsyncSpace[bytes]):
         quota_bytes: int = 0,
         if_absent: bool = False,
         timeout: Duration | None = None,
+        **unknown: Never,
     ) -> KeyspaceInfo:
         """Create a keyspace and return its settings. 0 and "" mean the cluster's defaults.
 
@@ -273,6 +276,8 @@ class AsyncClient(AsyncSpace[bytes]):
         When this returns, all running nodes know the keyspace. Raises KeyspaceExists, UnknownMergeFunction,
         InvalidRequest.
         """
+        if unknown:
+            raise unknown_argument("create_keyspace", unknown)
         request = build_message(
             admin_pb2.CreateKeyspaceRequest,
             name=name,
@@ -639,6 +644,16 @@ class AsyncClient(AsyncSpace[bytes]):
         print(status.healthy)
         """
         return ClusterStatus(await fetch_reports(self._runtime, self._deadline(timeout), whole_cluster=whole_cluster))
+
+    async def settle(self, *, without: Collection[str] = (), timeout: Duration = SETTLE_TIMEOUT_S) -> None:
+        """Wait until the replicas of all keyspaces agree, for example after a network partition has healed.
+
+            await db.settle()
+
+        `without` names nodes that are known to be down. Raises Unavailable after the timeout, with what is missing.
+        """
+        ignored = [without] if isinstance(without, str) else without
+        await wait_for_agreement(self._runtime, ignored, self._deadline(timeout))
 
     async def repair(
         self,

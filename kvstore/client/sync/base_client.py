@@ -1,10 +1,11 @@
 """Generated from kvstore/client/aio/client.py by tests/conventions/regenerate.py: do not edit."""
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Self
+from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING, Never, Self
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
+from kvstore.client.convergence import SETTLE_TIMEOUT_S
 from kvstore.client.deadlines import Duration
 from kvstore.client.options import (
     AcksLevel,
@@ -81,6 +82,7 @@ class BaseClient(Space[bytes]):
         quota_bytes: int = 0,
         if_absent: bool = False,
         timeout: Duration | None = None,
+        **unknown: Never,
     ) -> KeyspaceInfo:
         """Create a keyspace and return its settings. 0 and "" mean the cluster's defaults.
 
@@ -134,6 +136,7 @@ class BaseClient(Space[bytes]):
                 quota_bytes=quota_bytes,
                 if_absent=if_absent,
                 timeout=timeout,
+                **unknown,
             )
         )
 
@@ -406,6 +409,15 @@ class BaseClient(Space[bytes]):
         print(status.healthy)
         """
         return self._thread.run(self._inner.status(whole_cluster=whole_cluster, timeout=timeout))
+
+    def settle(self, *, without: Collection[str] = (), timeout: Duration = SETTLE_TIMEOUT_S) -> None:
+        """Wait until the replicas of all keyspaces agree, for example after a network partition has healed.
+
+            db.settle()
+
+        `without` names nodes that are known to be down. Raises Unavailable after the timeout, with what is missing.
+        """
+        self._thread.run(self._inner.settle(without=without, timeout=timeout))
 
     def repair(
         self,

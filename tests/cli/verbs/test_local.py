@@ -204,6 +204,17 @@ def test_the_network_is_cut_and_healed(
     assert cluster.done == [done, "heal"]
 
 
+def test_heal_waits_for_the_running_nodes_of_that_cluster(kvstore: CommandLine, cluster: Cluster) -> None:
+    calls = []
+    kvstore.unreachable = False
+    kvstore.client.settle = lambda **arguments: calls.append(arguments)
+    kvstore("local", "kill", "1")
+    ran = kvstore("local", "heal", "--wait", "--timeout", "7s", is_terminal=True)
+    assert "the replicas agree, apart from those on n1" in ran.text and ran.err == ""
+    assert calls == [{"without": ["n1"], "timeout": 7}]
+    assert kvstore.settings[-1].cluster == cluster.name
+
+
 def test_the_loss_of_the_majority_is_reported(kvstore: CommandLine, cluster: Cluster) -> None:
     run = kvstore("local", "kill", "1", "n3")
     assert "1 of 3 nodes up: no majority, so reads and writes fail" in run.text
