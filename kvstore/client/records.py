@@ -150,14 +150,21 @@ class Record(Generic[V]):
     """Leaderless: all concurrent values, oldest first."""
     expires: datetime | None = None
     """When the key expires, in UTC; None: never, or the key does not exist."""
+    siblings_agree: bool = field(default=False, compare=False, repr=False)
+    """Whether it has several siblings that are all equal, as concurrent calls of `expire` leave them."""
+
+    @property
+    def has_conflict(self) -> bool:
+        """Whether it has concurrent values that differ."""
+        return len(self.concurrent) > 1 and not self.siblings_agree
 
     @property
     def value(self) -> V | None:
         """The value; None if the key does not exist or only its version is known (see `PreconditionFailed.current`).
 
-        Raises ConflictError if there are several concurrent values (`siblings`).
+        Raises ConflictError if there are concurrent values that differ (`siblings`).
         """
-        if len(self.concurrent) > 1:
+        if self.has_conflict:
             raise conflict_error(self)
         return self.content
 
@@ -184,7 +191,9 @@ class Record(Generic[V]):
         """Return a copy with another key and decoded values."""
         content = None if self.content is None else decode(self.content)
         siblings = tuple(Sibling(decode(each.value), each.version, each.expires) for each in self.concurrent)
-        return Record(key, self.exists, content, self.version, self.receipt, siblings, self.expires)
+        return Record(
+            key, self.exists, content, self.version, self.receipt, siblings, self.expires, self.siblings_agree
+        )
 
     def __repr__(self) -> str:
         clock = "" if self.clock is None else f" clock={self.clock}"
@@ -199,8 +208,8 @@ def conflict_error(record: Record[Any]) -> ConflictError:
     """Return the error for reading a single value of a key that has siblings."""
     return ConflictError(
         f"{record.key!r} has {len(record.concurrent)} siblings (concurrent values): read(key).siblings "
-        "returns them, resolve(record, value) replaces them, and a resolver combines them in reads. "
-        "To overwrite a value, use update, or put with context=record",
+        "returns them, resolve(record, value) replaces them, and a resolver combines them for get and update. "
+        "A put adds a sibling unless it has context=record",
         key=record.key,
         record=record,
     )

@@ -66,7 +66,8 @@ def record_of(
     content = siblings[-1].value if siblings else None
     expires = records.expiry_time(fully_expired_at(known) or 0)
     whole = version(known.context, newest, len(siblings))
-    return Record(key, bool(siblings), content, whole, receipt, siblings, expires)
+    agree = len(siblings) > 1 and len(set(known.values)) == 1
+    return Record(key, bool(siblings), content, whole, receipt, siblings, expires, agree)
 
 
 def written_version(route: Route, key: bytes, stamp: int, context: bytes) -> CausalVersion:
@@ -82,6 +83,6 @@ def resolve_value(record: Record[V], known: Versions, way: Way) -> list[V]:
         return [way(record.key, [sibling.value for sibling in record.siblings])]
     if way == LAST_WRITER_WINS:
         return [record.siblings[-1].value] if is_present(known, way) else []
-    if len(record.siblings) > 1:
+    if record.has_conflict:
         raise records.conflict_error(record)
-    return [sibling.value for sibling in record.siblings]
+    return [sibling.value for sibling in record.siblings[-1:]]

@@ -363,17 +363,20 @@ def alternative_to_atomic(mode: str, hash_tags: bool) -> str:
     )
 
 
-def edits_unavailable(mode: str = "leader") -> InvalidRequest:
+def edits_unavailable(mode: str = "leader", conflicts: str = "") -> InvalidRequest:
     """Return the error for an edit in a keyspace of another mode, or else in a cluster without `Feature.EDITS`."""
     if mode == "leader":
         return NotYetAvailable(
             f"edits of keys need format level {Feature.EDITS.level}; nothing was written: upgrade all nodes, "
             "and do not hold the level back"
         )
+    if conflicts.startswith("crdt"):
+        remedy = "update a CRDT, as set(key).add(element) or increment(key) with an integer do"
+    else:
+        remedy = "use update(key, function), which is not atomic, or for increment a keyspace with conflicts=crdt"
     return WrongMode(
         f"in {mode} mode replicas accept writes independently, so a key cannot be edited atomically; nothing was "
-        "written: use put (with a ttl for an expiry) and delete, a CRDT (which does not expire in this mode), or a "
-        "keyspace in leader mode"
+        f"written: {remedy}. Atomic edits need a keyspace with a leader"
     )
 
 

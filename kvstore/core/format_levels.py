@@ -38,6 +38,7 @@ class Feature(Enum):
     BACKUPS = (2, "backups need format level 2: `kvstore cluster level` shows what it waits for")
     BRIEF_WAITS = (4, f"a brief wait for a position needs format level 4: {_HOW_TO_RISE}")
     CAUSAL_TRANSACTIONS = (4, f"the level causal needs format level 4: {_HOW_TO_RISE}")
+    CRDT_EDITS = (5, f"expiry and increment of leaderless and multileader CRDTs need format level 5: {_HOW_TO_RISE}")
     EDITS = (2, "edits of keys need format level 2: upgrade all nodes, and do not hold the level back")
     EXPIRY_EVENTS = (2, "expirations need format level 2: upgrade all nodes, and do not hold the level back")
     FINGERPRINTS = (4, f"fingerprints of operations need format level 4: {_HOW_TO_RISE}")

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvstore.core.crdt.updates import Type
+from kvstore.core.crdt.updates import VERBS, Type
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
 from kvstore.core.intents import SERIALIZABLE
@@ -150,8 +150,8 @@ def types_of(conflicts: str) -> tuple[Type, ...]:
     (8, (<Type.COUNTER: 1>,), ())
     """
     if conflicts == "crdt":
-        return tuple(Type)
-    return tuple(kind for kind in Type if conflicts == CRDT_PREFIX + kind.word)
+        return tuple(VERBS)
+    return tuple(kind for kind in VERBS if conflicts == CRDT_PREFIX + kind.word)
 
 
 def majority_of(replicas: int) -> int:
@@ -276,7 +276,10 @@ def check_settings(settings: Settings) -> None:
     _check_range("ttl_ms", settings.ttl_ms, 0, TTL_MS_MAX)
     _check_range("quota_bytes", settings.quota_bytes, 0, QUOTA_BYTES_MAX)
     if settings.ttl_ms and settings.merges:
-        raise InvalidRequest(f"ttl is for values that are put: those of conflicts={settings.conflicts} never expire")
+        raise InvalidRequest(
+            f"a default ttl is for values that are put, and those of conflicts={settings.conflicts} are updated: "
+            "call expire for each key, or increment with a ttl"
+        )
     if settings.has_intents:
         _check_transactions(settings)
     elif settings.transactions not in STRATEGIES:
@@ -308,7 +311,7 @@ def _check_transactions(settings: Settings) -> None:
 def _check_conflict_handling(settings: Settings) -> None:
     """Check the settings of the modes without a single leader."""
     if settings.conflicts not in CONFLICTS and not settings.types and not IDENTITY.fullmatch(settings.function):
-        words = ", ".join(kind.word for kind in Type)
+        words = ", ".join(kind.word for kind in VERBS)
         raise InvalidRequest(
             f"conflicts {settings.conflicts!r}: must be one of {', '.join(CONFLICTS)}, or {CRDT_PREFIX} and one of "
             f"{words}, or {MERGE_FUNCTION_PREFIX} and a merge function, NAME@VERSION"

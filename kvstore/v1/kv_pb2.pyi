@@ -241,6 +241,26 @@ class DeleteRequest(_message.Message):
     isolation: str
     def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., if_version: _Optional[str] = ..., acks: _Optional[_Union[Acks, str]] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ..., context: _Optional[str] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., isolation: _Optional[str] = ...) -> None: ...
 
+class DeleteRangeRequest(_message.Message):
+    __slots__ = ("keyspace", "prefix", "start", "end", "everything")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    EVERYTHING_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    prefix: bytes
+    start: bytes
+    end: bytes
+    everything: bool
+    def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., everything: _Optional[bool] = ...) -> None: ...
+
+class DeleteRangeReply(_message.Message):
+    __slots__ = ("deleted",)
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    deleted: int
+    def __init__(self, deleted: _Optional[int] = ...) -> None: ...
+
 class Scalar(_message.Message):
     __slots__ = ("whole", "text", "data", "number", "truth")
     WHOLE_FIELD_NUMBER: _ClassVar[int]

@@ -49,6 +49,11 @@ class KvStub:
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.DeleteRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_kv__pb2.WriteReply.FromString,
                 _registered_method=True)
+        self.DeleteRange = channel.unary_unary(
+                '/kvstore.v1.Kv/DeleteRange',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.DeleteRangeRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.DeleteRangeReply.FromString,
+                _registered_method=True)
         self.Update = channel.unary_unary(
                 '/kvstore.v1.Kv/Update',
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.UpdateRequest.SerializeToString,
@@ -122,6 +127,12 @@ class KvServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteRange(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -210,6 +221,11 @@ def add_KvServicer_to_server(servicer, server):
                     servicer.Delete,
                     request_deserializer=kvstore_dot_v1_dot_kv__pb2.DeleteRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_kv__pb2.WriteReply.SerializeToString,
+            ),
+            'DeleteRange': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteRange,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.DeleteRangeRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.DeleteRangeReply.SerializeToString,
             ),
             'Update': grpc.unary_unary_rpc_method_handler(
                     servicer.Update,
@@ -348,6 +364,33 @@ class Kv:
             '/kvstore.v1.Kv/Delete',
             kvstore_dot_v1_dot_kv__pb2.DeleteRequest.SerializeToString,
             kvstore_dot_v1_dot_kv__pb2.WriteReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteRange(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Kv/DeleteRange',
+            kvstore_dot_v1_dot_kv__pb2.DeleteRangeRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.DeleteRangeReply.FromString,
             options,
             channel_credentials,
             insecure,

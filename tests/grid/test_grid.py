@@ -31,15 +31,15 @@ def test_cell(feature, scenario, kind, tmp_path):
             with pytest.raises(refusal.error, match=refusal.advice) as raised:
                 scenario(cell)
             assert not raised.value.maybe_applied
+            if refusal.remedy and scenario is next(iter(feature.scenarios)):
+                refusal.remedy(cell)
 
 
-def test_the_advice_of_each_refusal_is_a_cell_that_passes():
+def test_each_refusal_has_a_remedy_or_leads_to_a_cell_that_passes():
     for feature in FEATURES:
-        for kind in KINDS:
-            if refusal := feature.refusal_in(kind):
-                alternative = refusal.instead or feature
-                assert alternative.scenarios
-                assert alternative.refusal_in(refusal.elsewhere or kind) is None, (feature.title, kind)
+        for refusal in feature.refusals:
+            assert refusal.remedy or refusal.elsewhere, feature.title
+            assert refusal.elsewhere is None or feature.refusal_in(refusal.elsewhere) is None, feature.title
 
 
 def test_each_public_data_call_has_a_row():

@@ -8,7 +8,7 @@ import pytest
 
 import kvstore
 from kvstore.client.sync.space import Space
-from kvstore.core.errors import InvalidRequest, PreconditionFailed, ValueTooLarge, WrongMode, WrongType
+from kvstore.core.errors import PreconditionFailed, ValueTooLarge, WrongMode, WrongType
 
 KEYSPACES = ("default", "merging", "leading")
 
@@ -167,8 +167,8 @@ def test_a_stored_form_that_is_put_back_restores_the_value(node: kvstore.Client,
         user.counter("visits").add(1)
         assert user["tags"].remove("admin")
         assert user.value() == {"tags": {"staff"}, "visits": 6}
-    with pytest.raises(InvalidRequest, match="do not expire"):
-        node.keyspace("merging").put("user", stored, ttl=5)
+    node.keyspace("merging").put("expiring user", stored, ttl=500)
+    assert node.keyspace("merging").read("expiring user").expires is not None
     with pytest.raises(WrongType):
         node.keyspace("counters").put("user", stored)
 

@@ -89,9 +89,6 @@ class CopyWriter:
         if info.is_leaderless and kind != ("crdt" if info.merges else "string"):
             what = f"holds a {'CRDT' if kind == 'crdt' else kind}, for which keyspace {info.name} has no operations"
             remedy = "delete the key, or copy to a keyspace with a leader, which holds every type"
-        elif info.merges and pair.expires is not None:
-            what = f"expires, but the CRDTs of keyspace {info.name} do not"
-            remedy = "persist the key, or copy to a keyspace with a leader"
         elif info.ttl_ms and pair.expires is None:
             what = f"never expires, but would get the default ttl of keyspace {info.name}"
             remedy = "give the target its default ttl after the copy"
@@ -104,6 +101,15 @@ class CopyWriter:
         replaced = [pair for pair in pairs if not self._update_crdt(pair, targets[pair.key].content)]
         self._delete([pair.key for pair in replaced if targets[pair.key].exists])
         put_pairs(self._target, replaced, {})
+
+        replaced_keys = {pair.key for pair in replaced}
+        for pair in pairs:
+            if pair.key in replaced_keys or is_same_expiry(pair.expires, targets[pair.key].expires):
+                continue
+            if pair.expires is None:
+                self._target.persist(pair.key)
+            else:
+                self._target.expire(pair.key, at=pair.expires)
 
     def _update_crdt(self, pair: Pair, present: bytes | None) -> bool:
         """Update a counter, set or register, because each put of a whole CRDT may add an actor to its context."""

@@ -36,7 +36,7 @@ CLOCK = Column("clock", title="vector clock")
 
 
 def has_siblings(record: Any) -> bool:
-    return len(record.siblings) > 1
+    return bool(record.has_conflict)
 
 
 def warning(context: Context, key: bytes, count: int) -> str:

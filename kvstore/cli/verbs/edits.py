@@ -125,7 +125,13 @@ def run_in(space_of: Callable[[Context], "EditableSpace[bytes]"], name: str) -> 
 
 
 def _command(
-    name: str, summary: str, about: str, examples: list[str], *arguments: Argument, options: tuple[Option, ...] = ()
+    name: str,
+    summary: str,
+    about: str,
+    examples: list[str],
+    *arguments: Argument,
+    options: tuple[Option, ...] = (),
+    modes: str = "The change is atomic, and needs a keyspace with a leader.",
 ) -> CliCommand:
     return CliCommand(
         (name,),
@@ -136,7 +142,7 @@ def _command(
         arguments=(Argument("key", ArgumentType.KEY), *arguments),
         options=options,
         examples=tuple(map(Example, examples)),
-        about=f"{about}\nThe change is atomic, and needs a keyspace with a leader.",
+        about=f"{about}\n{modes}",
     )
 
 
@@ -147,18 +153,23 @@ def _changes(choices: tuple[str, str], metavar: str) -> tuple[Argument, Argument
 
 
 _CONTAINER = "It is one value with one expiry, as Redis clients use it. The empty one is deleted."
+_EXPIRY_MODES = (
+    "With a leader the change is atomic. In the other modes it writes the value again, so that outlasts a\n"
+    "concurrent delete; a CRDT gets only the new expiry."
+)
 COMMANDS = (
     _command(
         "increment",
         "add to a number that is stored as text",
-        "Prints the sum. A key that does not exist counts as 0. The key keeps its expiry.\n"
-        "The verb counter is for another type: a CRDT, which also works without a leader.",
+        "Prints the sum. A key that does not exist counts as 0. The key keeps its expiry.",
         ["increment visits", "increment price -0.5", "increment user:1 --field visits", "increment hits --ttl 1m"],
         Argument("amount", metavar="N", required=False, help="an integer or a decimal number (default 1)"),
         options=(
             Option("field", metavar="NAME", help="add to this field of a hash"),
             Option("ttl", kind=ArgumentType.DURATION, help="if this creates the key, it expires after this time"),
         ),
+        modes="With a leader the change is atomic. The other modes need --conflicts crdt, and a whole number: there\n"
+        "it adds to a counter and then reads the sum, so concurrent calls may print the same one.",
     ),
     _command(
         "append",
@@ -183,8 +194,15 @@ COMMANDS = (
                 help="only if the value has no expiry, if it has one, or if the new one is later or earlier",
             ),
         ),
+        modes=_EXPIRY_MODES,
     ),
-    _command("persist", "remove the expiry of a value", "The value stays as it is.", ["persist session:1"]),
+    _command(
+        "persist",
+        "remove the expiry of a value",
+        "The value stays as it is.",
+        ["persist session:1"],
+        modes=_EXPIRY_MODES,
+    ),
     _command(
         "hash",
         "show a hash, or set and remove fields",

@@ -4,6 +4,7 @@
 `view`                          keyspace, prefix, codec and options: the base class of spaces, transactions and batches
 `batch`                         writes sent together
 `conditions`                    `if_version` and `if_absent` in the modes leaderless and multileader
+`causal_edits`, `crdt_edits`    expiry and increments in the modes leaderless and multileader
 `edits`, `range_delete`         atomic edits of one key, hashes and sets; deleting many keys
 `transaction`, `lock`           transactions; locks with fencing numbers
 `locked_update`                 the attempts of `update` that lock its key

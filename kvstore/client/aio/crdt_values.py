@@ -14,6 +14,7 @@ from dataclasses import replace
 from itertools import count
 from typing import Any, Final, NamedTuple
 
+from kvstore.client.aio.crdt_edits import after_addition, send_crdt_edit, sum_in
 from kvstore.client.aio.view import KeyspaceView, check_size
 from kvstore.client.crdt_rows import describe_bounds, state_of, updated_value, wrong_type_error
 from kvstore.client.deadlines import Duration
@@ -23,8 +24,9 @@ from kvstore.client.options import Ttl, ttl_ms_of
 from kvstore.client.records import Written
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
 from kvstore.client.rpc.retry_policy import delay_s
+from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.write_requests import SingleWrites, UnretriableWrites
-from kvstore.core.causality import Versions, encode_context
+from kvstore.core.causality import Versions, encode_context, fully_expired_at
 from kvstore.core.commands import Condition, Kind
 from kvstore.core.crdt.maps import TypeDiffers, value_at
 from kvstore.core.crdt.state import State, decode, would_change
@@ -40,7 +42,8 @@ from kvstore.core.crdt.updates import (
     encode,
     encode_keeping_expiry,
 )
-from kvstore.core.errors import InvalidRequest, PreconditionFailed, WrongMode
+from kvstore.core.edits import Expire, Increment
+from kvstore.core.errors import InvalidRequest, PreconditionFailed
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.limits import TTL_MS_MAX
 from kvstore.core.versions import Version
@@ -123,10 +126,7 @@ class CrdtLocation(NamedTuple):
         stored, deadline = view._stored_key(self.key), view._deadline(timeout)
         route = await view._route(deadline)
         if route.is_causal:
-            raise WrongMode(
-                f"keyspace {route.info.name!r} is {route.info.mode}: replicas accept additions independently, so a "
-                "counter has no sum at the time of one, and no ttl; use a keyspace with a leader"
-            )
+            return await self._add_without_leader(route, update, ttl_ms, deadline)
         writes = view._runtime.batchers.writes(route, view._options.write_mode(route.info))
         reads = view._runtime.batchers.snapshot_reads(route, 0)
         for tries in count(1):
@@ -152,6 +152,23 @@ class CrdtLocation(NamedTuple):
             assert version is not None, "a put that succeeds has a version"
             return version, value_at(decode(data).fields, self.path, kind)
         raise AssertionError("it returns or raises")
+
+    async def _add_without_leader(
+        self, route: Route, update: Update, ttl_ms: int, deadline: float
+    ) -> tuple[Version, int]:
+        """Add to a counter and read it. Return the version and the sum."""
+        view = self.view
+        stored = view._stored_key(self.key)
+        if ttl_ms and not update.is_bounded and route.info.merges:
+            version = await send_crdt_edit(view, route, stored, Increment(update.arguments[0]), deadline, ttl_ms=ttl_ms)
+        else:
+            version = await self._send(update, max(0.001, deadline - view._runtime.clock()), full=False)
+
+        with after_addition(stored):
+            known, _ = await view._read_siblings(stored, deadline)
+            if ttl_ms and fully_expired_at(known) is None:
+                await send_crdt_edit(view, route, stored, Expire(ttl_ms), deadline, seen=known.context)
+            return version, sum_in(stored, known, update.arguments[0], self.path)
 
     def _create_update(self, kind: Type, verb: Verb, arguments: tuple[Any, ...]) -> Update:
         update = Update(kind, verb, arguments, self.path)
@@ -242,10 +259,11 @@ class AsyncCounter(AsyncCrdtHandle):
     ) -> int:
         """Add an integer like `add`, and return the new sum.
 
-            ticket = await db.counter("tickets").increment()  # no other client gets this number
+            ticket = await db.counter("tickets").increment()  # with a leader, no other client gets this number
 
-        This needs a keyspace with a leader; others raise WrongMode. It reads the counter and writes it if it has not
-        changed, and otherwise repeats. So on a busy key use `add`, or `increment` of the space.
+        With a leader it reads the counter and writes it if it has not changed, and otherwise repeats. So on a busy key
+        use `add`, or `increment` of the space. In the other modes it adds and then reads, so concurrent calls may
+        return the same sum.
         """
         arguments = _addition(amount, at_least, at_most)
         _, total = await self._location.replace_value(self.kind, Verb.ADD, arguments, self._ttl_ms, timeout)

@@ -38,8 +38,8 @@ BUSY_DELAY_S = 0.01
 class AsyncEditableSpace(KeyspaceView[V]):
     """The edits of a space or a transaction. Each is atomic, and a retry returns the result of the first attempt.
 
-    They need a keyspace with a leader, and raise WrongMode in others. All raise WrongType if the key holds a value of
-    another type, and the errors of `put`.
+    They need a keyspace with a leader, and raise WrongMode in others; `expire`, `persist` and `increment` say what they
+    do there. All raise WrongType if the key holds a value of another type, and the errors of `put`.
     """
 
     async def edit(self, key: Key, edit: Edit, *, ttl: Ttl | None = None, timeout: Timeout = None) -> EditResult:
@@ -54,14 +54,24 @@ class AsyncEditableSpace(KeyspaceView[V]):
         try:
             stored, deadline, data = self._stored_key(key), self._deadline(timeout), edits.encode(edit)
             route = await self._route(deadline)
-            if route.is_causal or not Feature.EDITS.is_at(self._runtime.cluster_map.level):
-                raise edits_unavailable(route.info.mode)
+            if route.is_causal:
+                return await self._edit_without_leader(route, key, edit, ttl_ms_of(ttl), deadline)
+            if not Feature.EDITS.is_at(self._runtime.cluster_map.level):
+                raise edits_unavailable()
             if len(data) > route.info.value_bytes_max + EDIT_OVERHEAD_BYTES:
                 check_size(route, stored, data)
             return await self._apply_edit(route, stored, edit, data, ttl_ms_of(ttl), deadline)
         except (KeyTooLarge, ValueTooLarge) as error:
             self._on_limit(error)
             raise
+
+    async def _edit_without_leader(
+        self, route: Route, key: Key, edit: Edit, ttl_ms: int, deadline: float
+    ) -> EditResult:
+        raise WrongMode(
+            f"a transaction has no edits in {route.info.mode} mode; nothing was written: get the value and put it, "
+            "with a ttl for an expiry, or add to a counter"
+        )
 
     def _on_limit(self, error: KvError) -> None:
         """Handle that a write is too large. A transaction must not commit without it."""
@@ -114,6 +124,9 @@ class AsyncEditableSpace(KeyspaceView[V]):
 
         A key that does not exist counts as 0, and gets the `ttl`. If `amount` is an int, the value must be an integer
         of 64 bits. Raises NotANumber or NumberOutOfRange.
+
+        A leaderless or multileader keyspace needs `conflicts="crdt"`. There this adds an int to `counter(key)`, and
+        then reads the sum. So concurrent calls may return the same sum, and it lacks additions that are in transit.
         """
         return sum_of(await self.edit(key, increment_of(amount, None), ttl=ttl, timeout=timeout))
 
@@ -157,6 +170,11 @@ class AsyncEditableSpace(KeyspaceView[V]):
 
         `at` is a datetime with a time zone, or seconds since 1970; a time in the past deletes the key. `only` is
         `persistent` (the value has no expiry), `expiring` (it has one), `later` or `earlier` (than its expiry).
+
+        In a leaderless or multileader keyspace this reads the key, and writes its values again with the new expiry.
+        So it conflicts with concurrent writes as `update` does: the value outlasts a concurrent delete, and with `lww`
+        it may replace a concurrent put. A CRDT keeps concurrent updates, and the newest change of its expiry counts.
+        With `transactions=True` the change is a transaction, unless the key has siblings or this is a session.
         """
         if (ttl is None) == (at is None):
             raise InvalidRequest("expire takes either a ttl or `at`; `persist` removes an expiry")
@@ -166,7 +184,7 @@ class AsyncEditableSpace(KeyspaceView[V]):
         return (await self.edit(key, edit, timeout=timeout)).changed
 
     async def persist(self, key: Key, *, timeout: Timeout = None) -> bool:
-        """Remove the expiry of a value. Returns whether it had one."""
+        """Remove the expiry of a value. Returns whether it had one. See `expire` for the other modes."""
         return (await self.edit(key, edits.Expire(), timeout=timeout)).changed
 
     def documents(self, prefix: Key, kind: type[D]) -> "AsyncDocuments[D]":

@@ -19,11 +19,12 @@ async def delete_in_steps(space: "AsyncSpace[bytes]", what: Range) -> int:
     """Delete the keys that a scan finds, and return the number of those that still existed. `space` has no prefix."""
     info = await space.info()
     if info.is_leaderless:
-        raise WrongMode(
-            f"keyspace {info.name!r} is {info.mode}, where a scan may miss keys; nothing was deleted: scan and delete "
-            "the keys yourself, or drop the keyspace"
-        )
-    deleted, scan = 0, space._open_scan(what, space._options.changed(consistency="linearizable"))
+        options = space._options.changed(resolver="raise")  # "lww" would skip a key whose older siblings still live
+    else:
+        options = space._options.changed(consistency="linearizable")
+
+    deleted = 0
+    scan = space._open_scan(what, options)
     try:
         while rows := await scan.chunk():  # a delete reads its value, and a chunk ends after some MiB of values
             for first in range(0, len(rows), STEP_KEYS):
@@ -63,4 +64,10 @@ async def delete_atomically(space: "AsyncSpace[bytes]", what: Range) -> int:
             await tx.delete(key)
         return tx.writes
 
+    info = await space.info()
+    if info.is_leaderless:
+        raise WrongMode(
+            f"keyspace {info.name!r} is {info.mode}, where transactions have no scans; nothing was deleted: leave "
+            "atomic out, or use a keyspace with a leader"
+        )
     return await space.run_transaction(delete)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Literal, Never, ParamSpec, T
 
 from kvstore.client import codecs
 from kvstore.client.aio.batch import AsyncBatch, unless_unreadable
+from kvstore.client.aio.causal_edits import edit_without_leader
 from kvstore.client.aio.causal_transaction import begin_causal, check_condition, write_if
 from kvstore.client.aio.conflicts import AsyncConflicts
 from kvstore.client.aio.crdt_values import (
@@ -78,6 +79,7 @@ from kvstore.client.rpc.bulk import Bulk, WriteColumns, in_slices
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.read_requests import OperationReference, PageRow, find_outcome
 from kvstore.client.rpc.replica_reads import read_replicas
+from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import ScanCursor, read_history
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.siblings import is_present
@@ -85,6 +87,7 @@ from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Precedence
 from kvstore.core.causal_commits import CAUSAL
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Command, Kind, StoredValue
+from kvstore.core.edits import Edit, EditResult
 from kvstore.core.errors import (
     DeadlineExceeded,
     InvalidRequest,
@@ -419,9 +422,15 @@ class AsyncSpace(AsyncEditableSpace[V]):
         deadline = self._deadline(None)
         route = await self._route(deadline)
         data = self._encode_checked(value, stored, route)
-        terms = write_condition_of(route, stored, False, version, context, expires_ms_of(record.expires))
-        kind = _PUT if route.info.conflicts.startswith("crdt") else Kind.PUT_UNTIL.value  # CRDTs do not expire there
+        expires = 0 if route.info.merges else expires_ms_of(record.expires)  # a CRDT keeps its expiry by itself
+        terms = write_condition_of(route, stored, False, version, context, expires)
+        kind = _PUT if route.info.merges else Kind.PUT_UNTIL.value
         await self._write_with_receipt(kind, record.key, data, terms, deadline, self._options.changed(**options))
+
+    async def _edit_without_leader(
+        self, route: Route, key: Key, edit: Edit, ttl_ms: int, deadline: float
+    ) -> EditResult:
+        return await edit_without_leader(self, route, self._stored_key(key), edit, ttl_ms, deadline)
 
     def _locked_update(self, key: Key, acks: AcksLevel | None) -> LockedUpdate[V]:
         return LockedUpdate(self.with_options(acks=acks), key)
@@ -726,8 +735,11 @@ class AsyncSpace(AsyncEditableSpace[V]):
         Readers may see a part of the range deleted, and a key that is created meanwhile may remain. An error after the
         first deletion is OutcomeUnknown (`.facts["deleted"]` keys at least are deleted): call it again.
 
-        With `atomic=True` one transaction deletes all keys or none, within the limits of a transaction. Raises
-        WrongMode in keyspaces without a leader.
+        In a leaderless or multileader keyspace it deletes what its reads find, so a value that has not reached those
+        replicas yet remains.
+
+        With `atomic=True` one transaction deletes all keys or none, within the limits of a transaction. That needs a
+        keyspace with a leader.
         """
         if bool(prefix or start or end) == everything:
             raise InvalidRequest("delete_range takes a prefix, start and end, or everything=True")
@@ -1004,8 +1016,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
     def counter(self, key: Key, *, ttl: Ttl | None = None) -> AsyncCounter:
         """Return a handle of a counter: `await db.counter("visits").add(3)`.
 
-        With a `ttl` (see `put`) the counter expires that long after the first addition, rounded up to a second, and
-        begins again at 0. Later additions do not change the time. This needs a keyspace with a leader.
+        With a `ttl` (see `put`) the counter expires that long after the first addition, and begins again at 0. Later
+        additions do not change the time. With a leader it is rounded up to a second.
         """
         return AsyncCounter(CrdtLocation(self, key), ttl)
 

@@ -528,12 +528,21 @@ def _fitted_to_clock(rows: list[Row], route: Route, instant: int, stamp_max: int
     for key, record in rows:
         versions = causality.decode(record)
         if not is_crdt:  # an empty CRDT counts as expired, but its state records what was removed
-            versions = causality.without_expired(versions, wall)
+            versions = _without_expired_values(versions, wall)
         stamps = sorted({each.stamp for each in versions.siblings}, reverse=True)
         lowered = {stamp: min(stamp, stamp_max - rank) for rank, stamp in enumerate(stamps)}
         if siblings := tuple(replace(each, stamp=lowered[each.stamp]) for each in versions.siblings):
             fitted.append((key, causality.encode(Versions(versions.context, siblings))))
     return fitted
+
+
+def _without_expired_values(versions: Versions, wall: Millis) -> Versions:
+    """Beside a live value they stay as tombstones, so that the resolver `lww` does not return an older sibling."""
+    alive = causality.without_expired(versions, wall)
+    if alive.is_deleted:
+        return alive
+    siblings = (each if each in alive.siblings else replace(each, value=None) for each in versions.siblings)
+    return Versions(versions.context, tuple(siblings))
 
 
 def _in_requests(rows: list[Row], keyspace: str, warnings: list[str]) -> list[list[Row]]:

@@ -419,7 +419,8 @@ class SingleWrites(WriteCall):
             future = self.futures[position]
             if future.done():
                 continue
-            if result.context and self.special_fields.get(position, (0,))[0] == Kind.EDIT:
+            has_reply = result.context and not self.route.is_causal
+            if has_reply and self.special_fields.get(position, (0,))[0] == Kind.EDIT:
                 future.set_result(result.context)
             elif result.status == _WRITTEN:
                 future.set_result(self.version(position, result.stamp, result.context))

@@ -57,10 +57,11 @@ class Counter(CrdtHandle):
     ) -> int:
         """Add an integer like `add`, and return the new sum.
 
-            ticket = db.counter("tickets").increment()  # no other client gets this number
+            ticket = db.counter("tickets").increment()  # with a leader, no other client gets this number
 
-        This needs a keyspace with a leader; others raise WrongMode. It reads the counter and writes it if it has not
-        changed, and otherwise repeats. So on a busy key use `add`, or `increment` of the space.
+        With a leader it reads the counter and writes it if it has not changed, and otherwise repeats. So on a busy key
+        use `add`, or `increment` of the space. In the other modes it adds and then reads, so concurrent calls may
+        return the same sum.
         """
         return self._thread.run_direct(
             self._inner.increment(amount, at_least=at_least, at_most=at_most, timeout=timeout)

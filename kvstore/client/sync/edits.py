@@ -28,8 +28,8 @@ D = TypeVar("D")
 class EditableSpace(Handle, Generic[V]):
     """The edits of a space or a transaction. Each is atomic, and a retry returns the result of the first attempt.
 
-    They need a keyspace with a leader, and raise WrongMode in others. All raise WrongType if the key holds a value of
-    another type, and the errors of `put`.
+    They need a keyspace with a leader, and raise WrongMode in others; `expire`, `persist` and `increment` say what they
+    do there. All raise WrongType if the key holds a value of another type, and the errors of `put`.
     """
 
     _inner: AsyncEditableSpace[V]
@@ -67,6 +67,9 @@ class EditableSpace(Handle, Generic[V]):
 
         A key that does not exist counts as 0, and gets the `ttl`. If `amount` is an int, the value must be an integer
         of 64 bits. Raises NotANumber or NumberOutOfRange.
+
+        A leaderless or multileader keyspace needs `conflicts="crdt"`. There this adds an int to `counter(key)`, and
+        then reads the sum. So concurrent calls may return the same sum, and it lacks additions that are in transit.
         """
         return self._thread.run_direct(self._inner.increment(key, amount, ttl=ttl, timeout=timeout))
 
@@ -98,11 +101,16 @@ class EditableSpace(Handle, Generic[V]):
 
         `at` is a datetime with a time zone, or seconds since 1970; a time in the past deletes the key. `only` is
         `persistent` (the value has no expiry), `expiring` (it has one), `later` or `earlier` (than its expiry).
+
+        In a leaderless or multileader keyspace this reads the key, and writes its values again with the new expiry.
+        So it conflicts with concurrent writes as `update` does: the value outlasts a concurrent delete, and with `lww`
+        it may replace a concurrent put. A CRDT keeps concurrent updates, and the newest change of its expiry counts.
+        With `transactions=True` the change is a transaction, unless the key has siblings or this is a session.
         """
         return self._thread.run_direct(self._inner.expire(key, ttl, at=at, only=only, timeout=timeout))
 
     def persist(self, key: Key, *, timeout: Timeout = None) -> bool:
-        """Remove the expiry of a value. Returns whether it had one."""
+        """Remove the expiry of a value. Returns whether it had one. See `expire` for the other modes."""
         return self._thread.run_direct(self._inner.persist(key, timeout=timeout))
 
     def documents(self, prefix: Key, kind: type[D]) -> "Documents[D]":

@@ -566,8 +566,11 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         Readers may see a part of the range deleted, and a key that is created meanwhile may remain. An error after the
         first deletion is OutcomeUnknown (`.facts["deleted"]` keys at least are deleted): call it again.
 
-        With `atomic=True` one transaction deletes all keys or none, within the limits of a transaction. Raises
-        WrongMode in keyspaces without a leader.
+        In a leaderless or multileader keyspace it deletes what its reads find, so a value that has not reached those
+        replicas yet remains.
+
+        With `atomic=True` one transaction deletes all keys or none, within the limits of a transaction. That needs a
+        keyspace with a leader.
         """
         return self._thread.run(
             self._inner.delete_range(
@@ -834,8 +837,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
     def counter(self, key: Key, *, ttl: Ttl | None = None) -> Counter:
         """Return a handle of a counter: `db.counter("visits").add(3)`.
 
-        With a `ttl` (see `put`) the counter expires that long after the first addition, rounded up to a second, and
-        begins again at 0. Later additions do not change the time. This needs a keyspace with a leader.
+        With a `ttl` (see `put`) the counter expires that long after the first addition, and begins again at 0. Later
+        additions do not change the time. With a leader it is rounded up to a second.
         """
         return Counter(self._inner.counter(key, ttl=ttl), self._thread)
 

@@ -54,12 +54,15 @@ async def get(
 
 
 async def write(
-    attempt: "Attempt", owner: Route, key: bytes, value: bytes | None, ttl_ms: int, deadline: float
+    attempt: "Attempt", owner: Route, key: bytes, value: bytes | None, ttl_ms: int | None, deadline: float
 ) -> Intent:
-    """Replace the siblings of a key at the commit; None deletes them. The key is read first, unless it was."""
+    """Replace the siblings of a key at the commit; None deletes them. The key is read first, unless it was.
+
+    A `ttl_ms` of 0 is that of the keyspace, and with None the value never expires.
+    """
     known = (await read(attempt, owner, key, deadline, exclusive=True)).versions
     intents = await intents_route(attempt, owner, deadline)
-    intent = Intent(known.context, value, ttl_ms or owner.info.ttl_ms)
+    intent = Intent(known.context, value, 0 if ttl_ms is None else ttl_ms or owner.info.ttl_ms)
     if value is not None or not known.is_deleted or (intents, key) in attempt.read_write_set.writes:
         await attempt.write(intents, intent.command(key), deadline)
     return intent

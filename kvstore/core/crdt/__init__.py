@@ -11,6 +11,7 @@ seen is new to it. There are no tombstones. A removal drops exactly what was see
     branches.py     copies and packs large sets and maps quickly
     maps.py         maps, whose fields have all types; the table of each type's functions
     state.py        a key's whole value: its types and its context; merge, update, read, encode
+    expiry.py       the expiry of a value in the modes leaderless and multileader
     validation.py   checks a whole value that a client brings
     exports.py      ties an exported value to its key
     imports.py      adds an exported value to the present one, or refuses it

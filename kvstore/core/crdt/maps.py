@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain, compress, count
 from types import UnionType
-from typing import Any, NamedTuple, get_args
+from typing import Annotated, Any, NamedTuple, get_args
 
 import msgspec
 
@@ -17,6 +17,7 @@ from kvstore.core.crdt import data_types
 from kvstore.core.crdt.branches import ActorIndexes, Columns, Store, columns_of, ordered, with_stores
 from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf, Merge, merged_branches, merged_leaves
 from kvstore.core.crdt.updates import DEPTH_MAX, Element, Scalar, Type, Update, Verb
+from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 
 Fields = dict[int, Store]
 
@@ -157,6 +158,8 @@ def _leaf_unpacker(payload: Any) -> Callable[[msgspec.Raw, list[int], int], Stor
 
 _unpack_stamped_leaf = _leaf_unpacker(tuple[int, Any])
 _unpack_number_leaf = _leaf_unpacker(int | float)
+_Time = Annotated[int, msgspec.Meta(ge=0, le=STAMP_MAX >> COUNTER_BITS)]
+_unpack_expiry = _leaf_unpacker(tuple[int, _Time, _Time])
 
 
 def _unpack_register(packed: msgspec.Raw, actors: list[int], depth: int) -> Store:
@@ -224,5 +227,8 @@ RULES = {
     ),
     int(Type.MINIMUM): Rules(
         data_types.update_extreme, merged_leaves, data_types.smallest, _pack_leaf, _unpack_number_leaf
+    ),
+    int(Type.EXPIRY): Rules(
+        data_types.update_register, merged_leaves, data_types.flag_value, _pack_leaf, _unpack_expiry
     ),
 }

@@ -261,8 +261,8 @@ def merge_states(known: Versions) -> State:
 
 def merge_siblings(known: Versions) -> Versions:
     """Merge all siblings into the newest one; it becomes a tombstone if the merged state is empty."""
-    if not known.siblings or (len(known.siblings) == 1 and not known.siblings[0].expires):
-        return known  # the usual case: an empty value has an expiry time
+    if not known.siblings or (len(known.siblings) == 1 and known.siblings[0].expires != EMPTY_EXPIRES):
+        return known  # the usual case
     state = merge_states(known)
     newest = max(known.siblings, key=lambda each: (each.stamp, each.dot))
     value = None if state.is_empty else encode(state)

@@ -39,6 +39,8 @@ class Type(IntEnum):
     MAP = 6
     MAXIMUM = 7
     MINIMUM = 8
+    EXPIRY = 9
+    """Not a value of its own: it holds the expiry of the value beside it (`expiry.py`)."""
 
     @property
     def word(self) -> str:

@@ -29,6 +29,8 @@ def check_actors(state: State) -> None:
 
 def _check_fields(fields: Fields, seen: Context) -> None:
     for kind, store in fields.items():
+        if kind == Type.EXPIRY:
+            raise Corruption("a damaged CRDT: it contains an expiry, which a put takes as its ttl")
         if kind == Type.MAP:
             for below in store.values():
                 if not below:

@@ -14,6 +14,7 @@ from kvstore.client.deadlines import timeout
 from kvstore.gateway.clients import LocalClients
 from kvstore.gateway.grpc_services import locks, reads, sessions
 from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.delete_range import delete_range
 from kvstore.gateway.grpc_services.put_many import put_many
 from kvstore.gateway.grpc_services.single_writes import SingleWrites
 from kvstore.gateway.grpc_services.transact import transact
@@ -61,6 +62,7 @@ class GrpcServices:
             "PutMany": put_many,
             "Put": writes.put,
             "Delete": writes.delete,
+            "DeleteRange": delete_range,
             "Update": writes.update,
             "Increment": writes.increment,
             "Expire": writes.expire,

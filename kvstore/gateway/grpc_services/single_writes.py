@@ -1,5 +1,6 @@
 """The calls of the service Kv that write one key: Put, Delete, Update, Increment and Expire."""
 
+from kvstore.client.aio.crdt_edits import after_addition, sum_in
 from kvstore.client.keys import WriteCondition
 from kvstore.core import edits
 from kvstore.core.causality import context_before, covers, encode_context
@@ -14,6 +15,7 @@ from kvstore.gateway.grpc_services import causal
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.fingerprints import WriteWithId, fingerprint_for
 from kvstore.gateway.grpc_services.records import encode_read_receipt
+from kvstore.gateway.grpc_services.sessions import write_once
 from kvstore.gateway.grpc_services.space import CallSpace
 from kvstore.gateway.grpc_services.transact import write_if
 from kvstore.gateway.grpc_services.versions import KeyspaceVersions
@@ -90,10 +92,35 @@ class SingleWrites:
         return pb.WriteReply(version=version, found=bool(version), receipt=receipt)
 
     async def increment(self, call: Call, request: pb.IncrementRequest) -> pb.EditReply:
-        return await self._edit(call, request, edits.Increment(request.amount), request.ttl_ms)
+        edit = edits.Increment(request.amount)
+        if not call.versions_of(request.keyspace).is_causal:
+            return await self._edit(call, request, edit, request.ttl_ms)
+
+        receipt = await self._add_to_counter(call, request, edit)
+        return pb.EditReply(changed=True, sum=await write_once(_read_sum(call, request)), receipt=receipt)
+
+    async def _add_to_counter(self, call: Call, request: pb.IncrementRequest, edit: edits.Increment) -> pb.Receipt:
+        versions = call.versions_of(request.keyspace)
+        client, sequence = self._writer.operation_id(request.operation)
+        command = Command(sequence, Kind.EDIT, request.key, edits.encode(edit), ttl_ms=request.ttl_ms)
+        write = WriteRequest(versions.group_of(request.key), _encode_batch(call, request, client, command))
+        result, receipt = await self._writer.write(call, write, repeatable=False, once=True, key=request.key)
+        versions.written(request.key, result)  # raises the error of a refusal
+        return receipt
 
     async def expire(self, call: Call, request: pb.ExpireRequest) -> pb.EditReply:
-        return await self._edit(call, request, edits.Expire(request.ttl_ms, request.expires_ms))
+        edit = edits.Expire(request.ttl_ms, request.expires_ms)
+        versions = call.versions_of(request.keyspace)
+        if not versions.is_causal:
+            return await self._edit(call, request, edit)
+
+        if request.HasField("operation"):
+            raise InvalidRequest(
+                f"in {versions.keyspace.settings.mode} mode Expire takes no operation id, because each attempt reads "
+                "the key again; nothing was written: leave the id out"
+            )
+        edited = await write_once(CallSpace(call, request.keyspace).edit(request.key, edit))
+        return pb.EditReply(changed=edited.changed)
 
     async def _edit(
         self, call: Call, request: pb.IncrementRequest | pb.ExpireRequest, edit: edits.Edit, ttl_ms: int = 0
@@ -105,6 +132,12 @@ class SingleWrites:
         result, receipt = await self._writer.write(call, write, repeatable=request.operation.client != 0)
         edited = edits.decode_reply(result.context, request.key)
         return pb.EditReply(changed=edited.changed, sum=edited.number, receipt=receipt)
+
+
+async def _read_sum(call: Call, request: pb.IncrementRequest) -> int:
+    with after_addition(request.key):
+        known, _ = await CallSpace(call, request.keyspace).read_versions(request.key)
+    return sum_in(request.key, known, request.amount)
 
 
 def _encode_batch(call: Call, request: WriteWithId, client: int, command: Command) -> bytes:

@@ -204,7 +204,7 @@ async def get_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: GetQ
     if query.format == "json" or call.request.accepts(JSON_FORM):
         content_type = JSON if query.format == "json" else JSON_FORM
         return Response(msgspec.json.encode(Record.of(record)), content_type=content_type, headers=headers)
-    if len(record.siblings) > 1:
+    if record.has_conflict:
         detail = f"the key has {len(record.siblings)} siblings: put one value with ?context= and current.version"
         raise ConflictError(detail, record=record)
     return Response(record.content or b"", content_type=RAW, headers=headers)

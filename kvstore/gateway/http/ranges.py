@@ -1,4 +1,4 @@
-"""Pages of the keys in a range, and the history of a key."""
+"""Pages of the keys in a range, its deletion, and the history of a key."""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -24,6 +24,7 @@ from kvstore.gateway.http.schema import (
     Record,
     Timed,
     Token,
+    WriteOptions,
     bytes_of,
     count_on_page,
     data_of,
@@ -50,6 +51,19 @@ class Page(Output):
 
     records: list[Record]
     next: Token | None = None
+
+
+class DeleteRangeQuery(WriteOptions):
+    prefix: BytesInUrl = ""
+    start: BytesInUrl = ""
+    end: Annotated[BytesInUrl, Meta(title="The first key after the range")] = ""
+    everything: Annotated[bool, Meta(title="In place of a range: all keys")] = False
+
+
+class DeletedRange(Output):
+    """The number of keys that were deleted."""
+
+    deleted: int
 
 
 class HistoryQuery(Timed):
@@ -110,6 +124,18 @@ def _range_of(query: RangeQuery) -> tuple[bytes, bytes]:
     return max(start, next_key), range_after(start) if query.prefix else bytes_of(query.end)
 
 
+async def delete_keys(call: Call, keyspace: KeyspaceName, query: DeleteRangeQuery) -> DeletedRange:
+    """Delete the keys with a prefix, from `start` to before `end`, or `everything`.
+
+    They are deleted in steps, and `timeout` applies to each. A key that is written meanwhile may remain. After an error
+    with `maybe_applied`, repeat the request.
+    """
+    deleted = await space_of(call, keyspace, query).delete_range(
+        bytes_of(query.prefix), start=bytes_of(query.start), end=bytes_of(query.end), everything=query.everything
+    )
+    return DeletedRange(deleted=deleted)
+
+
 async def get_history(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: HistoryQuery) -> History:
     """Read the stored versions of a key, in a keyspace with a leader.
 
@@ -122,5 +148,6 @@ async def get_history(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: 
 
 ROUTES: Final = (
     Route("GET", KEYSPACE_PATH + "/keys", list_keys),
+    Route("DELETE", KEYSPACE_PATH + "/keys", delete_keys),
     Route("GET", KEYSPACE_PATH + "/history/{key}", get_history),
 )

@@ -226,14 +226,15 @@ class Keys:
         return existed
 
     async def edit(self, key: bytes, edit: Edit) -> EditResult:
-        """Change a value or its expiry atomically; see `kvstore.core.edits`."""
-        route, result = await self.database.require_leader(), await self.database.edit(key, edit)
+        """Change a value or its expiry; see `kvstore.core.edits`."""
+        route = await self.database.route()
+        result = await self.database.edit(key, edit)
         self._note_write(route, key)
         return result
 
     async def clear(self) -> None:
         """Delete all keys, in several steps."""
-        route = await self.database.require_leader()
+        route = await self.database.route()
         await self.database.delete_range(everything=True)
         keys: dict[int, bytes] = {}
         numbers = count()

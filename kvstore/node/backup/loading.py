@@ -12,8 +12,8 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, encode, joined
-from kvstore.core.crdt import deltas
+from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, encode, joined, write_order
+from kvstore.core.crdt import deltas, expiry
 from kvstore.core.crdt.data_types import counter_value
 from kvstore.core.crdt.maps import Fields
 from kvstore.core.crdt.state import merge_states
@@ -80,7 +80,7 @@ def _write_anew(
             if merges:
                 siblings = list(_crdt_writes(key, versions, replica.actor, counter, stamp_at(out.now.wall)))
             else:
-                values = enumerate([each for each in versions.siblings if each.value is not None], counter + 1)
+                values = enumerate(_plain_writes(versions), counter + 1)
                 siblings = [replace(each, actor=replica.actor, counter=number) for number, each in values]
             changes += [Change(key, sibling) for sibling in siblings]
             counter += len(siblings)
@@ -92,9 +92,17 @@ def _write_anew(
         replica.step_log.write(replica, change, known)
 
 
+def _plain_writes(versions: Versions) -> list[Sibling]:
+    """Return the values of a record, and the tombstone of an expired one that hides older ones (`tombstone_gc.py`)."""
+    values = [each for each in versions.siblings if each.value is not None]
+    if values and (newest := max(versions.siblings, key=write_order)).value is None and newest.expires:
+        values.append(replace(newest, value=b"", expires=1))  # without a value it would be a delete, and leave nothing
+    return values
+
+
 def _crdt_writes(key: bytes, versions: Versions, actor: int, counter: int, stamp: int) -> Iterator[Sibling]:
     """Yield the writes after `counter` that create a CRDT: one, and more for what a single write cannot hold."""
-    fields = merge_states(versions).fields
+    fields = expiry.without_outdated_parts(merge_states(versions).fields)
     while fields:
         counter = counter + 1
         rest = _further_values(fields)

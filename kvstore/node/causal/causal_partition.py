@@ -156,6 +156,7 @@ class CausalPartition(EventDrivenReplica):
         """Handle the stage of a split that divides this replica; None: there is none."""
         self.is_fenced = stage is not None and stage >= SplitStage.FENCED
         self.is_sealed = is_sealed
+        self.replica.is_splitting = stage is not None
         self.wake_at = Millis(0)
 
     def check_not_fenced(self) -> None:

@@ -7,6 +7,7 @@ The partition calls this for each answer, and keeps pages and answers within the
 
 from kvstore.core.causal_commits import record_digest
 from kvstore.core.causality import most_siblings, visible_at
+from kvstore.core.crdt import expiry
 from kvstore.core.errors import RequestTooLarge
 from kvstore.core.ids import Millis
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
@@ -27,12 +28,11 @@ class ReaderView:
     def __init__(self, settings: Settings, functions: MergeFunctionRegistry) -> None:
         self.merger: Merger | None = functions.get(settings.function)
         """None if the keyspace has no merge function, or the node lacks it."""
-        self._keeps_whole_records = settings.mode == "leaderless" and settings.merges
-        """A leaderless CRDT stays even if it is empty: it has the removed elements."""
+        self._holds_crdts = settings.merges
 
     def unexpired(self, record: bytes, now: Millis) -> bytes:
         """Return a record without its expired values."""
-        return record if self._keeps_whole_records else visible_at(record, now)
+        return expiry.visible_at(record, now) if self._holds_crdts else visible_at(record, now)
 
     def visible(self, records: list[bytes], now: Millis) -> list[bytes | None]:
         """Return the records of a read by keys; None for a key without one. Raises RequestTooLarge."""

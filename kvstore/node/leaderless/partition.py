@@ -51,7 +51,6 @@ from kvstore.node.requests.messages import (
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import Progress, ReplicaChange
 from kvstore.placement.ring import Ring
-from kvstore.placement.split import SplitStage
 from kvstore.replication.attempts import Attempt
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.configuration import ChangeStep
@@ -193,10 +192,6 @@ class LeaderlessPartition(CausalPartition):
         if event != (replica.configuration, replica.fallback_nodes, event.down, replica.settings.write_quorum):
             self.finish(out, may_propose=True)  # while this replica still coordinates
             self.step_replica(out, event)
-
-    def follow_split(self, stage: SplitStage | None, *, is_sealed: bool) -> None:
-        super().follow_split(stage, is_sealed=is_sealed)
-        self.replica.is_splitting = stage is not None
 
     def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress:
         """Return how far this replica is with the present step of a change."""

@@ -6,7 +6,7 @@ may have *hints*: leaderless writes that it keeps for replicas that were down, t
 
 import msgspec
 
-from kvstore.core.causality import encode_context, visible_at
+from kvstore.core.causality import encode_context
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import GroupId, Millis
 from kvstore.node.causal.reader_view import check_response_size
@@ -39,7 +39,7 @@ def read_key_copy(replicas: Replicas, partition_id: GroupId, key: bytes, wall: M
         return KeyCopy(is_replica=False, hints_for=() if driver is None else driver.hint_store.owners_of(key))
     if isinstance(partition, LeaderPartition):
         return _applied_copy(partition, key, wall)
-    versions = visible_at(partition.state.record(key), wall)
+    versions = partition.view.unexpired(partition.state.record(key), wall)
     check_response_size([versions])
     if not isinstance(partition, LeaderlessPartition):
         return KeyCopy(versions=versions, position=encode_context(partition.replica.vector))

@@ -11,6 +11,7 @@ position that the client has seen, and `as_of` the timestamp of a snapshot read.
 
 from collections.abc import Callable
 
+from kvstore.core import edits
 from kvstore.core.causal_commits import CausalCommits, check_causal_keyspace
 from kvstore.core.commands import (
     Command,
@@ -27,7 +28,7 @@ from kvstore.core.crdt import updates
 from kvstore.core.crdt.state import MAGIC
 from kvstore.core.crdt.validation import checked_state
 from kvstore.core.errors import Corruption, InvalidRequest, KeyTooLarge, NotReady, WrongMode, WrongPartition, WrongType
-from kvstore.core.format_levels import Feature
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.mode_names import transaction_advice
 from kvstore.core.staged_names import is_intents
@@ -135,6 +136,12 @@ def check_format_level(batch: AnyBatch, level: int) -> None:
         raise NotReady(Feature.KEPT_EXPIRY.refusal)
 
 
+def check_crdt_level(batch: AnyBatch, level: int) -> None:
+    """Keep expiries from replicas that cannot read them, in a keyspace of CRDTs. Raises NotYetAvailable."""
+    if isinstance(batch, CommandBatch) and any(each.ttl_ms or each.kind == Kind.EDIT for each in batch.commands):
+        require_level(Feature.CRDT_EDITS, level)
+
+
 def _has_keeping_update(batch: AnyBatch) -> bool:
     if isinstance(batch, CommitBatch):
         return any(_has_keeping_update(share) for shares in batch.transactions for share in shares.values())
@@ -235,8 +242,10 @@ def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
         return  # the usual case
     types = settings.types
     for command in batch.commands:
-        if command.kind == Kind.EDIT or (command.kind == Kind.PUT_UNTIL and types):
-            raise edits_unavailable(settings.mode)
+        if (command.kind == Kind.EDIT and not types) or (command.kind == Kind.PUT_UNTIL and types):
+            raise edits_unavailable(settings.mode, settings.conflicts)
+        if command.kind == Kind.EDIT:
+            _check_crdt_edit(command, settings)
         if command.condition != Condition.NONE:
             raise WrongMode(
                 f"replicas of a {settings.mode} keyspace accept writes independently, so this write cannot have a "
@@ -245,7 +254,8 @@ def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
         if command.kind == Kind.PUT and types and not _is_crdt_state(command, types):
             raise WrongType(
                 f"keyspace {settings.name!r} holds CRDTs ({settings.conflicts}): update them, as "
-                "counter(key).add(1) or set(key).add(element) do, or put into another keyspace",
+                "counter(key).add(1) or set(key).add(element) do, and call expire for a ttl; or put into another "
+                "keyspace",
                 key=command.key,
             )
         if command.kind == Kind.UPDATE:
@@ -255,23 +265,32 @@ def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
                     "a counter with bounds needs a keyspace in leader mode: here replicas count independently",
                     key=command.key,
                 )
-            wanted = updates.Type(update.at_key)
-            if wanted not in types:
-                raise WrongType(
-                    f"keyspace {settings.name!r} (conflicts={settings.conflicts}) holds no {wanted.word}: create one "
-                    f"with conflicts=crdt for all types, or crdt:{wanted.word}",
-                    key=command.key,
-                )
+            _check_type(updates.Type(update.at_key), command.key, settings)
+
+
+def _check_crdt_edit(command: Command, settings: Settings) -> None:
+    """Accept the edits that replicas can merge: an addition to a counter, and an unconditional change of the expiry."""
+    edit = edits.decode(command.value)
+    if isinstance(edit, edits.Increment) and edit.field is None:
+        updates.check(updates.Update(updates.Type.COUNTER, updates.Verb.ADD, (edit.amount,)))
+        _check_type(updates.Type.COUNTER, command.key, settings)
+    elif not (isinstance(edit, edits.Expire) and edit == edits.Expire(edit.ttl_ms, edit.expires)):
+        raise edits_unavailable(settings.mode, settings.conflicts)
+
+
+def _check_type(wanted: updates.Type, key: bytes, settings: Settings) -> None:
+    if wanted not in settings.types:
+        raise WrongType(
+            f"keyspace {settings.name!r} (conflicts={settings.conflicts}) holds no {wanted.word}: create one with "
+            f"conflicts=crdt for all types, or crdt:{wanted.word}",
+            key=key,
+        )
 
 
 def _is_crdt_state(command: Command, types: tuple[updates.Type, ...]) -> bool:
     """Return whether the command puts the whole state of a CRDT, as an import does. It is merged with the existing
     value.
     """
-    if command.ttl_ms:
-        raise InvalidRequest(
-            "CRDTs do not expire here: put values with a ttl into a keyspace with a leader", key=command.key
-        )
     if not command.value.startswith(MAGIC):
         return False
     try:

@@ -38,7 +38,13 @@ from kvstore.node.requests.messages import Acks, WriteRequest, Written
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.quota_exemptions import QuotaExemptions
 from kvstore.node.requests.redirects import Redirects
-from kvstore.node.requests.validation import CheckRoom, check_format_level, check_transaction, check_write
+from kvstore.node.requests.validation import (
+    CheckRoom,
+    check_crdt_level,
+    check_format_level,
+    check_transaction,
+    check_write,
+)
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.placement.keyspace_table import Place
@@ -105,6 +111,8 @@ class WriteRouter:
             if type(batch) is not PutBatch:
                 check_edits(batch, self._replicas.metadata.level)
                 check_format_level(batch, self._replicas.metadata.level)
+                if place.keyspace.settings.merges:
+                    check_crdt_level(batch, self._replicas.metadata.level)
             if is_intents(place.keyspace.settings.name):
                 self._check_intents(request, batch, place, is_own=not (forwarded or is_client_handle(handle)))
         if isinstance(batch, Publication):

@@ -82,6 +82,8 @@ class Growth:
 
         key = command.key
         if key in self._written:  # the row does not show what the earlier write leaves
+            if command.is_put:
+                return _size_of(key, command.value)
             return 0 if command.kind == Kind.DELETE else UNKNOWN_BYTES
         self._written.add(key)
 

@@ -12,22 +12,23 @@ from typing import NamedTuple
 
 from kvstore.core.causality import Context, Versions, descends, joined
 from kvstore.core.commands import Command, Kind
+from kvstore.core.crdt import expiry
 from kvstore.core.crdt.data_types import Dot
 from kvstore.core.crdt.imports import imported_with_history
 from kvstore.core.crdt.state import (
     EMPTY_EXPIRES,
     Refusal,
     State,
-    apply_and_encode,
     decode,
     emptied,
-    encode,
     encode_within_limit,
     merge_states,
 )
 from kvstore.core.errors import InvalidRequest, NotReady
+from kvstore.core.ids import Millis
+from kvstore.core.limits import RECORD_BYTES_MAX
 
-_PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)
+_PUT, _DELETE = int(Kind.PUT), int(Kind.DELETE)
 
 
 def check_contexts(
@@ -42,7 +43,7 @@ def check_contexts(
     for command, context, versions in zip(commands, contexts, known, strict=True):
         if command.kind == _PUT and decode(command.value).seen.get(latest[0], 0) > latest[1]:
             raise InvalidRequest("the value contains updates that never happened", key=command.key)
-        if command.kind == _UPDATE and not descends(versions.context, context):
+        if command.kind not in (_PUT, _DELETE) and not descends(versions.context, context):
             raise NotReady(
                 "this replica lacks updates of the key that the client has seen; nothing was written",
                 key=command.key,
@@ -58,29 +59,42 @@ class ReplacementValue(NamedTuple):
 
 
 def replacement_for(
-    known: Versions, command: Command, context: Context, dot: Dot, stamp: int, bytes_max: int
+    known: Versions, command: Command, context: Context, dot: Dot, stamp: int, bytes_max: int, wall: Millis
 ) -> ReplacementValue | Refusal:
     """Return the value after an update, after a delete of what `context` covers, or with a whole value merged in.
 
     A delete leaves a value as well, which is empty except for the context. Otherwise a concurrent update by a
     coordinator that had not received the delete would restore everything. Raise InvalidRequest or Corruption.
     """
-    state = merge_states(known)
+    before = merge_states(known)
+    content = State(before.seen, expiry.content_at(before.fields, wall))
     context = {actor: counter for actor, counter in context.items() if actor > 0}  # the vector part of a dotted context
     everything = joined(known.context, context)
     seen = context if command.context else None
+
+    after: State | Refusal
     if command.kind == _DELETE:
-        remaining = emptied(state, dot, seen)
-        return ReplacementValue(encode(remaining), everything, EMPTY_EXPIRES if remaining.is_empty else 0)
-    bytes_before = max(map(len, known.values), default=0)
-    if command.kind == _PUT:
-        both = imported_with_history(command.key, state, command.value)
+        after = emptied(content, dot, seen)
+    elif command.kind == _PUT:
+        both = imported_with_history(command.key, content, command.value)
         everything = joined(everything, both.seen)
-        result = encode_within_limit(State(joined(both.seen, {dot[0]: dot[1]}), both.fields), bytes_before, bytes_max)
+        after = State(joined(both.seen, {dot[0]: dot[1]}), both.fields)
     else:
-        result = apply_and_encode(
-            state, command.value, dot, stamp, bytes_before=bytes_before, bytes_max=bytes_max, seen=seen
-        )
-    if isinstance(result, Refusal):
-        return result
-    return ReplacementValue(result.data, everything, EMPTY_EXPIRES if result.is_empty else 0)
+        after = expiry.updated(content, command, dot, stamp, seen)
+    if isinstance(after, Refusal):
+        return after
+
+    fields = expiry.with_expiry(after.fields, before.fields, command, dot, stamp, wall)
+    limit = bytes_max if expiry.may_grow(command) else RECORD_BYTES_MAX
+    value = encode_within_limit(State(after.seen, fields), max(map(len, known.values), default=0), limit)
+    if isinstance(value, Refusal):
+        return value
+    return ReplacementValue(value.data, everything, EMPTY_EXPIRES if value.is_empty else expiry.expires_of(fields))
+
+
+def has_expired(known: Versions, wall: Millis) -> bool:
+    """Return whether an update may have to remove expired content.
+
+    Its coordinator first fetches the records of the others, because it may have missed a later expiry.
+    """
+    return any(EMPTY_EXPIRES < each.expires <= wall for each in known.siblings)

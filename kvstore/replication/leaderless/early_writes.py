@@ -5,6 +5,8 @@ only a vector. So a replica can replace such a value only if it has received it.
 
 The write continues when the value has arrived, or when all replicas that are up have answered without it. Then it was
 deleted and its tombstone is collected, or the quorums of the two writes do not overlap.
+
+An update of an expired CRDT waits in the same way, for all replicas that are up (`crdt_updates.has_expired`).
 """
 
 from typing import TYPE_CHECKING, NamedTuple
@@ -23,12 +25,13 @@ class _Lookup(NamedTuple):
     """The search for the values that one context names."""
 
     key: bytes
-    context: Context
+    context: Context | None
+    """None: any write that this replica lacks."""
     answered: set[NodeId]
 
     def awaited_peers(self, replica: "LeaderlessReplica") -> list[NodeId]:
         """Return the replicas that may still send them; none if they have arrived."""
-        if not lacks_named_write(replica.known_or_unknown(self.key), self.context):
+        if self.context is not None and not lacks_named_write(replica.known_or_unknown(self.key), self.context):
             return []
         return [peer for peer in replica.up if peer not in self.answered]
 
@@ -48,7 +51,11 @@ class EarlyWrites:
         return [request.handle for request, _ in self._requests]
 
     def add(
-        self, replica: "LeaderlessReplica", request: WriteRequested, missing: list[tuple[bytes, Context]], out: Effects
+        self,
+        replica: "LeaderlessReplica",
+        request: WriteRequested,
+        missing: list[tuple[bytes, Context | None]],
+        out: Effects,
     ) -> None:
         """Let a request wait, and fetch the keys whose contexts name missing values."""
         lookups = {replica.next_number(): _Lookup(key, context, set()) for key, context in missing}

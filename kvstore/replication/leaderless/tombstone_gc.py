@@ -48,6 +48,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, fully_expired_at
+from kvstore.core.crdt import expiry
 from kvstore.core.errors import Corruption, InvalidRequest
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.core.intents import last_commit_of
@@ -115,7 +116,8 @@ class TombstoneCollector:
         if not self.is_collector:
             self.tombstones = None
         elif self.tombstones is None:
-            self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms, _collectable_from)
+            gone_from = expiry.gone_from if replica.settings.merges else _collectable_from
+            self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms, gone_from)
 
     def on_reconfigured(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Abort the round, whose voters have changed, and begin or end to be the collector."""
@@ -431,7 +433,8 @@ def _digest(replica: "LeaderlessReplica", key: bytes) -> bytes:
 
 def _tombstone_digest(replica: "LeaderlessReplica", key: bytes, wall: Millis) -> bytes:
     """Return the digest of a tombstone; b"" if there is none, or if readers would still find a value."""
-    expired_at = fully_expired_at(replica.known_or_unknown(key))
+    gone_from = expiry.gone_from if replica.settings.merges else fully_expired_at
+    expired_at = gone_from(replica.known_or_unknown(key))
     return _digest(replica, key) if expired_at is not None and expired_at <= wall else b""
 
 

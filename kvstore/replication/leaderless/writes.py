@@ -48,7 +48,7 @@ from kvstore.core.request_failures import before_any_change
 from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 from kvstore.placement.hashing import digests_of_change
 from kvstore.replication.leaderless.configuration import copies_in_both, count_among, second_quorum
-from kvstore.replication.leaderless.crdt_updates import check_contexts, replacement_for
+from kvstore.replication.leaderless.crdt_updates import check_contexts, has_expired, replacement_for
 from kvstore.replication.leaderless.effects import Effects, Refused, WriteDone, WriteRequested
 from kvstore.replication.leaderless.messages import Record, Store, Superseded
 from kvstore.replication.leaderless.settings import LeaderlessSettings
@@ -316,7 +316,7 @@ def _execute(
         proposals = list(map(Proposal, commands, contexts, known))
         if replica.settings.merges:
             check_contexts(commands, contexts, known, (replica.actor, replica.counter))
-        elif not (replica.settings.lww or request.has_waited) and (missing := _missing(proposals)):
+        if not (replica.settings.lww or request.has_waited) and (missing := _missing(replica, now, proposals)):
             replica.early_writes.add(replica, request, missing, out)
             return None
         _advance_clock(replica, known)
@@ -350,8 +350,13 @@ def _has_unused_dots(replica: "LeaderlessReplica", known: Versions) -> bool:
     return known.context.get(replica.actor, 0) > replica.counter
 
 
-def _missing(proposals: list[Proposal]) -> list[tuple[bytes, Context]]:
-    """Return the keys and contexts of the commands that replace a value which this replica must receive first."""
+def _missing(
+    replica: "LeaderlessReplica", now: Instant, proposals: list[Proposal]
+) -> list[tuple[bytes, Context | None]]:
+    """Return the keys whose records this replica must fetch first, with the contexts that name what it lacks."""
+    if replica.settings.merges:
+        wall = replica.clock.expiry_time(now.wall)
+        return [(command.key, None) for command, _, known in proposals if has_expired(known, wall)]
     return [(command.key, context) for command, context, known in proposals if lacks_named_write(known, context)]
 
 
@@ -415,7 +420,7 @@ def _resolve(settings: LeaderlessSettings, proposal: Proposal, sibling: Sibling,
     lost: list[DroppedValue] = []
     if settings.merges:
         dot = (sibling.actor, sibling.counter)
-        replacement = replacement_for(known, command, context, dot, sibling.stamp, settings.value_bytes_max)
+        replacement = replacement_for(known, command, context, dot, sibling.stamp, settings.value_bytes_max, wall)
         if isinstance(replacement, Refusal):
             return replacement
         sibling = replace(sibling, value=replacement.value, expires=replacement.expires)

@@ -37,6 +37,7 @@ from kvstore.core.causality import (
     write_order,
 )
 from kvstore.core.commands import Command, Kind
+from kvstore.core.crdt import expiry
 from kvstore.core.crdt.deltas import (
     EMPTY_CONTEXT,
     between,
@@ -49,10 +50,11 @@ from kvstore.core.crdt.deltas import decode as decode_delta
 from kvstore.core.crdt.deltas import encode as encode_delta
 from kvstore.core.crdt.imports import imported_under_dot
 from kvstore.core.crdt.maps import Fields, merged_fields
-from kvstore.core.crdt.state import EMPTY_STATE, Refusal, State, apply_update, encode_within_limit
+from kvstore.core.crdt.state import EMPTY_STATE, Refusal, State, encode_within_limit
 from kvstore.core.crdt.state import decode as decode_state
 from kvstore.core.crdt.state import encode as encode_state
 from kvstore.core.dropped_values import DroppedValue, dropped_by
+from kvstore.core.ids import Millis
 from kvstore.replication.multileader.change_sets import Change
 
 _DELETE: Final = int(Kind.DELETE)
@@ -69,6 +71,8 @@ class ProposedWrite(NamedTuple):
     """The new version, for plain values."""
     applied: Context
     """The leader's vector, without its own latest writes."""
+    wall: Millis = Millis(0)
+    """The time by which values expire."""
 
 
 class Policy(Protocol):
@@ -170,24 +174,30 @@ class MergePolicy:
     """Keeps one value that contains the changes of all writes. In a change, the value of the sibling is a `Delta`."""
 
     def change(self, known: Versions, intent: ProposedWrite, bytes_max: int) -> Change | Refusal:
-        command, one = intent.command, intent.sibling
-        (covering, before), dot = _state_in(known), (one.actor, one.counter)
-        after: Fields
+        command = intent.command
+        one = intent.sibling
+        dot = (one.actor, one.counter)
+        covering, before = _state_in(known)
+        content = expiry.content_at(before, intent.wall)
+
         if command.kind == _DELETE:
-            after = merged_fields(before, EMPTY_CONTEXT, {}, intent.seen)
+            content = merged_fields(content, EMPTY_CONTEXT, {}, intent.seen)
         elif command.kind == _PUT:  # an exported value
             applied = {**intent.applied, one.actor: one.counter - 1}
-            after = imported_under_dot(command.key, State(applied, before), decode_state(command.value).fields, dot)
+            content = imported_under_dot(command.key, State(applied, content), decode_state(command.value).fields, dot)
         else:
             seen = intent.seen if command.context else known.context
-            state = apply_update(State(known.context, before), command.value, dot, one.stamp, seen)
-            if isinstance(state, Refusal):
-                return state
-            after = state.fields
+            updated = expiry.updated(State(known.context, content), command, dot, one.stamp, seen)
+            if isinstance(updated, Refusal):
+                return updated
+            content = updated.fields
+
+        after = expiry.with_expiry(content, before, command, dot, one.stamp, intent.wall)
         delta = between(before, after)
-        state = State(covering_after(covering, delta, after), after)
-        if isinstance(value := encode_within_limit(state, sum(map(len, known.values)), bytes_max), Refusal):
-            return value
+        if expiry.may_grow(command):
+            state = State(covering_after(covering, delta, after), after)
+            if isinstance(value := encode_within_limit(state, sum(map(len, known.values)), bytes_max), Refusal):
+                return value
         return Change(command.key, msgspec.structs.replace(one, value=encode_delta(delta), expires=0))
 
     def after(self, known: Versions, change: Change) -> Versions:
@@ -280,4 +290,5 @@ def build_crdt_versions(fields: Fields, seen: Context | None = None) -> Versions
         return EMPTY_VERSIONS
     seen = seen or covering_context(fields)
     actor = max(seen)
-    return Versions(seen, (Sibling(actor, seen[actor], 0, encode_state(State(seen, fields))),))
+    value = encode_state(State(seen, fields))
+    return Versions(seen, (Sibling(actor, seen[actor], 0, value, expires=expiry.expires_of(fields)),))

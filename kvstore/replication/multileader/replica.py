@@ -111,6 +111,8 @@ class MultileaderReplica:
         self._is_refused = False
         """Whether this is an offline leader that its cluster has refused. It can never complete a state transfer."""
         self.state_transfer = StateTransfer() if self.is_recovering else None
+        self.is_splitting = False
+        """Whether the partition is being split, so that this leader makes no writes of its own accord."""
         self.has_kept_log = False
         """Whether the log of an older disk is still to be applied. Its writes may be older than any tombstone."""
         self.fetched_bytes = 0

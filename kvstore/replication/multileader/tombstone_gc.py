@@ -7,18 +7,25 @@ is removed (causal stability: Baquero, Almeida and Shoker 2014). Each leader dec
 has the row. While a leader is away for long, the tombstones of that time are kept, and `why-not-gc` names it.
 
 Expired values are removed in the same way, and become tombstones if that takes long (`expired_values.py`). With
-siblings or CRDTs, deletes leave nothing to collect.
+siblings or CRDTs, deletes leave nothing to collect. If the newest sibling expires, it stays as a tombstone while an
+older one lives, because a reader that takes the newest would otherwise get the older value. Expired CRDTs are deleted
+by `expired_crdts.py`.
 """
 
+from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.causality import Context, Versions, covers, descends, joined
+from msgspec.structs import replace
+
+from kvstore.core.causality import Context, Sibling, Versions, covers, descends, joined, write_order
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, stamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.expired_values import ExpiredValues
-from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
+from kvstore.replication.multileader.conflict_policies import CRDT, build_versions, encode_record
 from kvstore.replication.multileader.effects import Effects
+from kvstore.replication.multileader.expired_crdts import ExpiredCrdts, due_at
 from kvstore.replication.table_scans import SCAN_INTERVAL_MS, TOMBSTONES_MAX, Tombstones
 
 if TYPE_CHECKING:
@@ -34,7 +41,10 @@ class TombstoneCollector:
     """Finds and removes the tombstones and expired values of one leader."""
 
     def __init__(self, replica: "MultileaderReplica") -> None:
-        self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms, _first_expiry)
+        holds_crdts = replica.settings.policy is CRDT
+        gone_from = partial(due_at, replica) if holds_crdts else _first_expiry
+        self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms, gone_from)
+        self._expired_crdts = ExpiredCrdts(self.tombstones) if holds_crdts else None
         self._expired_values = ExpiredValues(replica.table, replica.clock, replica.settings.collect_after_ms)
         self._unreported_stamp: int = replica.clock.latest
         """A bound for tombstones that `collected_stamp` misses: those of repaired rows, and of earlier releases."""
@@ -110,6 +120,10 @@ class TombstoneCollector:
         self.tombstones.scan_some()
         if not self._waiting and not self._is_due(now):
             return
+        if self._expired_crdts is not None:
+            if not self._expired_crdts.tick(replica, now, out):
+                self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
+            return
         if self.stable_vector(replica) != self._last_tried:
             self._last_tried = self._stable
             self.tombstones.retry_at(self._waiting, now.wall)
@@ -132,14 +146,20 @@ class TombstoneCollector:
         except Corruption:
             self.tombstones.retry_at([key], Millis(wall + RETRY_DELAY_MS))
             return True
+
         gone = [each for each in siblings if each.value is None or 0 < each.expires <= wall]
-        left = [each for each in siblings if each not in gone or not covers(self._stable, each.dot)]
-        if len(left) < len(siblings):
-            replica.step_log.replace(replica, key, encode_record(build_versions(left)))
-            self.on_collected(max(each.stamp for each in gone if each not in left))
-        if len(siblings) - len(left) < len(gone):
+        stable = [each for each in gone if covers(self._stable, each.dot)]
+        left = [each for each in siblings if each not in stable]
+        if stable and len(gone) < len(siblings) and (newest := max(siblings, key=write_order)) in stable:
+            left.append(replace(newest, value=None))
+
+        after = build_versions(left)
+        if after.siblings != siblings:
+            replica.step_log.replace(replica, key, encode_record(after))
+            self.on_collected(max(each.stamp for each in stable))
+        if len(stable) < len(gone):
             return False
-        self.tombstones.record(key, build_versions(left))  # another value may expire later
+        self.tombstones.record(key, after)  # another value may expire later
         return True
 
     def stable_vector(self, replica: "MultileaderReplica") -> Context:
@@ -220,4 +240,13 @@ def _first_expiry(versions: Versions) -> Millis | None:
     """Return the wall clock time, in milliseconds, at which the first of these values is deleted or expired; None if
     no value ever is.
     """
-    return min((Millis(each.expires) for each in versions.siblings if each.value is None or each.expires), default=None)
+    siblings = _without_hiding_tombstone(versions.siblings)
+    return min((Millis(each.expires) for each in siblings if each.value is None or each.expires), default=None)
+
+
+def _without_hiding_tombstone(siblings: Sequence[Sibling]) -> Sequence[Sibling]:
+    """Leave out the newest sibling if it is a tombstone that stays for the sake of an older value."""
+    if len(siblings) <= 1 or all(each.value is None for each in siblings):
+        return siblings
+    newest = max(siblings, key=write_order)
+    return [each for each in siblings if each is not newest or each.value is not None]

@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING
 from kvstore.core.causal_commits import CausalCommit, record_digest
 from kvstore.core.causality import EMPTY_VERSIONS, Context, visible_at
 from kvstore.core.commands import Command, Status
+from kvstore.core.crdt import expiry
 from kvstore.core.errors import KvError
 from kvstore.core.ids import Instant
 from kvstore.core.request_failures import before_any_change
+from kvstore.replication.multileader.conflict_policies import CRDT
 from kvstore.replication.multileader.effects import WriteRequested
 from kvstore.replication.write_rules import Decision, Proposal
 
@@ -71,7 +73,7 @@ def _first_changed(replica: "MultileaderReplica", now: Instant, transaction: Cau
     for position, (key, digest) in enumerate(transaction.checks):
         record = replica.record_for_client(key)
         if record:
-            record = visible_at(record, wall)
+            record = expiry.visible_at(record, wall) if replica.settings.policy is CRDT else visible_at(record, wall)
             record = record if merger is None else merger.merge_for_reader(record, wall)
         if record_digest(record) != digest:
             return position

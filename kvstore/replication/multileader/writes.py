@@ -343,9 +343,10 @@ def _resolve(replica: "MultileaderReplica", proposal: Proposal, sibling: Sibling
     """See `write_rules.Resolver`."""
     settings = replica.settings
     command, context, known = proposal
-    if settings.policy is SIBLINGS and any(each.expires for each in known.siblings):
+    # A delete leaves nothing that could hide older values in place of an expired one (`tombstone_gc.py`).
+    if settings.policy is SIBLINGS and command.is_put and any(each.expires for each in known.siblings):
         context = _with_expired(context, known, wall)
-    intent = ProposedWrite(command, context, sibling, replica.vector)
+    intent = ProposedWrite(command, context, sibling, replica.vector, wall)
     change = settings.policy.change(known, intent, settings.value_bytes_max)
     if isinstance(change, Refusal):
         return change

@@ -36,7 +36,9 @@ class Needs(Enum):
 
 
 _CHECKED_BY_SERVICE: Final = {
-    "Kv": "Get Put Delete Update Increment Expire GetMany PutMany Transact Scan History Watch Outcome Session",
+    "Kv": (
+        "Get Put Delete DeleteRange Update Increment Expire GetMany PutMany Transact Scan History Watch Outcome Session"
+    ),
     "Sessions": "Get Put Delete",
     "Locks": "Acquire Renew Release",
     "Transactions": "Begin Get Scan Commit Rollback",

@@ -25,9 +25,11 @@ def test_an_addition_returns_its_sum() -> None:
         with pytest.raises(WrongType):
             db.counter("plain").increment()
         db.create_keyspace("carts", mode="leaderless", conflicts="crdt")
-        for counter in (db.keyspace("carts").counter("hits"), db.keyspace("carts").counter("hits", ttl="1h")):
-            with pytest.raises(WrongMode, match="with a leader"):
-                counter.increment()
+        carts = db.keyspace("carts")
+        assert carts.counter("hits").increment() == 1 and carts.read("hits").expires is None
+        assert carts.counter("hits", ttl="1h").increment() == 2 and carts.read("hits").expires is not None
+        with pytest.raises(WrongMode, match="in leader mode"):
+            carts.counter("hits", ttl="1h").increment(at_most=5)
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -224,7 +224,7 @@ def test_other_modes_refuse_by_name(shared):
     client = shared.client()
     client.create_keyspace("carts", mode="leaderless", partitions=1)
     carts = client.keyspace("carts")
-    for refused in (lambda: carts.increment("n"), carts.hash("h").value, lambda: carts.delete_range("a")):
+    for refused in (lambda: carts.increment("n"), carts.hash("h").value, lambda: carts.delete_range("a", atomic=True)):
         with pytest.raises(WrongMode, match="leaderless"):
             refused()
 

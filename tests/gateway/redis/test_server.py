@@ -59,10 +59,24 @@ def test_other_modes_refuse_by_name_what_they_cannot_keep(nodes, redis, mode):
     nodes.client().create_keyspace(mode, mode=mode, partitions=1)
     replies = redis.pipeline([f"SELECT {mode}", "SET a 1", "SET a 2 EX 100", "GET a", "KEYS *", "TTL a"])
     assert replies[:5] == [b"OK", b"OK", b"OK", b"2", [b"a"]] and replies[5] > 0
-    for refused in ("INCR a", "SET a 3 NX", "EXPIRE a 1", "MSET a 3 b 3", "MGET a b", "DEL a b", "FLUSHDB", "WATCH a"):
-        assert redis(refused).startswith(f"ERR '{refused.split()[0].lower()}' is refused: it needs a keyspace with a")
+    for refused in ("INCR a", "SET a 3 NX", "MSET a 3 b 3", "MGET a b", "DEL a b", "WATCH a"):
+        reply = redis(refused)
+        assert reply.startswith(f"ERR '{refused.split()[0].lower()}' is refused") and "keyspace with a leader" in reply
     assert redis.pipeline(["MULTI", "SET a 4", "EXEC"])[2].startswith("ERR 'exec' is refused")
     assert redis.pipeline(["GET a", "DEL a", "EXISTS a"]) == [b"2", 1, 0]
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_other_modes_expire_count_and_flush(nodes, redis, mode):
+    nodes.client().create_keyspace(f"{mode}-plain", mode=mode)
+    assert redis.pipeline([f"SELECT {mode}-plain", "SET a 1", "EXPIRE a 900", "EXPIRE a 5 GT"])[2:] == [1, 0]
+    assert 0 < redis("TTL a") <= 900
+    assert redis.pipeline(["GETEX a PERSIST", "TTL a", "FLUSHDB", "EXISTS a"]) == [b"1", -1, b"OK", 0]
+
+    nodes.client().create_keyspace(f"{mode}-counters", mode=mode, conflicts="crdt")
+    assert redis.pipeline([f"SELECT {mode}-counters", "INCR n", "EXPIRE n 900", "INCRBY n 4"])[1:] == [1, 1, 5]
+    assert 0 < redis("TTL n") <= 900
+    assert redis.pipeline(["GET n", "PERSIST n", "EXPIRE n -1", "DECR n"]) == [b"5", 1, 1, -1]
 
 
 def test_a_connection_outlives_a_dropped_keyspace(nodes, redis):

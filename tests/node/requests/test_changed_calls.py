@@ -122,6 +122,9 @@ def use_keyspace(cluster, space, kind, exported):
             use_plain_values(space, "if_version" if has_leader else "context")
         if has_leader or kind.endswith("crdt"):
             use_crdts(space, exported)
+        if kind.endswith("crdt"):
+            space.increment("hits", ttl=600)
+            space.expire("hits", 900)
         next(watch)
     if has_leader:
         use_edits(space)

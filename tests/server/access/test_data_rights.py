@@ -314,6 +314,7 @@ async def test_unary_calls_and_streams_obey_the_prefix(cluster):
         lambda: kv.PutMany(pb.PutManyRequest(pairs=[*pairs, pb.Pair(key=THEIRS)], **space)),
         lambda: kv.Delete(pb.DeleteRequest(key=THEIRS, **space)),
         lambda: kv.Update(pb.UpdateRequest(key=THEIRS, type=pb.VALUE_TYPE_FLAG, verb=pb.VERB_ASSIGN, **space)),
+        lambda: kv.DeleteRange(pb.DeleteRangeRequest(everything=True, **space)),
         lambda: kv.Increment(pb.IncrementRequest(key=THEIRS, **space)),
         lambda: kv.Expire(pb.ExpireRequest(key=THEIRS, **space)),
         lambda: kv.Transact(pb.TransactRequest(deletes=[pb.TransactDelete(key=THEIRS, **space)])),

@@ -66,7 +66,9 @@ class LeaderlessGroup(FakeGroup):
             command.expiry(wall_of(Stamp(self.stamp))),
         )
         if conflicts.startswith("crdt"):
-            made = replacement_for(known, command, context, (actor, counter), self.stamp, 1 << 20)
+            made = replacement_for(
+                known, command, context, (actor, counter), self.stamp, 1 << 20, wall_of(Stamp(self.stamp))
+            )
             if isinstance(made, Refusal):
                 return Result(*made)
             value, context, expires = made

@@ -3,19 +3,22 @@
 import pytest
 
 from kvstore import errors
-from tests.support.grid.features import LEADER, Feature, Kind, Refusal, kinds_with
-from tests.support.grid.ordering import TRANSACTIONS
+from tests.support.grid import remedies
+from tests.support.grid.features import LEADER, TRANSACTIONAL, Feature, Kind, Refusal, kinds_with
 
 SIBLINGS = Kind("multileader", "siblings")
 REFUSALS = (
-    Refusal(frozenset({LEADER}), "leave the level out", instead=TRANSACTIONS),
+    Refusal(frozenset({LEADER, TRANSACTIONAL}), "leave the level out", remedy=remedies.leave_the_level_out),
     Refusal(kinds_with("leaderless"), "for multileader mode", elsewhere=SIBLINGS),
     Refusal(kinds_with("lww"), "use a keyspace with siblings", elsewhere=SIBLINGS),
 )
 CAUSAL_TRANSACTIONS = Feature('Transactions with `level="causal"`', REFUSALS)
 CAUSAL_CONDITIONS = Feature(
     'Conditional writes with `level="causal"`',
-    (*REFUSALS, Refusal(kinds_with("crdt"), "in a causal transaction", instead=CAUSAL_TRANSACTIONS)),
+    (
+        *REFUSALS,
+        Refusal(kinds_with("crdt"), "in a causal transaction", remedy=remedies.compare_in_a_causal_transaction),
+    ),
 )
 
 

@@ -28,28 +28,13 @@ class Cell:
         self.home = DEVICE if kind.mode == "offline" else "n1"
         self._tasks = []
         if kind.mode == "offline":
-            self._join_device()
-        self.client = SimClient(self._connect(self.home), cluster._loop)
+            join_device(cluster, KEYSPACE)
+        self.client = SimClient(async_client_at(cluster, self.home), cluster._loop)
         self.here = space_of(self.client)
         self.there = space_of(cluster.client(near="n2"))
 
-    def _join_device(self):
-        device = OfflineMachine(self.cluster._cluster, DEVICE, NullObserver())
-        device.start()
-        device.join(KEYSPACE)
-        self.until(lambda: device.has_joined)
-        self.settle()
-
-    def _connect(self, place):
-        if place != DEVICE:
-            return self.cluster.async_client(near=place)
-        name = f"client {len(self.cluster._clients) + 1}"
-        client = AsyncSimClient(self.cluster._cluster, self.cluster._loop, name, "", parse_url(f"kv://{DEVICE}:1/"))
-        self.cluster._clients.append(client)
-        return client
-
     def async_space(self, place):
-        return space_of(self._connect(place))
+        return space_of(async_client_at(self.cluster, place))
 
     # A value is written in the way that the kind has for it, so that scenarios about other things need not differ.
 
@@ -137,6 +122,29 @@ class Cell:
             task.cancel()
         if self._tasks:
             self.cluster.run(asyncio.wait(self._tasks))
+
+
+def join_device(cluster, keyspace):
+    """Start an offline leader, and wait until it has joined the keyspace."""
+    device = OfflineMachine(cluster._cluster, DEVICE, NullObserver())
+    device.start()
+    device.join(keyspace)
+    end = cluster.now + PATIENCE_S
+    while not device.has_joined:
+        assert cluster.now < end, "the offline leader never joined"
+        cluster.sleep(0.1)
+    cluster.sleep(0.3)
+    return device
+
+
+def async_client_at(cluster, place):
+    """Return a client of a node, or of the offline leader."""
+    if place != DEVICE:
+        return cluster.async_client(near=place)
+    name = f"client {len(cluster._clients) + 1}"
+    client = AsyncSimClient(cluster._cluster, cluster._loop, name, "", parse_url(f"kv://{DEVICE}:1/"))
+    cluster._clients.append(client)
+    return client
 
 
 def space_of(client, keyspace=KEYSPACE):

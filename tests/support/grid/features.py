@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from kvstore.core.errors import KvError, WrongMode
+from tests.support.grid import remedies
 
 POLICIES = {"siblings": "siblings", "lww": "lww", "crdt": "crdt", "merge": "merge:json-union@1"}
 """The setting `conflicts` by its name in the grid."""
@@ -45,18 +46,24 @@ def kinds_with(*names):
 class Refusal:
     """In these kinds a feature raises `error`, whose message matches `advice`.
 
-    The advice is to use the feature `instead` in the same keyspace, or the same feature in a keyspace `elsewhere`.
+    `remedy` follows the advice in the same keyspace (`remedies.py`). Advice to use another keyspace is `elsewhere`,
+    where the same scenarios must pass.
     """
 
     kinds: frozenset[Kind]
     advice: str
     error: type[KvError] = WrongMode
-    instead: "Feature | None" = None
+    remedy: Callable | None = None
     elsewhere: Kind | None = None
 
 
 NEEDS_LEADER = Refusal(NO_LEADER, "with a leader|in leader mode", elsewhere=LEADER)
-NEEDS_TRANSACTIONS = Refusal(NO_LEADER - {TRANSACTIONAL}, NEEDS_LEADER.advice, elsewhere=LEADER)
+CAUSAL_KINDS = kinds_with("multileader", "offline") - kinds_with("lww")
+NEEDS_TRANSACTIONS = (
+    Refusal(frozenset({Kind("leaderless", "siblings")}), "--transactions", remedy=remedies.enable_transactions),
+    Refusal(CAUSAL_KINDS, 'level="causal"', remedy=remedies.ask_for_the_level_causal),
+    Refusal(NO_LEADER - {TRANSACTIONAL}, NEEDS_LEADER.advice, elsewhere=LEADER),
+)
 
 
 @dataclass(eq=False)

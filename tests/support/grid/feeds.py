@@ -2,6 +2,7 @@
 
 import asyncio
 
+from tests.support.grid import remedies
 from tests.support.grid.cell import bulk_rows, keys_of
 from tests.support.grid.features import NEEDS_LEADER, NO_LEADER, Feature, Refusal
 
@@ -9,7 +10,10 @@ WATCHES = Feature("Watches")
 MIRRORS = Feature("Mirrors")
 GROUPS = Feature("Consumer groups")
 QUEUES = Feature("Job queues", (NEEDS_LEADER,))
-EXPIRY_EVENTS = Feature("Events for expired keys", (Refusal(NO_LEADER, "watch without expirations", instead=WATCHES),))
+EXPIRY_EVENTS = Feature(
+    "Events for expired keys",
+    (Refusal(NO_LEADER, "watch without expirations", remedy=remedies.watch_without_expirations),),
+)
 
 
 @WATCHES.scenario("watch")

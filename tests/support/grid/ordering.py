@@ -9,20 +9,46 @@ import pytest
 
 from kvstore import edits, errors
 from kvstore.core.limits import VALUE_BYTES_MAX
-from tests.support.grid.features import NEEDS_LEADER, NEEDS_TRANSACTIONS, NO_LEADER, Feature, Refusal
-from tests.support.grid.values import DELETES, READS
+from tests.support.grid import remedies
+from tests.support.grid.features import (
+    LEADER,
+    NEEDS_LEADER,
+    NEEDS_TRANSACTIONS,
+    NO_LEADER,
+    Feature,
+    Kind,
+    Refusal,
+    kinds_with,
+)
+from tests.support.grid.values import CRDTS
 
-CONDITIONS = Feature("Conditional writes (`if_absent`, `if_version`)", (NEEDS_TRANSACTIONS,))
-TRANSACTIONS = Feature("Transactions", (NEEDS_TRANSACTIONS,))
+WITH_CRDTS = kinds_with("crdt")
+CONDITIONS = Feature("Conditional writes (`if_absent`, `if_version`)", NEEDS_TRANSACTIONS)
+TRANSACTIONS = Feature("Transactions", NEEDS_TRANSACTIONS)
 TRANSACTION_SCANS = Feature("Scans in transactions", (NEEDS_LEADER,))
 LOCKS = Feature("Locks, leases and elections", (NEEDS_LEADER,))
-EDITS = Feature("Atomic edits", (NEEDS_LEADER,))
-EXPIRY_CHANGES = Feature("Changing an expiry", (NEEDS_LEADER,))
-EXACT_COUNTERS = Feature("Counters with bounds or a `ttl`", (NEEDS_LEADER,))
+EDITS = Feature(
+    "Atomic edits",
+    (
+        Refusal(WITH_CRDTS, r"set\(key\).add", remedy=remedies.update_a_crdt, elsewhere=LEADER),
+        Refusal(NO_LEADER, r"update\(key, function\)", remedy=remedies.update_with_a_function, elsewhere=LEADER),
+    ),
+)
+CONTAINERS = Feature("Hashes and sets of Redis", (NEEDS_LEADER,))
+INCREMENTS = Feature(
+    "Increments", (Refusal(NO_LEADER - WITH_CRDTS, "conflicts=crdt", elsewhere=Kind("leaderless", "crdt")),)
+)
+EXPIRY_CHANGES = Feature("Changing an expiry")
+EXPIRING_COUNTERS = Feature("Counters with a `ttl`", CRDTS.refusals)
+BOUNDED_COUNTERS = Feature("Counters with bounds", (NEEDS_LEADER,))
 DOCUMENTS = Feature("Documents with indexes", (NEEDS_LEADER,))
 PARAMETERS = Feature("Parameter server", (NEEDS_LEADER,))
-RANGE_DELETES = Feature("Deleting a range", (Refusal(NO_LEADER, "scan and delete", instead=DELETES),))
-HISTORY = Feature("History and `as_of`", (Refusal(NO_LEADER, "read the key", instead=READS),))
+RANGE_DELETES = Feature("Deleting a range")
+ATOMIC_RANGE_DELETES = Feature(
+    "Deleting a range atomically",
+    (Refusal(NO_LEADER, "leave atomic out", remedy=remedies.leave_atomic_out, elsewhere=LEADER),),
+)
+HISTORY = Feature("History and `as_of`", (Refusal(NO_LEADER, "read the key", remedy=remedies.read_the_key),))
 
 
 @CONDITIONS.scenario()
@@ -115,16 +141,16 @@ def an_election_has_one_leader(cell):
         assert first.leader().value == 2
 
 
-@EDITS.scenario("increment", "append", "swap", "pop", "edit")
+@EDITS.scenario("append", "swap", "pop", "edit")
 def edits_follow_each_other(cell):
-    assert sorted(cell.race(lambda space, number: space.increment("a"))) == [1, 2]
-    assert cell.here.append("a", b"0") == 2
-    assert cell.here.swap("a", 5) == 20
+    assert sorted(cell.race(lambda space, number: space.append("a", b"1"))) == [1, 2]
+    assert sorted(cell.race(lambda space, number: space.increment("a"))) == [12, 13]
+    assert cell.here.swap("a", 5) == 13
     assert cell.here.edit("a", edits.Assign(b"6", if_present=True)).changed
     assert cell.there.pop("a") == 6
 
 
-@EDITS.scenario("hash", "members", "read_stored")
+@CONTAINERS.scenario("hash", "members", "read_stored")
 def hashes_and_sets_take_concurrent_members(cell):
     assert cell.here.hash("hash").value() == {}
     cell.race(lambda space, number: space.hash("hash").update({str(number): "x"}))
@@ -133,23 +159,33 @@ def hashes_and_sets_take_concurrent_members(cell):
     assert cell.here.read_stored("set") == cell.there.read_stored("set") != cell.here.read_stored("other")
 
 
+@INCREMENTS.scenario("increment")
+def a_rate_limit_counts_all_requests_and_begins_again(cell):
+    cell.race(lambda space, number: space.increment("hits", ttl=1))
+    cell.settle()
+    assert cell.here.increment("hits", ttl=60) == 3
+    cell.cluster.sleep(1)
+    assert cell.there.increment("hits") == 1
+
+
 @EXPIRY_CHANGES.scenario("expire", "persist")
 def an_expiry_is_set_and_removed(cell):
     cell.add_bulk({"a": 1, "b": 2})
     assert cell.here.expire("a", 1) and cell.here.expire("b", 1)
+    cell.settle()
     assert cell.there.persist("b")
     cell.cluster.sleep(2)
     assert dict(cell.here.scan()) == {b"b": 2}
 
 
-@EXACT_COUNTERS.scenario()
+@BOUNDED_COUNTERS.scenario()
 def a_counter_stays_within_its_bounds(cell):
     cell.here.counter("stock").add(1, at_least=0)
     with pytest.raises(errors.PreconditionFailed):
         cell.there.counter("stock").add(-2, at_least=0)
 
 
-@EXACT_COUNTERS.scenario()
+@EXPIRING_COUNTERS.scenario()
 def a_counter_expires(cell):
     assert cell.here.counter("hits", ttl=1).increment() == 1
     cell.cluster.sleep(3)
@@ -181,6 +217,14 @@ def a_worker_adds_to_an_array(cell):
 def a_range_is_deleted(cell):
     cell.add_bulk({"old:1": 1, "old:2": 2, "other": 3})
     assert cell.here.delete_range("old:") == 2
+    cell.settle()
+    assert dict(cell.there.scan()) == {b"other": 3}
+
+
+@ATOMIC_RANGE_DELETES.scenario()
+def a_range_is_deleted_in_one_transaction(cell):
+    cell.add_bulk({"old:1": 1, "old:2": 2, "other": 3})
+    assert cell.here.delete_range("old:", atomic=True) == 2
     assert dict(cell.there.scan()) == {b"other": 3}
 
 

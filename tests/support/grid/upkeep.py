@@ -1,24 +1,25 @@
 """Scenarios of the conformance grid that resolve conflicts, inspect replicas, and copy or split a keyspace."""
 
 from kvstore.core.errors import InvalidRequest
+from tests.support.grid import remedies
 from tests.support.grid.cell import KEYSPACE, bulk_rows, keys_of, space_of
-from tests.support.grid.features import Feature, Kind, Refusal, kinds_with
-from tests.support.grid.ordering import CONDITIONS, HISTORY
-from tests.support.grid.values import NEEDS_PLAIN_VALUES, READS, values_of
+from tests.support.grid.features import Feature, Refusal, kinds_with
+from tests.support.grid.values import NEEDS_PLAIN_VALUES, values_of
 
 WITH_LEADER = kinds_with("leader")
 CONTEXTS = Feature(
-    "Replacing siblings (`context`)", (Refusal(WITH_LEADER, "use if_version", instead=CONDITIONS), NEEDS_PLAIN_VALUES)
+    "Replacing siblings (`context`)",
+    (Refusal(WITH_LEADER, "use if_version", remedy=remedies.use_if_version), NEEDS_PLAIN_VALUES),
 )
 LEDGER = Feature("Values that conflicts dropped")
-TOMBSTONES = Feature("Explaining a tombstone", (Refusal(WITH_LEADER, "history", instead=HISTORY),))
+TOMBSTONES = Feature("Explaining a tombstone", (Refusal(WITH_LEADER, "history", remedy=remedies.read_the_history),))
 PLACES = Feature("Inspecting replicas")
 BACKUPS = Feature("Backups")
 SPLITS = Feature(
     "More partitions",
     (
-        Refusal(WITH_LEADER, "keyspace copy", instead=READS),
-        Refusal(kinds_with("offline"), "cluster forget", InvalidRequest, elsewhere=Kind("multileader", "siblings")),
+        Refusal(WITH_LEADER, "keyspace copy", remedy=remedies.copy_the_keyspace),
+        Refusal(kinds_with("offline"), "cluster forget", InvalidRequest, remedy=remedies.forget_the_offline_leader),
     ),
 )
 

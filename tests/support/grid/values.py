@@ -6,8 +6,9 @@ import pytest
 
 from kvstore import errors
 from kvstore.core.limits import VALUE_BYTES_MAX
+from tests.support.grid import remedies
 from tests.support.grid.cell import bulk_rows, keys_of
-from tests.support.grid.features import LEADER, Feature, Kind, Refusal, kinds_with
+from tests.support.grid.features import Feature, Kind, Refusal, kinds_with
 
 READS = Feature("Reads and scans")
 CRDTS = Feature(
@@ -21,12 +22,15 @@ CRDTS = Feature(
         ),
     ),
 )
-NEEDS_PLAIN_VALUES = Refusal(kinds_with("crdt"), r"counter\(key\)\.add", errors.WrongType, instead=CRDTS)
+NEEDS_PLAIN_VALUES = Refusal(
+    kinds_with("crdt"), r"counter\(key\)\.add", errors.WrongType, remedy=remedies.update_a_crdt
+)
 PUTS = Feature("Puts", (NEEDS_PLAIN_VALUES,))
 DELETES = Feature("Deletes")
 BATCHES = Feature("Batches, also atomic ones", (NEEDS_PLAIN_VALUES,))
 EXPIRY = Feature(
-    "Puts with a `ttl`", (Refusal(kinds_with("crdt"), "with a leader", errors.InvalidRequest, elsewhere=LEADER),)
+    "Puts with a `ttl`",
+    (Refusal(kinds_with("crdt"), "expire", errors.WrongType, remedy=remedies.update_a_crdt_and_expire_it),),
 )
 SESSIONS = Feature("Sessions")
 

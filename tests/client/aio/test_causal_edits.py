@@ -1,0 +1,233 @@
+"""Expiry and increments in the modes leaderless and multileader, with siblings, concurrent calls and faults."""
+
+import asyncio
+
+import pytest
+
+from kvstore import codecs, errors
+from kvstore.cli.copying.writer import CopyWriter
+from kvstore.core import format_levels
+from kvstore.testing import SimCluster
+
+SETTINGS = {"leaderless": {"collect_after_ms": 200}, "limits": {"clock_ahead_ms_max": 500}}
+in_both_modes = pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+
+
+def cluster_of(mode, **keyspace):
+    return SimCluster(seed=1, mode=mode, settings=SETTINGS, **keyspace)
+
+
+def together(cluster, *calls):
+    async def gather():
+        return await asyncio.gather(*calls)
+
+    return cluster.run(gather())
+
+
+def stored_records(cluster, key):
+    nodes = [machine.node for machine in cluster._cluster.up()]
+    return [node.replicas.partition(node.ring.partition_of("default", key).group).state.record(key) for node in nodes]
+
+
+def side_of(cluster, node):
+    """Return a client that needs only this node."""
+    return cluster.client(near=node).with_options(read="one", write="one")
+
+
+# ── plain values ──
+
+
+@in_both_modes
+@pytest.mark.detects("expired-sibling-hides-older")
+def test_an_older_sibling_does_not_return_when_the_newest_expires(mode, tmp_path):
+    with cluster_of(mode) as cluster:
+        db = cluster.client()
+        never_written = db.read("ann")
+        db.put("ann", b"admin", ttl=8)
+        db.put("ann", b"guest", ttl=0.5)
+        cluster.sleep(3)
+        assert db.get("ann", resolver="lww") is None
+        assert db.get("ann") == b"admin"
+
+        db.backup(tmp_path, keyspaces=["default"])
+        db.restore(tmp_path, rename="copy")
+        assert db.keyspace("copy").get("ann", resolver="lww") is None
+        db.delete("ann", context=never_written)
+        assert db.get("ann", resolver="lww") is None
+
+        cluster.sleep(7)
+        assert stored_records(cluster, b"ann") == [b""] * 3
+
+
+@in_both_modes
+def test_concurrent_renewals_of_a_session_leave_no_conflict(mode):
+    with cluster_of(mode) as cluster:
+        db = cluster.client()
+        db.put("ann", b"logged in", ttl=1)
+        servers = [cluster.async_client(near=node) for node in cluster.nodes]
+        for _ in range(5):
+            cluster.sleep(0.2)
+            assert together(cluster, *(each.expire("ann", 1) for each in servers)) == [True] * 3
+        cluster.sleep(0.2)
+        record = db.read("ann")
+        assert 1 < len(record.siblings) <= 3
+        assert record.value == db.get("ann") == b"logged in"
+        cluster.sleep(1)
+        assert db.get("ann") is None
+
+
+def test_the_remedies_of_a_conflict_work():
+    with cluster_of("leaderless") as cluster:
+        db = cluster.client()
+        for key in ("resolve", "resolver", "context"):
+            db.put(key, b"1")
+            db.put(key, b"2")
+        with pytest.raises(errors.ConflictError, match=r"resolve\(record, value\).*resolver.*context=record"):
+            db.update("resolver", bytes.upper)
+
+        db.resolve(db.read("resolve"), b"3")
+        db.update("resolver", lambda newest: b"%d" % (int(newest) + 1), resolver="lww")
+        db.put("context", b"3", context=db.read("context"))
+        assert [value for _, value in db.scan()] == [b"3"] * 3
+
+
+@pytest.mark.detects("expire-is-a-transaction")
+def test_a_renewal_does_not_undo_a_transaction():
+    with cluster_of("leaderless", transactions=True) as cluster:
+        renewer, releaser = (cluster.async_client(near=node) for node in ("n1", "n2"))
+
+        async def release(key, delay_s):
+            await asyncio.sleep(delay_s)
+            await releaser.run_transaction(lambda tx: tx.delete(key))
+
+        async def renew(key):
+            await asyncio.sleep(0.01)
+            await renewer.expire(key, 60)
+
+        for number in range(5):
+            cluster.run(renewer.put(f"claim:{number}", b"ann", if_absent=True, ttl=60))
+            together(cluster, renew(f"claim:{number}"), release(f"claim:{number}", number * 0.003))
+        assert list(cluster.client().scan()) == []
+
+
+# ── CRDTs ──
+
+
+@in_both_modes
+def test_a_cart_expires_with_its_concurrent_additions_and_frees_its_space(mode):
+    with cluster_of(mode, conflicts="crdt") as cluster:
+        db = cluster.client(near="n1")
+        db.set("cart").add("tea")
+        cluster.sleep(0.1)
+        cluster.partition(["n3"])
+        assert db.expire("cart", 5)
+        side_of(cluster, "n3").set("cart").add("jam")
+        cluster.heal()
+        cluster.sleep(3)
+        assert db.set("cart").value() == {"tea", "jam"}
+
+        cluster.sleep(5)
+        assert not db.exists("cart")
+        assert stored_records(cluster, b"cart") == [b""] * 3
+        db.set("cart").add("milk")
+        assert (db.set("cart").value(), db.read("cart").expires) == ({"milk"}, None)
+
+
+@in_both_modes
+@pytest.mark.detects("expired-crdts-wait")
+def test_a_renewal_behind_a_partition_outlasts_the_former_expiry(mode):
+    with cluster_of(mode, conflicts="crdt") as cluster:
+        db = cluster.client(near="n1")
+        db.set("cart").add("tea")
+        db.expire("cart", 2)
+        cluster.sleep(0.1)
+        apart = side_of(cluster, "n3")
+        cluster.partition(["n3"])
+        assert apart.persist("cart")
+        cluster.sleep(4)
+        assert not db.exists("cart")
+        cluster.heal()
+        cluster.sleep(3)
+        assert [list(copy.values) for copy in db.replicas("cart")] == [[b'["tea"]']] * 3
+
+
+@pytest.mark.detects("expired-crdts-are-fetched")
+def test_a_coordinator_that_has_missed_a_renewal_keeps_the_content():
+    with cluster_of("leaderless", conflicts="crdt") as cluster:
+        db = cluster.client(near="n1")
+        db.set("cart").add("tea")
+        db.expire("cart", 2)
+        cluster.sleep(0.1)
+        cluster._set_repair_paused(True)
+        cluster.kill("n3")
+        db.persist("cart")
+        cluster.sleep(2)
+        cluster.start("n3")
+        written = cluster.client(near="n3").set("cart").add_in_full("jam")
+        assert written.receipt.node == "n3"
+        assert db.set("cart").value() == {"tea", "jam"}
+
+
+@in_both_modes
+@pytest.mark.detects("counter-parts-expire")
+def test_an_addition_in_transit_brings_no_expired_sum_back(mode):
+    with cluster_of(mode, conflicts="crdt") as cluster:
+        db = cluster.client(near="n1")
+        apart = side_of(cluster, "n3")
+        assert apart.increment("hits", 100, ttl=2) == 100
+        cluster.sleep(0.1)
+        cluster.partition(["n3"])
+        assert apart.increment("hits", ttl=2) == 101
+        cluster.sleep(2.5)
+        assert db.increment("hits", ttl=60) == 1
+        cluster.heal()
+        cluster.sleep(2)
+        assert apart.increment("hits", ttl=60) == db.counter("hits").value() == 2
+
+
+@in_both_modes
+def test_watches_backups_and_copies_have_the_expiry(mode, tmp_path):
+    with cluster_of(mode, conflicts="crdt") as cluster:
+        db = cluster.client()
+        with db.watch() as events:
+            db.increment("hits", 5, ttl=60)
+            event = next(events)
+        assert (event.value, event.expires) == (b"5", db.read("hits").expires)
+
+        db.backup(tmp_path, keyspaces=["default"])
+        db.restore(tmp_path, rename="copy")
+        copy = db.keyspace("copy")
+        assert (copy.counter("hits").value(), copy.read("hits").expires) == (5, event.expires)
+
+        db.expire("hits", 90)
+        stored = db.space(codec=codecs.stored)
+        CopyWriter(copy.space(codec=codecs.stored), None).copy(stored.read_many([b"hits"]))
+        assert copy.read("hits").expires == db.read("hits").expires
+
+        copy.space(codec=codecs.stored).put("imported", stored.get("hits"), ttl=1)
+        assert copy.increment("imported") == 6
+        cluster.sleep(1.5)
+        assert not copy.exists("imported")
+
+
+def test_a_causal_transaction_reads_and_updates_a_crdt_with_an_expiry():
+    with cluster_of("multileader", conflicts="crdt", partitions=1) as cluster:
+        db = cluster.client()
+        db.increment("hits", ttl=60)
+        with db.transaction(level="causal") as tx:
+            tx.counter("hits").add(tx.counter("hits").value())
+            with pytest.raises(errors.WrongMode, match="a transaction has no edits"):
+                tx.persist("hits")
+        assert db.counter("hits").value() == 2
+        assert db.read("hits").expires is not None
+
+
+def test_crdts_do_not_expire_beside_nodes_of_level_4(monkeypatch):
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 4)
+    with SimCluster(1, mode="leaderless", conflicts="crdt") as cluster:
+        db = cluster.client()
+        db.counter("hits").add()
+        stored = db.space(codec=codecs.stored)
+        for call in (lambda: db.expire("hits", 5), lambda: stored.put("copy", stored.get("hits"), ttl=5)):
+            with pytest.raises(errors.NotYetAvailable, match="format level 5"):
+                call()
