@@ -13,6 +13,7 @@ from chaos.workloads.recipes.election import Elections
 from chaos.workloads.recipes.mirror import Mirrors
 from chaos.workloads.recipes.queue import Queues
 from chaos.workloads.register import Registers
+from chaos.workloads.seats import LeaderlessSeats, Seats
 from chaos.workloads.session import Sessions
 from chaos.workloads.transactions import Appends, Bank
 from chaos.workloads.unique_keys import Deletes, SloppyPuts
@@ -22,7 +23,7 @@ from chaos.workloads.workload import MODES, Workload, WorkloadConfig
 WORKLOADS: tuple[type[Workload], ...] = (
     Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, SloppyPuts,
     Deletes, Edits, AtomicPairs, ConsumerGroups, CausalTransactions, LeaderlessAppends, Checkouts, Queues, Mirrors,
-    Elections,
+    Elections, Seats, LeaderlessSeats,
 )  # fmt: skip
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 

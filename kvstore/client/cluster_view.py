@@ -118,7 +118,7 @@ class PartitionView:
     stands_for: int = 1
     """This partition, and those of its Raft group that the reports do not list."""
     kept_tombstones: int = 0
-    """Leaderless: deleted or expired keys whose rows stay, because a transaction has written them."""
+    """Leaderless: tombstones that are overdue, because the transactions that wrote their keys are not settled."""
 
     @property
     def needs_leader(self) -> bool:

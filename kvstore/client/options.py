@@ -394,14 +394,9 @@ class Options:
 
     def durable(self, what: str) -> "Options":
         """Return the options of locks or parameters: reads are linearizable, and writes survive a leader's loss."""
-        self.report_write_level(what)
+        if self.acks is not Acks.ALL:
+            report_write_level(self.write, what)
         return Options(acks=self.acks, timeout_s=self.timeout_s, needs_majority=True)
-
-    def report_write_level(self, what: str) -> None:
-        """Warn if the level of leaderless writes may be more than the majority that `what` wait for."""
-        is_high = self.write is Quorum.ALL or (isinstance(self.write, int) and self.write > 2)
-        if is_high and self.acks is not Acks.ALL:
-            warn_once(f"write={self.write} has no effect on {what}, which wait for a majority unless acks='all' is set")
 
     def _acks(self, keyspace: KeyspaceInfo) -> Acks | None:
         """Return the acknowledgement level. In a session it is at least a majority: the session reads its own
@@ -429,6 +424,17 @@ class Options:
                     f"keyspace {keyspace.name!r} is in mode {keyspace.mode}, which does not support {name}={level}; "
                     f"allowed: {allowed}"
                 )
+
+
+def is_above_majority(write: Level | None) -> bool:
+    """Return whether a level of leaderless writes may be more than a majority."""
+    return write is Quorum.ALL or (isinstance(write, int) and write > 2)
+
+
+def report_write_level(write: Level | None, what: str) -> None:
+    """Warn if the level of leaderless writes may be more than the majority that `what` wait for."""
+    if is_above_majority(write):
+        warn_once(f"write={write} has no effect on {what}, which wait for a majority unless acks='all' is set")
 
 
 def _replicas(level: Level | None, what: str, keyspace: KeyspaceInfo) -> int:

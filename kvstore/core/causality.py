@@ -356,9 +356,10 @@ def may_expire(data: bytes) -> bool:
     return data[:1] == _ARRAY_OF_3
 
 
-def visible_at(data: bytes, wall: Millis) -> bytes:
-    """Return encoded versions as readers see them at that instant: expired siblings become tombstones. Raises
-    Corruption.
+def visible_at(data: bytes, wall: Millis, *, keeps_expiries: bool = False) -> bytes:
+    """Return encoded versions as readers see them at that instant: expired siblings become tombstones.
+
+    With `keeps_expiries` these still say when they have expired. Raises Corruption.
     """
     if not may_expire(data):
         return data  # the usual case
@@ -366,7 +367,9 @@ def visible_at(data: bytes, wall: Millis) -> bytes:
     if all(not each.expires or each.expires > wall for each in versions.siblings):
         return data
     siblings = (
-        msgspec.structs.replace(each, value=None, expires=0) if 0 < each.expires <= wall else each
+        msgspec.structs.replace(each, value=None, expires=each.expires if keeps_expiries else 0)
+        if 0 < each.expires <= wall
+        else each
         for each in versions.siblings
     )
     return encode(Versions(versions.context, tuple(siblings)))

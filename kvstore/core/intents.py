@@ -23,6 +23,12 @@ from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 SERIALIZABLE: Final = "serializable"
 """The setting `transactions` of an owner."""
 
+PUBLISHED: Final = b"published"
+"""The `context` in the result of a commit whose intents were published before it was answered."""
+
+SETTLING_MS: Final = 70_000
+"""Longer than a transaction lasts and than a publication is valid, with a margin for the rates of clocks."""
+
 INTENT_BYTES_MAX: Final = VALUE_BYTES_MAX + (64 << 10)
 """The largest value with its context."""
 

@@ -13,6 +13,7 @@
     CommitBatch       := [8, [{group: PrepareRequest ...} ...]]
                                                        from the client, never in a log: many commits; format level 2
     FingerprintedShare := [10, the fields of a PrepareRequest, fingerprint]   format level 4
+    ExpiringShare     := [11, the fields of a FingerprintedShare, valid_until]   format level 5
     Publication       := [20, [[key, record] ...]]     from a node to a leaderless partition; format level 4
 
 A transaction is one operation: (client, sequence) identifies it in every partition, so that each partition stores its
@@ -27,7 +28,7 @@ OSDI 2010).
 
 from collections.abc import Iterable
 from hashlib import blake2b
-from typing import Final, TypeVar
+from typing import Annotated, Final, TypeVar
 
 import msgspec
 
@@ -110,6 +111,7 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
     atomic = True
     fingerprint = 0
+    valid_until = 0
     is_unconditional_write = False
 
     def __len__(self) -> int:
@@ -179,6 +181,15 @@ class FingerprintedShare(PrepareRequest, frozen=True, tag=10):
     """
 
     fingerprint: Fingerprint = 0
+
+
+class ExpiringShare(FingerprintedShare, frozen=True, tag=11):
+    """A share of a transaction that has read a leaderless value with a ttl. No log has that value, so each compares its
+    own stamp with the earliest expiry.
+    """
+
+    valid_until: Annotated[int, msgspec.Meta(ge=0, le=STAMP_MAX)] = 0
+    """That expiry, in milliseconds since 1970."""
 
 
 class Decision(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
@@ -288,7 +299,7 @@ class Publication(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=20
 
 PLAIN_BATCHES: Final = (PutBatch, CommandBatch)
 """The batches outside transactions, for `isinstance`."""
-TransactionBatch = PrepareRequest | FingerprintedShare | Decision | DecisionQuery | DecisionForgotten
+TransactionBatch = PrepareRequest | FingerprintedShare | ExpiringShare | Decision | DecisionQuery | DecisionForgotten
 LogBatch = CommandBatch | FingerprintedBatch | PutBatch | TransactionBatch
 """The batches that a log entry in leader mode may hold."""
 AnyBatch = LogBatch | CommitRequest | CommitBatch | Release | Publication | CausalCommits

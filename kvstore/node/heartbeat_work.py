@@ -9,9 +9,6 @@ It has three parts, because `Node.step` runs them at different points of that st
 New periodic work is one more line in the `run` of one of them.
 """
 
-from contextlib import suppress
-
-from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.backup.service import BackupService
 from kvstore.node.causal.clock_refusals import ClockRefusals
@@ -20,6 +17,7 @@ from kvstore.node.causal.ledger_hand_over import LedgerHandOver
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
 from kvstore.node.leaderless.publisher import Publisher
+from kvstore.node.leaderless.settled_intents import SettledIntents
 from kvstore.node.members.change_reports import ChangeReporter
 from kvstore.node.members.clock_guard import ClockGuard
 from kvstore.node.members.liveness import Liveness
@@ -115,6 +113,7 @@ class ClusterDuties:
         self._level_raise = level_raise
         self._transaction_coordinators = transaction_coordinators
         self._publisher = publisher
+        self._settled_intents = SettledIntents(replicas, transaction_coordinators)
         self._quota_meter = quota_meter
 
     def run(self, out: StepOutput) -> None:
@@ -128,6 +127,7 @@ class ClusterDuties:
         with_open_transactions = self._replicas.on_heartbeat(out, self._open_requests.is_open)
         self._transaction_coordinators.on_heartbeat(out, with_open_transactions)
         self._publisher.on_heartbeat(out)
+        self._settled_intents.on_heartbeat(out)
 
 
 class Housekeeping:
@@ -171,11 +171,3 @@ class Housekeeping:
         self._ledger_hand_over.on_heartbeat(out)
         self._feeds.on_heartbeat(out, self._replicas.partition)
         self._backups.on_heartbeat(out.now.monotonic)
-        self._count_kept_tombstones(out)
-
-    def _count_kept_tombstones(self, out: StepOutput) -> None:
-        partitions = (each for each in self._replicas.leaderless_partitions() if each.keyspace.settings.has_intents)
-        first = min(partitions, key=lambda each: each.kept_tombstones.due_at, default=None)
-        if first is not None and first.kept_tombstones.due_at <= out.now.monotonic:
-            with suppress(Corruption):  # the scrubber handles damage
-                first.kept_tombstones.read_page(out.now, first.state)

@@ -538,6 +538,7 @@ class Node:
             open_requests=self.open_requests,
             redirects=redirects,
             transaction_coordinators=self.transaction_coordinators,
+            publisher=self._publisher,
             clock_guard=self.clock_guard,
             clock_refusals=self.clock_refusals,
             write_admission=self.write_admission,

@@ -1,8 +1,8 @@
 """Frees the space of expired values while their records cannot be removed, in both modes without a single leader.
 
-A record is removed only with the agreement of all members (`tombstone_gc.py`). While one of them is away, each replica
-replaces expired values by tombstones with the same dot and stamp. That is what readers see in any case, and such a
-tombstone beats the same older writes as its value.
+A record is removed only with the agreement of all members (`tombstone_gc.py`). While one of them is away, and always in
+a keyspace with transactions, each replica replaces expired values by tombstones with the same dot and stamp. That is
+what readers see in any case, and such a tombstone beats the same older writes as its value.
 
 Other replicas adopt these tombstones (`causality.merged`), so a wrong clock must not create any. The clock must have
 been compared with those of the peers, and the value must have expired longer ago than a checked clock can be ahead.
@@ -24,7 +24,7 @@ KEYS_PER_TICK: Final = 200
 
 
 class ExpiredValues:
-    """The expired values of one replica. Outside an outage it keeps nothing and does no work."""
+    """The expired values of one replica. While nothing delays their removal, it keeps nothing and does no work."""
 
     def __init__(self, table: ScannedTable, clock: HybridClock, after_ms: Millis) -> None:
         """`after_ms` is the age at which records are usually removed."""
@@ -35,7 +35,7 @@ class ExpiredValues:
         self._next_at = Millis(0)
 
     def follow(self, now: Instant, *, is_blocked: bool) -> None:
-        """Begin or end the work. `is_blocked`: the removal of records waits for another member."""
+        """Begin or end the work. `is_blocked`: the removal of records waits for another member, or for transactions."""
         if not is_blocked or not self._clock.is_wall_checked:
             self._expiring = None
         elif self._expiring is None:

@@ -29,7 +29,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.commands import Command
-from kvstore.core.hybrid_clock import STAMP_MAX
+from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.ids import Millis
 from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest
@@ -60,6 +60,8 @@ class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="p"):
     """Start and end of the key ranges that it has read; an empty end means the end of the keyspace."""
     writes: list[Command]
     fingerprint: int = 0
+    valid_until: int = 0
+    """See `ExpiringShare`."""
 
     @property
     def id(self) -> TransactionId:
@@ -73,6 +75,7 @@ class PreparedLocks:
         self.prepared: dict[TransactionId, Prepared] = {}
         self._written: dict[bytes, Prepared] = {}
         self._read: Counter[bytes] = Counter()
+        self._expiring: dict[TransactionId, Prepared] = {}
         self._ranges: RangeIndex[TransactionId] = RangeIndex()
         self._sorted_writes: list[bytes] | None = None
         """Built at its first use after a change."""
@@ -84,6 +87,8 @@ class PreparedLocks:
         self.prepared[prepared.id] = prepared
         self._written.update((command.key, prepared) for command in prepared.writes)
         self._read.update(prepared.reads)
+        if prepared.valid_until:
+            self._expiring[prepared.id] = prepared
         self._sorted_writes = None
         for start, end in prepared.ranges:
             self._ranges.add(prepared.id, KeyRange(start, end))
@@ -101,6 +106,7 @@ class PreparedLocks:
                 del self._read[key]
         self._sorted_writes = None
         self._ranges.remove(transaction)
+        self._expiring.pop(transaction, None)
         return prepared
 
     def writer_of(self, key: bytes) -> Prepared | None:
@@ -118,6 +124,14 @@ class PreparedLocks:
     def is_read(self, key: bytes) -> bool:
         """Return whether a prepared transaction has read the key, or a range with it."""
         return key in self._read or key in self._ranges
+
+    def expired_leaderless_reads(self, stamp: int) -> set[bytes]:
+        """Return the keys that prepared transactions have read, if a leaderless value of theirs is expired at a stamp.
+
+        An anchor with a slower clock may still commit them. So a reader must not find that value missing before then.
+        """
+        expired = (each for each in self._expiring.values() if each.valid_until <= stamp >> COUNTER_BITS)
+        return {key for each in expired for key in each.reads}
 
     def blocks_write(self, key: bytes) -> bool:
         """Return whether the key is locked against writes."""

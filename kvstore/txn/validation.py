@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, Protocol
 
 from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.crdt.state import Refusal
+from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import Check, PrepareRequest
 from kvstore.txn.locks import PreparedLocks
@@ -75,6 +76,11 @@ def find_conflict(share: PrepareRequest, prepared_locks: PreparedLocks, rows: Ro
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
     return None
+
+
+def has_expired(share: PrepareRequest, stamp: int) -> bool:
+    """Return whether a leaderless value that the transaction has read has expired at this stamp of the log."""
+    return 0 < share.valid_until <= stamp >> COUNTER_BITS
 
 
 def _is_untouched(check: Check, rows: Rows) -> bool:

@@ -4,18 +4,28 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from chaos.mutations.patching import Break, Rule, do_nothing, replace_with, return_false, return_true, wrap_with
+from chaos.mutations.patching import (
+    Break,
+    Rule,
+    combine,
+    do_nothing,
+    replace_with,
+    return_false,
+    return_true,
+    wrap_with,
+)
 from kvstore.client.backup import restore
 from kvstore.client.transactions import attempt, leaderless
 from kvstore.client.transactions.read_write_set import ReadWriteSet
-from kvstore.core.causality import fully_expired_at
 from kvstore.core.commands import Command, Kind
 from kvstore.core.versions import CausalVersion
+from kvstore.node.leader.state import transactions
 from kvstore.node.leaderless import publisher
 from kvstore.node.requests import write_router
 from kvstore.node.storage.growth import Growth
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.replication.leaderless import replica, tombstone_gc
+from kvstore.txn.locks import PreparedLocks
 
 
 async def _skip(*args: Any) -> None:
@@ -43,7 +53,7 @@ RULES = (
     _rule(
         "reads-include-intents",
         "A transaction reads a commit that is not published yet.",
-        replace_with(leaderless, "_with_intent", lambda versions, row, now: versions),
+        replace_with(leaderless, "_with_intent", lambda versions, row: versions),
     ),
     _rule(
         "reads-refuse-later-commits",
@@ -58,7 +68,9 @@ RULES = (
     _rule(
         "commits-wait-for-publication",
         "On a healthy cluster, plain reads find a commit as soon as it has returned.",
-        replace_with(attempt, "wait_until_published", _skip),
+        combine(
+            replace_with(attempt, "complete_commit", _skip), replace_with(publisher.Publisher, "commit", return_false)
+        ),
     ),
     _rule(
         "nodes-publish-intents",
@@ -83,7 +95,32 @@ RULES = (
     _rule(
         "tombstones-of-transactions-stay",
         "A late publication does not bring back a deleted value.",
-        replace_with(tombstone_gc, "_collectable_from", fully_expired_at),
+        replace_with(tombstone_gc.TombstoneCollector, "_awaits_intent", return_false),
+    ),
+    _rule(
+        "publications-expire",
+        "A replica refuses a publication that may be older than a collected tombstone.",
+        replace_with(write_router, "check_in_time", do_nothing),
+    ),
+    _rule(
+        "commits-precede-expiries",
+        "A commit fails if a leaderless value that it has read has expired.",
+        replace_with(transactions, "has_expired", return_false),
+    ),
+    _rule(
+        "snapshots-judge-expiries",
+        "The clock of a replica does not make a transaction find a value expired.",
+        replace_with(leaderless.LeaderlessRead, "lacks_value", False),
+    ),
+    _rule(
+        "expiries-wait-for-decisions",
+        "No transaction finds a value expired while another one that has read it may still commit.",
+        replace_with(PreparedLocks, "expired_leaderless_reads", lambda self, stamp: set()),
+    ),
+    _rule(
+        "snapshots-keep-expired-rows",
+        "The row of an expired value stays while a transaction may have a snapshot from before the expiry.",
+        replace_with(tombstone_gc, "_in_snapshots_until", lambda replica, key: 0),
     ),
     _rule(
         "intents-obey-limits",

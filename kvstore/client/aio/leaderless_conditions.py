@@ -7,7 +7,7 @@ from kvstore.client.aio.conditions import expected_version, meets, unmet_error
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.aio.view import time_limit_of
 from kvstore.client.keys import Token
-from kvstore.client.options import Options
+from kvstore.client.options import Acks, Options, Quorum
 from kvstore.client.records import Written
 from kvstore.client.siblings import written_version
 from kvstore.client.transactions import leaderless
@@ -56,7 +56,8 @@ async def commit_if(
 
         context = encode_context(intent.record(attempt.committed).context)
         version = written_version(route.latest, key, attempt.committed, context)
-        copies = majority_of(len(runtime.cluster_map.replicas_of(intents.group_of(key))))
+        replicas = len(runtime.cluster_map.replicas_of(intents.group_of(key)))
+        copies = replicas if options.acks is Acks.ALL or options.write is Quorum.ALL else majority_of(replicas)
         receipt = replace(receipt, acknowledged=copies, on_disk=copies, stamp=attempt.committed, siblings=1)
         return Written(inner, version, operation, receipt)
 

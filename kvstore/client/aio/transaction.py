@@ -510,7 +510,7 @@ def begin_attempt(
     chosen = None if strategy is None else STRATEGIES[strategy]
     if view._options.snapshot is not None:
         raise InvalidRequest("transactions have no snapshots of the past: use a space without as_of")
-    view._options.report_write_level("transactions")
     attempt = kind(view._runtime, chosen, LEVELS[level], seconds, earlier)
     attempt.waits_for_all_replicas = view._options.acks is Acks.ALL
+    attempt.write_level = view._options.write
     return attempt

@@ -5,14 +5,14 @@ from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
-from kvstore.client.options import Acks, WriteMode
+from kvstore.client.options import Acks, Level, WriteMode, report_write_level
 from kvstore.client.rpc.bulk import cancel_all
 from kvstore.client.rpc.in_flight_limit import acquire_capacity
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, OPERATION_BYTES, RequestBatch, copy_error
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range
-from kvstore.client.transactions.leaderless import Committed, wait_until_published
+from kvstore.client.transactions.leaderless import LeaderlessRead, complete_commit
 from kvstore.client.transactions.read_write_set import (
     ReadWriteSet,
     RoutedKey,
@@ -49,6 +49,7 @@ from kvstore.core.errors import (
 from kvstore.core.format_levels import Feature
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import GroupId, OperationId
+from kvstore.core.intents import PUBLISHED
 from kvstore.core.mode_names import transaction_advice
 from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest, Shares
@@ -98,6 +99,8 @@ class Precedence(NamedTuple):
     """Keyspaces and keys that they tried to write. A read locks these exclusively: of several transactions that share
     the lock, only one could write.
     """
+    uses_leaderless: bool = False
+    """See `Attempt.use_leaderless`."""
 
 
 FIRST_ATTEMPT: Final = Precedence()
@@ -110,20 +113,26 @@ class Attempt:
     """Seconds for which a partition keeps its locks after a request for one, at most."""
     waits_for_all_replicas = False
     """Whether the options of its space have `acks="all"`."""
+    write_level: Level | None = None
+    """The option `write` of its space, which applies to leaderless keys."""
     waits_for_majority = False
     """Whether a majority acknowledges its commit even in a keyspace that waits for all replicas."""
 
     committed = 0
     """The stamp of its commit, if it has written intents."""
+    is_published = False
+    """Whether the answer to its commit has confirmed that plain reads find its intents."""
 
     def __init__(
         self, runtime: ClientRuntime, strategy: Strategy | None, level: Isolation, seconds: float, earlier: Precedence
     ) -> None:
         self.runtime, self.strategy, self.level = runtime, strategy, level
         """If `strategy` is None, that of the first keyspace used applies."""
-        self.is_serializable = level is _SERIALIZABLE
+        self._uses_leaderless = earlier.uses_leaderless
+        self.is_serializable = level is _SERIALIZABLE or (earlier.uses_leaderless and strategy is _PESSIMISTIC)
         self.expires_at = runtime.clock() + seconds
-        self.started, self._written = earlier
+        self._written = earlier.written
+        self.started = earlier.started
         """The stamp of the first response, kept when the transaction is run again: the older transaction wins a
         lock. 0: not known yet.
         """
@@ -137,7 +146,7 @@ class Attempt:
         self._clock_offset_ms: int | None = None
         """The time of the node that answered first, less this client's monotonic clock."""
         self.read_write_set = ReadWriteSet()
-        self.leaderless_reads: dict[RoutedKey, Committed] = {}
+        self.leaderless_reads: dict[RoutedKey, LeaderlessRead] = {}
         """By the route of their intents."""
         self.end_state = ""
         """How it ended, as part of a message; empty while it is open."""
@@ -171,7 +180,8 @@ class Attempt:
     @property
     def precedence(self) -> Precedence:
         keys = self._written.union((route.info.name, key) for route, key in self.read_write_set.writes)
-        return Precedence(self.started or self.runtime.latest_stamp, keys)  # a scan without a lock sets no age
+        started = self.started or self.runtime.latest_stamp  # a scan without a lock sets no age
+        return Precedence(started, keys, self._uses_leaderless)
 
     @property
     def reads_snapshot(self) -> bool:
@@ -218,6 +228,16 @@ class Attempt:
             )
         if self.strategy is None:
             self.strategy = STRATEGIES[info.transactions]
+
+    def use_leaderless(self) -> None:
+        """Let a pessimistic attempt at level snapshot lock its reads, unless it has a snapshot already.
+
+        Leaderless replicas keep no old versions, so without locks a long reader would fail in every attempt.
+        """
+        self._uses_leaderless = True
+        has_begun = self.as_of or self._locked or self._waiting_reads is not None
+        if self.strategy is _PESSIMISTIC and not has_begun:
+            self.is_serializable = True
 
     @staticmethod
     def _expired_error() -> KvError:
@@ -484,7 +504,9 @@ class Attempt:
                 self._end_locks()
             self._commit = None  # the frames of its error refer to the attempt
         if self.leaderless_reads:
-            await wait_until_published(self.runtime, writes, deadline)
+            await complete_commit(self, deadline)
+        elif self.write_level is not None and not self.waits_for_all_replicas:
+            report_write_level(self.write_level, "transactions with a leader")
 
     def _committed_late(self, answer: "Future[Any]") -> None:
         """Handle the response to a commit whose call was cancelled."""
@@ -523,6 +545,7 @@ class Attempt:
         if result.status != _WRITTEN:
             raise error_of_result(result, list(shares.values()))
         self.committed = result.stamp
+        self.is_published = result.context == PUBLISHED
 
     def _commit_directly(self, route: Route, shares: Shares, size: int, deadline: float) -> Awaitable[Result]:
         """Send the commit from the calling thread, in the form that `_send_commit` would choose."""
@@ -623,6 +646,8 @@ class Attempt:
 def _batch_target(route: Route, shares: Shares, size: int, acks: int) -> GroupId | None:
     """Return the target of the `Commits` that may carry a commit; None if it needs a call of its own."""
     is_alone = size >= CALL_BYTES_MAX or acks == _ALL or route.info.acks == Acks.ALL
+    if next(iter(shares.values())).valid_until:  # a batch has only plain shares
+        return None
     return None if is_alone else route.common_target(shares)
 
 
@@ -650,6 +675,8 @@ def error_of_result(result: Result, shares: list[PrepareRequest]) -> KvError:
             return TransactionConflict(
                 "the commit was aborted, by the locks of another transaction or by a fault; nothing was written"
             )
+    if not key and shares[0].valid_until:
+        return TransactionConflict("a value that the transaction has read has expired or changed; nothing was written")
     if not key:
         return TransactionConflict(
             "another client changed keys that the transaction reads or writes; nothing was written"

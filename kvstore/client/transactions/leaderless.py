@@ -3,14 +3,16 @@
 A read gets the key's intent as of some stamp, and then its record from a majority. An intent is deleted only after a
 majority has it, so the two together include every commit up to that stamp. The commit checks that the key has got no
 other intent since.
+
+The stamps of the intents' log also decide whether a value has expired. A read judges that at the stamp of its snapshot,
+which no later entry precedes. The commit has the earliest expiry that was read, and fails if its own stamp is later.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from kvstore.client.options import ReadMode
+from kvstore.client.options import Level, Options, Quorum, ReadMode, is_above_majority
 from kvstore.client.records import Receipt
 from kvstore.client.rpc.batching import ReadBatcher
 from kvstore.client.rpc.bulk import Bulk
@@ -22,10 +24,11 @@ from kvstore.client.transactions.read_write_set import RoutedKey, conflict_error
 from kvstore.core import causality
 from kvstore.core.causality import EMPTY_VERSIONS, Versions
 from kvstore.core.commands import StoredValue
-from kvstore.core.errors import KvError
-from kvstore.core.ids import Millis
+from kvstore.core.errors import KvError, OutcomeUnknown, TransactionConflict
+from kvstore.core.format_levels import Feature
+from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.intents import Intent, decode_intent, last_commit_of
-from kvstore.core.staged_names import intents_name, is_intents
+from kvstore.core.staged_names import intents_name
 from kvstore.placement.keyspaces import majority_of
 from kvstore.v1 import kv_pb2 as pb
 
@@ -38,6 +41,24 @@ class Committed(NamedTuple):
 
     versions: Versions
     receipt: Receipt
+
+
+class LeaderlessRead(NamedTuple):
+    """The state of a key at the stamp of an attempt's read. Siblings that had expired by then are plain tombstones."""
+
+    owner: Route
+    versions: Versions
+    receipt: Receipt
+
+    @property
+    def expires(self) -> int:
+        """When the first of its values expires; 0: never."""
+        return min((each.expires for each in self.versions.siblings if each.expires), default=0)
+
+    @property
+    def lacks_value(self) -> bool:
+        """Whether a value that lived at that stamp has expired since, by the clock of a replica."""
+        return any(each.value is None and each.expires for each in self.versions.siblings)
 
 
 async def get(
@@ -60,10 +81,12 @@ async def write(
 
     A `ttl_ms` of 0 is that of the keyspace, and with None the value never expires.
     """
-    known = (await read(attempt, owner, key, deadline, exclusive=True)).versions
+    found = await _read_once(attempt, owner, key, deadline, exclusive=True)
     intents = await intents_route(attempt, owner, deadline)
-    intent = Intent(known.context, value, 0 if ttl_ms is None else ttl_ms or owner.info.ttl_ms)
-    if value is not None or not known.is_deleted or (intents, key) in attempt.read_write_set.writes:
+    intent = Intent(found.versions.context, value, 0 if ttl_ms is None else ttl_ms or owner.info.ttl_ms)
+
+    is_missing = found.versions.is_deleted and not found.lacks_value
+    if value is not None or not is_missing or (intents, key) in attempt.read_write_set.writes:
         await attempt.write(intents, intent.command(key), deadline)
     return intent
 
@@ -78,32 +101,62 @@ async def intents_route(attempt: "Attempt", owner: Route, deadline: float) -> Ro
         await attempt.runtime.direct_calls.move_to_loop()
         route = await find_route(attempt.runtime, name, deadline)
     attempt.check(route)
+    attempt.use_leaderless()
     return route
 
 
 async def read(attempt: "Attempt", owner: Route, key: bytes, deadline: float, *, exclusive: bool) -> Committed:
-    """Return the committed state of a key. An attempt reads it once, so that plain writes do not change it."""
+    """Return the committed state of a key, and make the commit depend on its expiry. Raises TransactionConflict."""
+    found = await _read_once(attempt, owner, key, deadline, exclusive=exclusive)
+    if found.lacks_value:
+        message = f"{key!r} has expired since the transaction's snapshot; nothing was written"
+        raise attempt._fail(TransactionConflict(message, key=key))
+
+    is_validated = exclusive or attempt.is_serializable
+    if found.expires and is_validated and Feature.EXPIRING_READS.is_at(attempt.runtime.cluster_map.level):
+        attempt.read_write_set.read_until(found.expires)
+    return Committed(found.versions, found.receipt)
+
+
+async def _read_once(
+    attempt: "Attempt", owner: Route, key: bytes, deadline: float, *, exclusive: bool
+) -> LeaderlessRead:
+    """An attempt reads a key once, so that plain writes do not change it."""
     intents = await intents_route(attempt, owner, deadline)
     reads = attempt.leaderless_reads
     if (intents, key) in reads:
         return reads[intents, key]
-    batchers = attempt.runtime.batchers
+
     row = await attempt.get(intents, key, deadline, exclusive=exclusive)
-    as_of = attempt.as_of if row is None else row.stamp
-    if row is None and attempt.is_serializable and not attempt.reads_snapshot:  # a lock has no stamp, and may be lost
-        later, receipt = await _submit(attempt, batchers.snapshot_reads(intents, 0), key, deadline)
-        as_of = receipt.stamp
-        if later is not None:
-            raise attempt._fail(conflict_error(key))
-    found, receipt = await _submit(attempt, batchers.reads(owner.latest, ReadMode(), True), key, deadline)
+    has_snapshot = attempt.reads_snapshot or not attempt.is_serializable
+    snapshot = attempt.as_of if has_snapshot else 0
+    if row is None and not snapshot:  # a lock has no stamp, and may be lost
+        snapshot = await _confirm(attempt, intents, key, row, deadline)
+    as_of = snapshot if row is None else row.stamp
+
+    quorum_reads = attempt.runtime.batchers.reads(owner.latest, ReadMode(), True)
+    found, receipt = await _submit(attempt, quorum_reads, key, deadline)
     versions = found or EMPTY_VERSIONS
     has_old_quorum = receipt.acknowledged < min(majority_of(owner.info.replicas), _present_majority(attempt, receipt))
     if has_old_quorum or _is_newer(versions, as_of):
         raise attempt._fail(conflict_error(key))
     attempt.read_write_set.absent_since.setdefault((intents, key), as_of)
+
     if row is not None:
-        versions = _with_intent(versions, row, Millis(await attempt.now_ms(intents, key, deadline)))
-    return reads.setdefault((intents, key), Committed(versions, receipt))
+        versions = _with_intent(versions, row)
+    if any(each.expires for each in versions.siblings):
+        snapshot = snapshot or await _confirm(attempt, intents, key, row, deadline)
+        versions = _as_of(versions, snapshot)
+    return reads.setdefault((intents, key), LeaderlessRead(owner, versions, receipt))
+
+
+async def _confirm(attempt: "Attempt", intents: Route, key: bytes, row: StoredValue | None, deadline: float) -> int:
+    """Read a locked intent again, from a new snapshot, and return the stamp of that. Raises TransactionConflict."""
+    later, receipt = await _submit(attempt, attempt.runtime.batchers.snapshot_reads(intents, 0), key, deadline)
+    if later != row:
+        raise attempt._fail(conflict_error(key))
+    stamp: int = receipt.stamp
+    return stamp
 
 
 def _present_majority(attempt: "Attempt", receipt: Receipt) -> int:
@@ -124,22 +177,69 @@ def _is_newer(versions: Versions, as_of: int) -> bool:
     return last_commit_of(versions) > as_of
 
 
-def _with_intent(versions: Versions, row: StoredValue, now: Millis) -> Versions:
-    both = causality.merged(versions, decode_intent(row.value).record(row.stamp))
-    return causality.decode(causality.visible_at(causality.encode(both), now))
+def _with_intent(versions: Versions, row: StoredValue) -> Versions:
+    return causality.merged(versions, decode_intent(row.value).record(row.stamp))
 
 
-async def wait_until_published(runtime: ClientRuntime, written: Iterable[RoutedKey], deadline: float) -> None:
-    """Wait until plain reads find the committed intents among these keys, for half of the time that is left.
+def _as_of(versions: Versions, snapshot: int) -> Versions:
+    return causality.decode(causality.visible_at(causality.encode(versions), wall_of(Stamp(snapshot))))
+
+
+async def complete_commit(attempt: "Attempt", deadline: float) -> None:
+    """Wait until plain reads find the writes of a committed attempt, on as many replicas as its options ask for.
+
+    Raises OutcomeUnknown if that is more than a majority and has failed.
+    """
+    runtime = attempt.runtime
+    written = {
+        each: read.owner for each, read in attempt.leaderless_reads.items() if each in attempt.read_write_set.writes
+    }
+    is_published = attempt.is_published or await wait_until_published(runtime, written, deadline)
+
+    level = Quorum.ALL if attempt.waits_for_all_replicas else attempt.write_level
+    if written and level is not None and is_above_majority(level):
+        keys = [(owner, key) for (_, key), owner in written.items()]
+        if not (is_published and await copy_to_replicas(runtime, keys, level, deadline)):
+            raise too_few_copies(level, operation=str(attempt.operation))
+
+
+async def wait_until_published(runtime: ClientRuntime, intents: Iterable[RoutedKey], deadline: float) -> bool:
+    """Wait until plain reads find these committed intents, for half of the time that is left. Return whether they do.
 
     The commit holds in any case, and the nodes publish it later.
     """
-    keys: defaultdict[Route, list[bytes]] = defaultdict(list)
-    for route, key in written:
-        if is_intents(route.info.name):
-            keys[route].append(key)
     until = (runtime.clock() + deadline) / 2
-    for route, some in keys.items():
-        with suppress(KvError):
+    return await _read_all(runtime, intents, lambda _: ReadMode(pb.READ_LEVEL_LINEARIZABLE), until)
+
+
+async def copy_to_replicas(runtime: ClientRuntime, keys: Iterable[RoutedKey], level: Level, deadline: float) -> bool:
+    """Bring published writes to this many replicas, and return whether they have them.
+
+    A read does that: it is answered only when each of its replicas has the merged record on disk.
+    """
+
+    def mode_in(owner: Route) -> ReadMode:
+        return Options(read=level).read_mode(owner.info, owner.timeline)
+
+    return await _read_all(runtime, keys, mode_in, deadline)
+
+
+def too_few_copies(level: Level, **facts: str) -> OutcomeUnknown:
+    return OutcomeUnknown(f"the write is committed, but not known to be on {level} replicas: do not repeat it", **facts)
+
+
+async def _read_all(
+    runtime: ClientRuntime, keys: Iterable[RoutedKey], mode_in: Callable[[Route], ReadMode], deadline: float
+) -> bool:
+    by_keyspace: defaultdict[Route, list[bytes]] = defaultdict(list)
+    for route, key in keys:
+        by_keyspace[route.latest].append(key)
+
+    has_succeeded = True
+    for route, some in by_keyspace.items():
+        try:
             await runtime.direct_calls.move_to_loop()
-            await Bulk(runtime, route, until).read(some, ReadMode(pb.READ_LEVEL_LINEARIZABLE))
+            await Bulk(runtime, route, deadline).read(some, mode_in(route))
+        except KvError:
+            has_succeeded = False
+    return has_succeeded

@@ -20,7 +20,14 @@ from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.errors import HistoryGone, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import REQUEST_BYTES_MAX
-from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, PrepareRequest, RangeCheck, digest_of
+from kvstore.core.transaction_messages import (
+    OPERATIONS_MAX,
+    Check,
+    ExpiringShare,
+    PrepareRequest,
+    RangeCheck,
+    digest_of,
+)
 from kvstore.v1 import kv_pb2 as pb
 
 KeyRow = tuple[bytes, StoredValue]
@@ -42,13 +49,25 @@ class Remaining(NamedTuple):
 class ReadWriteSet:
     """Collects the reads that must still be valid at the commit, and the writes."""
 
-    __slots__ = ("_sorted_keys", "absent_since", "checks", "operations", "ranges", "refusal", "size", "writes")
+    __slots__ = (
+        "_sorted_keys",
+        "absent_since",
+        "checks",
+        "operations",
+        "ranges",
+        "refusal",
+        "size",
+        "valid_until",
+        "writes",
+    )
 
     def __init__(self) -> None:
         self.checks: dict[RoutedKey, int] = {}
         """The stamp that each key had when it was read; 0: it did not exist."""
         self.absent_since: dict[RoutedKey, int] = {}
         """The stamp as of which each leaderless key was read. An intent may come and go before the commit."""
+        self.valid_until = 0
+        """The earliest expiry of the leaderless values that were read; 0: none. The commit must come before it."""
         self.ranges: list[tuple[Route, GroupId, RangeCheck]] = []
         self.writes: dict[RoutedKey, Command] = {}
         self._sorted_keys: dict[Route, list[bytes]] = {}
@@ -73,6 +92,10 @@ class ReadWriteSet:
             self.checks[route, key] = stamp
         elif earlier != stamp:
             raise conflict_error(key)
+
+    def read_until(self, expires: int) -> None:
+        """Record the expiry of a leaderless value that was read."""
+        self.valid_until = min(self.valid_until or expires, expires)
 
     def read_range(self, route: Route, group: GroupId, what: RangeCheck) -> None:
         """Record the content of a range that was read in one partition. Raises TransactionTooLarge."""
@@ -164,7 +187,12 @@ class ReadWriteSet:
         shares: dict[GroupId, PrepareRequest] = {}
 
         def add(group: GroupId) -> PrepareRequest:
-            share = shares[group] = PrepareRequest(client, answered_below, sequence, snapshot, [], [], [])
+            share = PrepareRequest(client, answered_below, sequence, snapshot, [], [], [])
+            if self.valid_until:
+                share = ExpiringShare(
+                    client, answered_below, sequence, snapshot, [], [], [], valid_until=self.valid_until
+                )
+            shares[group] = share
             return share
 
         for (route, key), command in self.writes.items():

@@ -5,12 +5,13 @@ from typing import Final, NamedTuple
 
 from kvstore.client.aio.transaction import CONCURRENT_READS, AsyncTransaction
 from kvstore.client.aio.view import time_limit_of
+from kvstore.client.options import Level, is_above_majority
 from kvstore.client.records import Record
 from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions import leaderless
 from kvstore.core.causality import Versions
-from kvstore.core.commands import Command
-from kvstore.core.intents import Intent
+from kvstore.core.commands import Command, Result
+from kvstore.core.intents import PUBLISHED, Intent
 from kvstore.core.transaction_messages import Check
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import encode_record
@@ -21,11 +22,13 @@ _NO_VERSION: Final = 2
 
 
 class _Read(NamedTuple):
+    owner: Route
     intents: Route
     stamp: int
     """That of its `Check`."""
     versions: Versions
     record: Record[bytes]
+    valid_until: int
 
 
 class LeaderlessKeys:
@@ -65,10 +68,17 @@ class LeaderlessKeys:
             known, _ = await leaderless.read(tx._attempt, route, space._stored_key(key), deadline, exclusive=False)
             seen = tx._attempt.read_write_set
             (((intents, _), stamp),) = seen.checks.items()
-            return _Read(intents, stamp or seen.absence_of(intents, key), known, space._record(route, key, known))
+            record = space._record(route, key, known)
+            return _Read(route, intents, stamp or seen.absence_of(intents, key), known, record, seen.valid_until)
 
         with time_limit_of(space, self._call.client_timeout_s):
             return await space.run_transaction(read, strategy="optimistic")
+
+    @property
+    def valid_until(self) -> int:
+        """The earliest expiry of the values that were compared; 0: none."""
+        compared = (self.reads.get((each.keyspace, each.key)) for each in self._request.compares)
+        return min((found.valid_until for found in compared if found and found.valid_until), default=0)
 
     def check(self, keyspace: str, key: bytes) -> Check:
         """After a mismatch it fails. The log is still asked: an earlier copy of the call may have committed."""
@@ -82,7 +92,14 @@ class LeaderlessKeys:
         ttl_ms = command.ttl_ms or self._call.versions_of(keyspace).keyspace.settings.ttl_ms
         return Intent(found.versions.context, command.value if command.is_put else None, ttl_ms).command(command.key)
 
-    async def wait_until_published(self) -> None:
+    async def complete_commit(self, result: Result, level: Level | None) -> None:
+        """See `leaderless.complete_commit`."""
         runtime = self._call.client._runtime
-        keys = [(found.intents, key) for (_, key), found in self.reads.items()]
-        await leaderless.wait_until_published(runtime, keys, runtime.clock() + self._call.client_timeout_s)
+        deadline = runtime.clock() + self._call.client_timeout_s
+        intents = [(found.intents, key) for (_, key), found in self.reads.items()]
+        is_published = result.context == PUBLISHED or await leaderless.wait_until_published(runtime, intents, deadline)
+
+        if level is not None and is_above_majority(level):
+            keys = [(found.owner, key) for (_, key), found in self.reads.items()]
+            if not (is_published and await leaderless.copy_to_replicas(runtime, keys, level, deadline)):
+                raise leaderless.too_few_copies(level)

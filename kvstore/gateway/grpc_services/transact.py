@@ -7,18 +7,27 @@ with any call that returns versions, and compares with these. The messages to th
 
 import asyncio
 import random
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from kvstore.client.aio.leaderless_conditions import check_one_condition
+from kvstore.client.options import Level, Quorum
 from kvstore.core.causality import EMPTY_VERSIONS, encode_context
 from kvstore.core.commands import Command, Kind, Result, Status, encode
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId
 from kvstore.core.text_format import quoted
-from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, FingerprintedShare, PrepareRequest
+from kvstore.core.transaction_messages import (
+    OPERATIONS_MAX,
+    Check,
+    CommitRequest,
+    ExpiringShare,
+    FingerprintedShare,
+    PrepareRequest,
+)
 from kvstore.core.typed_values import escape_marked
 from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 from kvstore.core.versions import CausalVersion, Version
@@ -59,7 +68,9 @@ async def write_if(writer: Writer, call: Call, request: pb.PutRequest | pb.Delet
     else:
         check_one_condition(False, request.if_version, request.context or None)
         single.deletes.add(keyspace=request.keyspace, key=key)
-    reply = await _run(_Transaction(writer, call, single))
+
+    level = Quorum.ALL if request.acks == pb.ACKS_ALL else request.write_quorum
+    reply = await _run(_Transaction(writer, call, single, level))
     if not reply.committed:
         current = reply.otherwise.record
         raise precondition_failed(key, current.version if current.exists else None)
@@ -93,6 +104,8 @@ class _Transaction:
     writer: Writer
     call: Call
     request: pb.TransactRequest
+    write_level: Level | None = None
+    """The number of replicas that must have its leaderless writes; None: a majority."""
 
     async def attempt(self) -> pb.TransactReply:
         client, sequence = self.writer.operation_id(self.request.operation)
@@ -108,7 +121,7 @@ class _Transaction:
         if result.status != Status.WRITTEN:
             otherwise = leaderless.mismatch or await self._find_mismatch(result, first)
             return pb.TransactReply(otherwise=otherwise, receipt=receipt)
-        await leaderless.wait_until_published()
+        await leaderless.complete_commit(result, self.write_level)
         version = Version(self.call.versions_of(self._operations()[0].keyspace).timeline, anchor, Stamp(result.stamp))
         return pb.TransactReply(committed=True, version=str(version), committed_ms=version.wall, receipt=receipt)
 
@@ -136,7 +149,11 @@ class _Transaction:
         keyspaces = {each.keyspace: self.call.versions_of(each.keyspace) for each in self._operations()}
         shares: dict[GroupId, PrepareRequest] = {}
         fingerprint = fingerprint_for(self.call, request)
-        new_share = partial(FingerprintedShare, fingerprint=fingerprint) if fingerprint else PrepareRequest
+        new_share: Callable[..., PrepareRequest] = PrepareRequest
+        if valid_until := leaderless.valid_until:
+            new_share = partial(ExpiringShare, fingerprint=fingerprint, valid_until=valid_until)
+        elif fingerprint:
+            new_share = partial(FingerprintedShare, fingerprint=fingerprint)
 
         def share_of(keyspace: str, key: bytes) -> PrepareRequest:
             read = leaderless.reads.get((keyspace, key))

@@ -29,6 +29,7 @@ class ReaderView:
         self.merger: Merger | None = functions.get(settings.function)
         """None if the keyspace has no merge function, or the node lacks it."""
         self._holds_crdts = settings.merges
+        self._has_intents = settings.has_intents
 
     def unexpired(self, record: bytes, now: Millis) -> bytes:
         """Return a record without its expired values."""
@@ -38,6 +39,8 @@ class ReaderView:
         """Return the records of a read by keys; None for a key without one. Raises RequestTooLarge."""
         check_response_size(records)
         with before_any_change:
+            if self._has_intents:  # transactions judge an expiry by the time of their snapshot
+                return [visible_at(record, now, keeps_expiries=True) if record else None for record in records]
             return [self._for_reader(record, now) if record else None for record in records]
 
     def digests(self, records: list[bytes], now: Millis) -> list[bytes]:

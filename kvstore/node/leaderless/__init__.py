@@ -9,7 +9,7 @@
     replica_changes.py    the metadata's replicas, in the terms of the protocol
     change_checks.py      refuses or cancels changes of replicas that would lose writes
     publisher.py          brings the writes of committed transactions to the replicas
-    kept_tombstones.py    counts the tombstones that stay for transactions
+    settled_intents.py    finds out when the tombstones of transactions may be collected
     hint_stores.py        all hint stores of a node
     hint_store_driver.py  one of them
 

@@ -30,7 +30,6 @@ from kvstore.node.causal.stop_summary import StopSummary
 from kvstore.node.leader.serving.read_results import PlainRead
 from kvstore.node.leaderless import quorums
 from kvstore.node.leaderless.admin_answers import repair_answer, tombstone_answer
-from kvstore.node.leaderless.kept_tombstones import KeptTombstones
 from kvstore.node.leaderless.replica_changes import KNOWS_OF_DEAD, configuration_of, encode_round, fallback_nodes_in
 from kvstore.node.leaderless.retained_log import RetainedLog
 from kvstore.node.leaderless.state import LeaderlessState
@@ -49,6 +48,7 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspace_table import Place
 from kvstore.placement.replica_change import Progress, ReplicaChange
 from kvstore.placement.ring import Ring
 from kvstore.replication.attempts import Attempt
@@ -153,8 +153,15 @@ class LeaderlessPartition(CausalPartition):
             last=self.state.applied.index,
             bytes_max=log_bytes_max,
         )
-        self.kept_tombstones = KeptTombstones()
         self._on_opened(now, summary)
+
+    def _postpone_tombstone_scan(self, summary: StopSummary) -> None:
+        if not self.keyspace.settings.has_intents:  # the summary of an earlier release ignores those of transactions
+            super()._postpone_tombstone_scan(summary)
+
+    def follow_settings(self, place: Place) -> None:
+        super().follow_settings(place)
+        self.replica.settings = self.replica.settings._replace(has_intents=place.keyspace.settings.has_intents)
 
     def _resume_tree(self, summary: StopSummary | None) -> None:
         """Take the saved tree if the replay has just reached its log entry. Later entries then update it."""

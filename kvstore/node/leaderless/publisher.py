@@ -1,40 +1,68 @@
 """Publishes committed intents to the replicas of their leaderless keyspace, and then deletes them (`core/intents.py`).
 
-The leader of a partition of intents does so on two occasions:
+The leader of a partition of intents does so on three occasions:
 
-* A linearizable read of an intent is answered only when it is published. Clients send one after their commit.
-* A *sweep* looks for the intents whose clients have not done so.
+* A commit is answered when its intents are published, or after a short wait.
+* A linearizable read of an intent is answered only when it is published. Clients send one after such a wait.
+* A *sweep* looks for the intents that are left.
 
-Each step may be repeated, also by two nodes at once. After a failure the client or the next sweep begins again.
+Each step may be repeated, also by two nodes at once. After a failure the client or the next sweep begins again. A
+publication expires soon after a confirmed leader has read its intents, so that none arrives after the tombstone of its
+key was collected (`settled_intents.py`).
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from itertools import chain
+from typing import Final, TypeGuard
 
 import msgspec
 from msgspec.structs import replace
 
 from kvstore.core import causality
-from kvstore.core.commands import Command, CommandBatch, Condition, Kind, StoredRow, StoredValue, encode
+from kvstore.core.commands import Command, CommandBatch, Condition, Kind, Result, Status, StoredRow, StoredValue, encode
 from kvstore.core.errors import Corruption, NotReady
-from kvstore.core.ids import GroupId, Millis
-from kvstore.core.intents import decode_intent, is_delete
-from kvstore.core.transaction_messages import Publication
+from kvstore.core.format_levels import Feature
+from kvstore.core.ids import GroupId, Instant, Millis
+from kvstore.core.intents import PUBLISHED, decode_intent, is_delete
+from kvstore.core.request_failures import before_any_change
+from kvstore.core.staged_names import is_intents
+from kvstore.core.transaction_messages import (
+    CommitBatch,
+    CommitRequest,
+    PrepareRequest,
+    Publication,
+    decode_any,
+    decode_commit_results,
+)
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.txn.transaction_coordinator import OnAnswers, TransactionCoordinators
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.requests.messages import Answer, Failure, Found, ReadLevel, ReadRequest, WriteRequest, Written
+from kvstore.node.requests.messages import (
+    Answer,
+    Failure,
+    Found,
+    ReadLevel,
+    ReadRequest,
+    Receipt,
+    WriteRequest,
+    Written,
+)
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspaces import Keyspace
+from kvstore.txn.coordinator import Coordinator
 
 SWEEP_INTERVAL_MS: Final = 500
 """Between two pages of one partition. Clients have this long to ask for the publication themselves."""
 SWEEP_ROWS: Final = 2_000
 SWEEP_BYTES: Final = 4 << 20
 BATCH_BYTES: Final = 256 << 10
+VALID_MS: Final = 10_000
+"""How long after the read of its intents a replica accepts a publication."""
+COMMIT_WAIT_MS: Final = 400
+"""How long the answer to a commit waits for the publication. A client repeats a request that takes much longer."""
 
 _ROWS: Final = msgspec.msgpack.Decoder(list[StoredValue | None])
 
@@ -61,26 +89,69 @@ class Publisher:
         self._sequence = 1
         self._sweeps: dict[LeaderPartition, _Sweep] = {}
 
+    def commit(self, out: StepOutput, handle: int, request: WriteRequest, timeout_ms: int) -> bool:
+        """Execute a request with commits, and publish them before the answer. Return False for other requests.
+
+        Raises MalformedFrame or InvalidRequest.
+        """
+        with before_any_change:
+            transactions = [self._intents_of(shares) for shares in _transactions_of(request)]
+        if not any(transactions):
+            return False
+        answer_by = out.now.monotonic + timeout_ms // 2
+
+        def on_committed(out: StepOutput, answer: Answer) -> None:
+            if not isinstance(answer, Written):
+                out.reply(handle, answer)
+                return
+            results = decode_commit_results(answer.results)
+            committed = [keys for keys, result in zip(transactions, results, strict=True) if _is_committed(result)]
+            wait_ms = min(COMMIT_WAIT_MS, answer_by - out.now.monotonic)
+            self._requests.ask_all(out, _reads_of(committed), partial(on_published, answer, results), wait_ms)
+
+        def on_published(
+            answer: Written, results: list[Result | None], out: StepOutput, reads: Sequence[Answer]
+        ) -> None:
+            if _first_failure(reads) is None:
+                marked = [replace(each, context=PUBLISHED) if _is_committed(each) else each for each in results]
+                answer = Written(encode(marked), _with_latest_stamp(answer.receipt, reads))
+            out.reply(handle, answer)
+
+        self._requests.ask(out, request, on_committed, timeout_ms)
+        return True
+
+    def _intents_of(self, shares: Mapping[int, PrepareRequest]) -> list[tuple[GroupId, bytes]]:
+        """Return the partition and key of each intent that a transaction writes."""
+        places = {GroupId(group): self._replicas.metadata.keyspaces.place_of(GroupId(group)) for group in shares}
+        groups = [group for group, place in places.items() if place is not None and is_intents(place.keyspace.name)]
+        return [(group, command.key) for group in groups for command in shares[group].commands]
+
     def read(self, out: StepOutput, handle: int, request: ReadRequest, intents: Keyspace) -> None:
         """Publish the intents of these keys, and answer that there are none."""
 
-        def on_read(out: StepOutput, found: Answer) -> None:
+        def on_end(out: StepOutput, answers: Sequence[Answer]) -> None:
+            found, *others = answers
             if not isinstance(found, Found):
                 out.reply(handle, found)
-                return
-            pairs = dict(zip(request.keys, _ROWS.decode(found.versions), strict=True))
-            rows = [StoredRow(key, row.stamp, row.value) for key, row in pairs.items() if row is not None]
-            self._publish(out, intents, rows, partial(on_end, found))
-
-        def on_end(found: Found, out: StepOutput, answers: Sequence[Answer]) -> None:
-            if (failure := _first_failure(answers)) is not None:
+            elif (failure := _first_failure(others)) is not None:
                 out.reply(handle, Failure.of(NotReady(f"a commit is not published yet: {failure.message}")))
-                return
-            # The client's next snapshot must include the deletes, or its commit would conflict with them.
-            stamp = max(each.receipt.stamp for each in (found, *answers) if isinstance(each, Found | Written))
-            out.reply(handle, Found(encode([None] * len(request.keys)), replace(found.receipt, stamp=stamp)))
+            else:
+                out.reply(handle, Found(encode([None] * len(request.keys)), _with_latest_stamp(found.receipt, others)))
 
-        self._requests.ask(out, replace(request, level=ReadLevel.DEFAULT), on_read)
+        self._read_and_publish(out, intents, replace(request, level=ReadLevel.DEFAULT), on_end)
+
+    def _read_and_publish(self, out: StepOutput, intents: Keyspace, request: ReadRequest, on_end: OnAnswers) -> None:
+        """`on_end` gets the answer to the read, and then those of `_publish`."""
+        expires_at = out.now.monotonic + VALID_MS
+
+        def on_read(out: StepOutput, found: Answer) -> None:
+            rows = []
+            if isinstance(found, Found):
+                pairs = dict(zip(request.keys, _ROWS.decode(found.versions), strict=True))
+                rows = [StoredRow(key, row.stamp, row.value) for key, row in pairs.items() if row is not None]
+            self._publish(out, intents, rows, expires_at, lambda out, answers: on_end(out, [found, *answers]))
+
+        self._requests.ask(out, request, on_read)
 
     def on_heartbeat(self, out: StepOutput) -> None:
         """Read one page, of the partition that has waited longest."""
@@ -111,18 +182,21 @@ class Publisher:
             sweep.empty_stamp = None
         elif not sweep.cursor:
             sweep.empty_stamp = state.stamp
-        overdue = [row for each in page if (row := StoredRow(*each[:3])).stamp <= sweep.last_page_stamp]
+        overdue = [row.key for each in page if (row := StoredRow(*each[:3])).stamp <= sweep.last_page_stamp]
         sweep.cursor = resume
         sweep.last_page_stamp = state.stamp
-        sweep.is_publishing = True
 
         def on_end(out: StepOutput, answers: Sequence[Answer]) -> None:
             sweep.is_publishing = False
 
-        self._publish(out, partition.keyspace, overdue, on_end)
+        if overdue:  # they are read again, because this node may have lost its leadership long ago
+            sweep.is_publishing = True
+            self._read_and_publish(out, partition.keyspace, ReadRequest(partition.group, overdue), on_end)
         return True
 
-    def _publish(self, out: StepOutput, intents: Keyspace, rows: list[StoredRow], on_end: OnAnswers) -> None:
+    def _publish(
+        self, out: StepOutput, intents: Keyspace, rows: list[StoredRow], expires_at: int, on_end: OnAnswers
+    ) -> None:
         """Publish intents, and delete those that a majority has. `on_end` gets the failures and the deletes."""
         keyspaces = self._replicas.metadata.keyspaces
         present = keyspaces.by_id(intents.id)  # after a drop, another keyspace may have the name of the owner
@@ -132,13 +206,11 @@ class Publisher:
             ends = zip(batches, answers, strict=True)
             stored = [row for (_, batch), answer in ends if _is_stored(answer) for row in batch]
             failures = [each for each in answers if isinstance(each, Failure)]
-            self._requests.ask_all(
-                out, self._deletes(intents, stored), lambda out, more: on_end(out, [*failures, *more])
-            )
+            deletes = self._deletes(intents, stored)
+            self._requests.ask_all(out, deletes, lambda out, more: on_end(out, [*failures, *more]))
 
-        self._requests.ask_all(
-            out, [WriteRequest(group, _publication_of(batch)) for group, batch in batches], on_published
-        )
+        publications = [WriteRequest(group, _publication_of(batch), expires_at=expires_at) for group, batch in batches]
+        self._requests.ask_all(out, publications, on_published)
 
     def _deletes(self, intents: Keyspace, rows: list[StoredRow]) -> list[WriteRequest]:
         """Leave out the keys that a transaction has locked: it replaces their intents, or a sweep finds them."""
@@ -154,6 +226,42 @@ class Publisher:
                 requests.append(WriteRequest(group, encode(deletes)))
                 self._sequence += len(commands)
         return requests
+
+
+def check_in_time(request: WriteRequest, now: Instant, level: int) -> None:
+    """Raise NotReady if a publication has expired, or has lost its time on the way to a node with an unknown clock."""
+    if Feature.PUBLICATION_DEADLINES.is_at(level) and request.expires_at <= now.monotonic:
+        raise NotReady("the publication of a commit was delayed for too long")
+
+
+def _transactions_of(request: WriteRequest) -> list[Mapping[int, PrepareRequest]]:
+    """Return the shares of each transaction that the answer to this request decides."""
+    match batch := decode_any(request.commands):
+        case CommitBatch():
+            return [dict(shares.items()) for shares in batch.transactions]
+        case CommitRequest():
+            return [Coordinator.of(request.group, batch).shares]
+        case PrepareRequest(is_single_partition=True):
+            return [{request.group: batch}]
+    return []
+
+
+def _is_committed(result: Result | None) -> TypeGuard[Result]:
+    return result is not None and result.status == Status.WRITTEN
+
+
+def _reads_of(transactions: list[list[tuple[GroupId, bytes]]]) -> list[ReadRequest]:
+    """Return the reads that publish these intents."""
+    keys: defaultdict[GroupId, list[bytes]] = defaultdict(list)
+    for group, key in chain.from_iterable(transactions):
+        keys[group].append(key)
+    return [ReadRequest(group, some, ReadLevel.LINEARIZABLE) for group, some in keys.items()]
+
+
+def _with_latest_stamp(receipt: Receipt, answers: Sequence[Answer]) -> Receipt:
+    """The client's next snapshot must include the deletes of its intents, or its commit would conflict with them."""
+    stamps = [each.receipt.stamp for each in answers if isinstance(each, Found | Written)]
+    return replace(receipt, stamp=max([receipt.stamp, *stamps]))
 
 
 def _to_publish(owner: Keyspace, rows: list[StoredRow]) -> list[tuple[GroupId, list[StoredRow]]]:

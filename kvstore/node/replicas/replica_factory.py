@@ -212,6 +212,7 @@ class ReplicaFactory:
             hints_max=config.hints_max,
             collect_after_ms=Millis(config.collect_after_ms),
             merger=self.functions.get(settings.function),
+            has_intents=settings.has_intents,
         )
 
     def _open_leaderless_partition(

@@ -38,6 +38,7 @@ from kvstore.core.transaction_messages import (
     AnyBatch,
     CommitBatch,
     DecisionForgotten,
+    ExpiringShare,
     FingerprintedShare,
     PrepareRequest,
     Publication,
@@ -132,6 +133,8 @@ def check_format_level(batch: AnyBatch, level: int) -> None:
     """Keep a batch from replicas that would misread it. Raises NotReady: the sender may have a later ring."""
     if isinstance(batch, (FingerprintedBatch, FingerprintedShare)) and not Feature.FINGERPRINTS.is_at(level):
         raise NotReady(Feature.FINGERPRINTS.refusal)
+    if isinstance(batch, ExpiringShare) and not Feature.EXPIRING_READS.is_at(level):
+        raise NotReady(Feature.EXPIRING_READS.refusal)
     if not Feature.KEPT_EXPIRY.is_at(level) and _has_keeping_update(batch):
         raise NotReady(Feature.KEPT_EXPIRY.refusal)
 

@@ -28,6 +28,7 @@ from kvstore.node.leader.state.edit_commands import check_edits
 from kvstore.node.leader.txn.joint_commit import JointCommit
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
 from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.leaderless.publisher import Publisher, check_in_time
 from kvstore.node.members.clock_guard import ClockGuard
 from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.replicas.registry import Replicas
@@ -64,6 +65,7 @@ class WriteRouter:
         open_requests: OpenRequests,
         redirects: Redirects,
         transaction_coordinators: TransactionCoordinators,
+        publisher: Publisher,
         clock_guard: ClockGuard,
         clock_refusals: ClockRefusals,
         write_admission: WriteAdmission,
@@ -75,6 +77,7 @@ class WriteRouter:
         self._open_requests = open_requests
         self._redirects = redirects
         self._transaction_coordinators = transaction_coordinators
+        self._publisher = publisher
         self._clock_guard = clock_guard
         self._clock_refusals = clock_refusals
         self._write_admission = write_admission
@@ -104,6 +107,13 @@ class WriteRouter:
                 out, handle, request, leader or self._redirects.find_leader(out, place), forwarded
             )
             return
+        has_intents = is_intents(place.keyspace.settings.name)
+        is_own = has_intents and not (forwarded or is_client_handle(handle))
+        if has_intents and not is_own:
+            timeout_ms = self._open_requests.remaining_ms(handle, out.now.monotonic)
+            if self._publisher.commit(out, handle, request, timeout_ms):
+                return
+
         with before_any_change:
             if place.keyspace.settings.ttl_ms:
                 request = with_default_ttl(request, place.keyspace.settings.ttl_ms)
@@ -113,10 +123,11 @@ class WriteRouter:
                 check_format_level(batch, self._replicas.metadata.level)
                 if place.keyspace.settings.merges:
                     check_crdt_level(batch, self._replicas.metadata.level)
-            if is_intents(place.keyspace.settings.name):
-                self._check_intents(request, batch, place, is_own=not (forwarded or is_client_handle(handle)))
+            if has_intents:
+                self._check_intents(request, batch, place, is_own=is_own)
         if isinstance(batch, Publication):
             assert isinstance(partition, LeaderlessPartition), "only leaderless keyspaces have intents"
+            check_in_time(request, out.now, self._replicas.metadata.level)
             if forwarded or not self._redirects.forward_if_recovering(out, handle, request, partition):
                 self._write_admission.check_write(
                     len(request.commands), batch.frees_space, place, [place.keyspace.name]

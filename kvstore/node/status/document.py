@@ -80,7 +80,7 @@ class GroupStatus(msgspec.Struct, frozen=True):
     collected: int = 0
     """Leaderless: tombstones removed since the start."""
     kept_tombstones: int = 0
-    """Leaderless: deleted or expired keys whose rows stay, because a transaction has written them."""
+    """Leaderless: tombstones that are overdue, because the transactions that wrote their keys are not settled."""
     staleness: StalenessCounts | None = None
     """Leaderless: how stale replicas were, as found by reads of two or more of them in the last hour."""
     lacks: str = ""

@@ -155,7 +155,7 @@ def _leaderless_status(partition: LeaderlessPartition, place: Place | None, now:
         siblings_max=replica.sibling_counter.most_siblings,
         damaged_rows=replica.row_repair.found,
         collected=replica.tombstone_collector.collected,
-        kept_tombstones=partition.kept_tombstones.count,
+        kept_tombstones=replica.tombstone_collector.kept,
         lacks=partition.missing_merge_function,
         staleness=replica.reads.staleness.last_hour(now.monotonic),
     )

@@ -403,7 +403,8 @@ class LeaderlessReplica:
         if collect_at is not None and (self.wake_at is None or collect_at < self.wake_at):
             self.wake_at = collect_at
         # An empty CRDT counts as expired, but its value is needed. A split needs replicas that are equal.
-        is_blocked = bool(self.down) and not self.settings.merges and not self.is_splitting
+        is_delayed = bool(self.down) or self.settings.has_intents
+        is_blocked = is_delayed and not self.settings.merges and not self.is_splitting
         self._expired_values.follow(now, is_blocked=is_blocked)
         reduce_at = self._expired_values.wake_at(now)
         if reduce_at is not None and (self.wake_at is None or reduce_at < self.wake_at):

@@ -42,6 +42,8 @@ class LeaderlessSettings(NamedTuple):
     """Maximum size of a CRDT in bytes."""
     merger: Merger | None = None
     """The keyspace's merge function, which combines the siblings of a key when they are many."""
+    has_intents: bool = False
+    """Whether the keyspace has transactions."""
 
     def hint_timeout_ms(self, repeats: int) -> int:
         """Return the delay before hints are sent again. It grows, because the hints of all partitions share a link."""

@@ -42,16 +42,22 @@ the last round that it has completed, and the largest of these becomes the floor
 replica accepts no record that is older than a removed tombstone, and any replica can be the next collector.
 Old replicas may have voted in later rounds that failed, and hints with such tags may wait on a node that is no fallback
 node any more. So all replicas skip to a round that is derived from the number of the change, and is above all those.
+
+Transactions delay the collection in two ways. The tombstone of a key that a transaction has written stays until that
+intent is *settled* (`node/leaderless/settled_intents.py`). An expired value stays while a running transaction may have
+a snapshot from before the expiry.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, fully_expired_at
 from kvstore.core.crdt import expiry
 from kvstore.core.errors import Corruption, InvalidRequest
+from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Instant, Millis, NodeId
-from kvstore.core.intents import last_commit_of
+from kvstore.core.intents import SETTLING_MS, last_commit_of
+from kvstore.core.transaction_messages import DURATION_MS_MAX
 from kvstore.replication.leaderless.effects import Effects, Refused, TombstoneKept, WhyNotGcRequested
 from kvstore.replication.leaderless.messages import (
     Collect,
@@ -73,7 +79,10 @@ _LOST_ROUNDS_MAX: Final = 1 << 20
 _KEYS_PER_ROUND: Final = 500
 _RETRY_DELAY_MS: Final = 5_000
 """Delay after a round without agreement."""
-_OF_TRANSACTION: Final = "keeps it for good, because a transaction has written the key"
+KEPT_RETRY_MS: Final = 30_000
+"""Delay before the tombstones of intents that are not settled are examined again."""
+_OF_TRANSACTION: Final = "keeps it for some minutes after a transaction has written the key, from format level 5 on"
+_JUST_EXPIRED: Final = "keeps it for a minute after its expiry, for the snapshots of running transactions"
 _CHANGING: Final = "waits until the replicas of the partition have changed"
 
 
@@ -101,6 +110,11 @@ class TombstoneCollector:
         """Tombstones that this replica has removed since the start."""
         self.objections: dict[NodeId, str] = {}
         """The nodes that prevented the last round, with their reasons; empty if it was completed."""
+        self.is_settled: Callable[[bytes, int], bool] = lambda key, commit: False
+        """Returns whether the intent of a key with this stamp is settled."""
+        self.kept = 0
+        """Tombstones that are due, and wait until their intents are settled."""
+        self._kept_until = Millis(0)
         self._round: _Round | None = None
         self._client_requests: list[WhyNotGcRequested] = []
         self._next_at = Millis(0)
@@ -193,8 +207,10 @@ class TombstoneCollector:
         if self._client_requests:
             request = self._client_requests.pop(0)
             digest = _tombstone_digest(replica, request.key, now.wall)
-            if digest and _collectable_from(replica.known_or_unknown(request.key)) is None:
+            if digest and self._awaits_intent(replica, request.key):
                 out.replies.append((request.handle, TombstoneKept(True, True, {replica.me: _OF_TRANSACTION})))
+            elif digest and now.wall < _in_snapshots_until(replica, request.key):
+                out.replies.append((request.handle, TombstoneKept(True, True, {replica.me: _JUST_EXPIRED})))
             elif digest and replica.is_changing:
                 out.replies.append((request.handle, TombstoneKept(True, True, {replica.me: _CHANGING})))
             elif digest:
@@ -211,11 +227,32 @@ class TombstoneCollector:
         if objections:
             self.objections, self._next_at = objections, Millis(now.monotonic + _RETRY_DELAY_MS)
             return
-        keys = self.tombstones.pop_due(now.wall, _KEYS_PER_ROUND)
+        keys = self._pop_collectable(replica, self.tombstones, now.wall)
         if keys:
             self._propose(replica, now, keys, None, out)
         elif replica.table.is_cold:
             self._next_at = Millis(now.monotonic + SCAN_INTERVAL_MS)
+
+    def _pop_collectable(self, replica: "LeaderlessReplica", due: Tombstones, wall: Millis) -> dict[bytes, bytes]:
+        """Return some keys that are due, with their digests. Those that transactions still need are tried later."""
+        if wall >= self._kept_until:  # all that were counted are due again
+            self.kept = 0
+            self._kept_until = Millis(wall + KEPT_RETRY_MS)
+
+        keys = {}
+        for key, digest in due.pop_due(wall, _KEYS_PER_ROUND).items():
+            if wall < (until := _in_snapshots_until(replica, key)):
+                due.retry_at([key], until)
+            elif self._awaits_intent(replica, key):
+                due.retry_at([key], self._kept_until)
+                self.kept += 1
+            else:
+                keys[key] = digest
+        return keys
+
+    def _awaits_intent(self, replica: "LeaderlessReplica", key: bytes) -> bool:
+        commit = last_commit_of(replica.known_or_unknown(key))
+        return commit > 0 and not self.is_settled(key, commit)
 
     def _known_blockers(self, replica: "LeaderlessReplica") -> Iterator[tuple[NodeId, str]]:
         """Yield the nodes that cannot agree, as far as this replica knows without a vote, with their reasons."""
@@ -349,7 +386,9 @@ class TombstoneCollector:
         why = _reason_to_refuse(replica) if is_new else "had already voted in that round"
         proposed = enumerate(zip(message.keys, message.digests, strict=True))
         agreed = [
-            position for position, (key, digest) in proposed if _tombstone_digest(replica, key, now.wall) == digest
+            position
+            for position, (key, digest) in proposed
+            if _tombstone_digest(replica, key, now.wall) == digest and now.wall >= _in_snapshots_until(replica, key)
         ]
         out.send_after_fsync.append((sender, Voted(message.id, replica.gc_epochs.voted, [] if why else agreed, why)))
 
@@ -405,8 +444,20 @@ class TombstoneCollector:
 
 
 def _collectable_from(versions: Versions) -> Millis | None:
-    """The tombstone of a key that a transaction has written stays: a late publication has no tag that would stop it."""
-    return None if last_commit_of(versions) else fully_expired_at(versions)
+    """Return when a record is due. In a healthy cluster, the intent that has written it is settled by then."""
+    gone = fully_expired_at(versions)
+    commit = last_commit_of(versions)
+    if gone is None or not commit:
+        return gone
+    return Millis(max(gone, wall_of(Stamp(commit)) + 2 * SETTLING_MS + KEPT_RETRY_MS))
+
+
+def _in_snapshots_until(replica: "LeaderlessReplica", key: bytes) -> Millis:
+    """Return until when a running transaction may have a snapshot in which an expired value of the key lives."""
+    if not replica.settings.has_intents:
+        return Millis(0)
+    expires = max((each.expires for each in replica.known_or_unknown(key).siblings), default=0)
+    return Millis(expires and expires + DURATION_MS_MAX + replica.clock.ahead_ms_max)
 
 
 def _reason_to_refuse(replica: "LeaderlessReplica") -> str:

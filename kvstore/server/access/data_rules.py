@@ -21,6 +21,7 @@ from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
     CommitBatch,
     CommitRequest,
+    ExpiringShare,
     FingerprintedShare,
     PrepareRequest,
     Release,
@@ -196,6 +197,7 @@ BATCH_RULES: Final[dict[type, Rule]] = {
     CausalCommits: DataRules.causal_commits,
     PrepareRequest: DataRules.share,
     FingerprintedShare: DataRules.share,
+    ExpiringShare: DataRules.share,
     CommitRequest: DataRules.commit,
     CommitBatch: DataRules.commits,
     Release: DataRules.own_operation,

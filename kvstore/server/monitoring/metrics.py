@@ -76,7 +76,11 @@ _LEADERLESS_COUNTERS: Final[_Rows[LeaderlessPartition]] = (
     ("damaged_rows", "Rows found damaged.", lambda host: host.replica.row_repair.found),
 )
 _LEADERLESS_GAUGES: Final[_Rows[LeaderlessPartition]] = (
-    ("kept_tombstones", "Rows of deleted keys that stay for transactions.", lambda host: host.kept_tombstones.count),
+    (
+        "kept_tombstones",
+        "Tombstones that are overdue because of transactions.",
+        lambda host: host.replica.tombstone_collector.kept,
+    ),
     ("recovering", "1 while the replica recovers from a lost disk.", lambda host: host.replica.is_recovering),
     (
         "siblings_max",

@@ -16,3 +16,10 @@ def test_a_history_is_valid_only_with_the_check_of_intents(workload, answer):
     with RULES["commits-notice-deleted-intents"].broken() if answer is Answer.INVALID else nullcontext():
         recording, _ = run_simulated(RunPlan("sim", "leaderless", workload, "kill", seconds=4.0, seed=1, nodes=3))
     assert recording.answer is answer
+
+
+@pytest.mark.parametrize("answer", [Answer.VALID, Answer.INVALID])
+def test_seats_are_sold_safely_only_if_commits_check_the_expiry(answer):
+    with RULES["commits-precede-expiries"].broken() if answer is Answer.INVALID else nullcontext():
+        recording, _ = run_simulated(RunPlan("sim", "leaderless", "seats", "kill", seconds=4.0, seed=1, nodes=3))
+    assert recording.answer is answer

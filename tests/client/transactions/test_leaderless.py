@@ -8,14 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore import errors
-from kvstore.cli.verbs.inspect import _headline
-from kvstore.client.cluster_view import combine_reports
 from kvstore.client.transactions import attempt
 from kvstore.core import format_levels
 from kvstore.core.causality import encode_context
 from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 from kvstore.faults import MoveReplicas
-from kvstore.node.leaderless import kept_tombstones
 from kvstore.node.leaderless.publisher import Publisher
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.testing import SimCluster
@@ -51,11 +48,18 @@ def read(space, *keys):
 
 
 def intents(db):
-    return list(db.keyspace("carts~txn").scan(keys_only=True))
+    hidden = db.keyspace("carts~txn")
+    return hidden.run_transaction(lambda tx: list(tx.scan(keys_only=True)))  # a snapshot waits for proposed deletes
 
 
+@contextmanager
 def dying_clients():
-    return patch.object(attempt, "wait_until_published", lambda *_: asyncio.sleep(0))
+    """Only sweeps publish."""
+    with (
+        patch.object(attempt, "complete_commit", lambda *_: asyncio.sleep(0)),
+        patch.object(Publisher, "commit", lambda *_: False),
+    ):
+        yield
 
 
 @contextmanager
@@ -82,17 +86,18 @@ def test_a_checkout_replaces_only_what_it_has_read(db, carts, strategy, level):
     assert carts.outcome(tx.operation).written
 
 
-def test_concurrent_commits_share_their_publication(cluster, db):
+def test_concurrent_commits_share_requests(cluster, db):
     db.create_keyspace("names", mode="leaderless", transactions=True)
+    cluster.sleep(2)  # a call that finds no leader stops the client's batching for a while
     names = {f"name{number}": b"taken" for number in range(20)}
 
     async def claim_all(space):
         await asyncio.gather(*(space.put(name, value, if_absent=True) for name, value in names.items()))
 
-    with patch.object(Publisher, "read", autospec=True, side_effect=Publisher.read) as publications:
+    with patch.object(Publisher, "commit", autospec=True, side_effect=Publisher.commit) as batches:
         cluster.run(claim_all(cluster.async_client().keyspace("names")))
     assert db.keyspace("names").get_many(names) == names
-    assert 0 < publications.call_count <= 5
+    assert 0 < batches.call_count <= 5
 
 
 def test_one_client_never_conflicts_with_itself(carts):
@@ -158,21 +163,6 @@ def test_a_slow_publication_leaves_a_later_intent(cluster, carts):
         tx.commit()
     cluster.sleep(3)
     assert carts.get("a") == b"2"
-
-
-@pytest.mark.detects("tombstones-of-transactions-stay")
-def test_a_late_publication_revives_nothing_and_the_status_counts_the_row(cluster, db, carts, monkeypatch):
-    monkeypatch.setattr(kept_tombstones, "PAUSE_MS", 100)
-    with patch.object(Publisher, "_deletes", lambda *_: []), patch.object(Publisher, "on_heartbeat", lambda *_: None):
-        commit(carts, a=b"1")
-        carts.put("plain", b"1")
-        assert carts.delete("a") and carts.delete("plain")
-        cluster.sleep(31)
-    cluster.sleep(2)
-    assert (carts.get("a"), intents(db)) == (None, [])
-    assert "transaction" in str(carts.why_not_gc("a").objections)
-    assert sum(each["kept_tombstones"] for each in db.status().nodes[0]["groups"]) == 1
-    assert _headline(combine_reports(db.status().nodes, True)).text.endswith(" 1 kept tombstone")
 
 
 def test_a_context_with_a_future_commit_is_refused(carts):

@@ -18,6 +18,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.msgpack import encode
+from msgspec.structs import replace
 
 from kvstore.core.commands import StampRun
 from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
@@ -25,11 +26,19 @@ from kvstore.core.hybrid_clock import AHEAD_MS_MAX, HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Instant, Millis, Term
 from kvstore.core.log_entries import Entry, LogPosition, PartitionChange
 from kvstore.core.ranges import KeyRange, KeySet
-from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, PrepareRequest, keys_written
+from kvstore.core.transaction_messages import (
+    Decision,
+    DecisionForgotten,
+    DecisionQuery,
+    ExpiringShare,
+    LogBatch,
+    PrepareRequest,
+    keys_written,
+)
 from kvstore.node.leader.group.apply_budget import ApplyBudget
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.leader.serving.queued_writes import QueuedWrite, refuse
+from kvstore.node.leader.serving.queued_writes import ON_PROPOSAL, QueuedWrite, refuse
 from kvstore.node.members.peer_clocks import PeerClocks
 from kvstore.node.requests.messages import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
@@ -102,8 +111,13 @@ class ProposedEntry:
         keys = self._keys.get(keyspace)
         if keys is None:
             batches = (write.batch for write in self.writes if write.partition.settings.keyspace == keyspace)
-            keys = self._keys[keyspace] = frozenset(key for batch in batches for key in keys_written(batch))
+            keys = self._keys[keyspace] = frozenset(key for batch in batches for key in _awaited_keys(batch))
         return keys
+
+
+def _awaited_keys(batch: LogBatch) -> list[bytes]:
+    """Return the keys whose readers wait for a batch. See `PreparedLocks.expired_leaderless_reads`."""
+    return batch.keys if isinstance(batch, ExpiringShare) and batch.anchor else keys_written(batch)
 
 
 class Proposals:
@@ -175,13 +189,16 @@ class Proposals:
             group.closed_timestamps.begin_term(self._raft.term, state.closed_timestamp)
         first = self._clock.reserve(out.now.wall, max(1, count))
         payload = group.encode_payload(first, writes, group.closed_timestamps.next_to_close(out.now.wall), changes)
-        may_defer = not changes and _ALL not in [write.acks for write in writes]
+        acks = [write.acks for write in writes]
+        may_defer = not changes and _ALL not in acks
         effects = group.step_replica(out, ProposalRequested((payload,), may_defer))
         if effects.accepted is not None:
             term, index = effects.accepted
             self.entries[index] = ProposedEntry(term, writes, first)
             self.time = wall_of(first)
             self._clock_offset = out.now.wall - out.now.monotonic
+            if ON_PROPOSAL in acks:
+                _answer_on_proposal(out, writes, first + count - 1)
             return True
         group.closed_timestamps.on_entry_refused()
         if effects.overloaded:
@@ -313,6 +330,13 @@ class Proposals:
     def _unanswered(self) -> list[QueuedWrite]:
         proposed = [write for entry in self.entries.values() for write in entry.writes]
         return proposed + [write for _, write, _ in self.awaiting_all_replicas]
+
+
+def _answer_on_proposal(out: StepOutput, writes: list[QueuedWrite], last_stamp: int) -> None:
+    """Answer the writes that wait only for their stamp. Their second answer, after the commit, is dropped."""
+    for write in writes:
+        if write.acks == ON_PROPOSAL:
+            out.reply(write.handle, Written(encode([]), replace(write.partition.receipt(), stamp=last_stamp)))
 
 
 def _fail(out: StepOutput, writes: list[QueuedWrite], error: KvError) -> None:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import Command, Kind, WriteBatch
+from kvstore.core.commands import Command, CommandBatch, Kind, WriteBatch
 from kvstore.core.errors import (
     Corruption,
     KvError,
@@ -30,6 +30,7 @@ from kvstore.core.errors import (
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, stamp_at, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.ranges import KeySet
+from kvstore.core.staged_names import is_intents
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
     Decision,
@@ -43,7 +44,7 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.node.leader.rows.history import History
 from kvstore.node.leader.serving.admission import NO_PREPARED_LOCKS
-from kvstore.node.leader.serving.queued_writes import BlockedWrites, QueuedWrite
+from kvstore.node.leader.serving.queued_writes import ON_PROPOSAL, BlockedWrites, QueuedWrite
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.leader.serving.reads import LeaderPartitionReads
 from kvstore.node.leader.serving.spanning import check_spanning_write, refusal_of_locked, runs_of
@@ -162,6 +163,8 @@ class LeaderPartition(LeaderPartitionReads):
                 return
         if acks == Acks.LEADER and (self.admission.is_transactional or not _is_unconditional_write(batch)):
             acks = Acks.MAJORITY  # its result is known only when it is applied: stronger than requested, never weaker
+        if type(batch) is CommandBatch and is_intents(self.keyspace.name):
+            acks = ON_PROPOSAL  # these are deletes of published intents, which a sweep repeats if they are lost
         write = QueuedWrite(self, handle, data, batch, len(batch), acks)
         if self.admission.must_wait(batch, NO_PREPARED_LOCKS if state is None else state.open.locks):
             if request.divisible and isinstance(batch, PLAIN_BATCHES) and not batch.atomic:

@@ -6,7 +6,7 @@ waiting write *reserves* its keys, so that later transactions cannot lock them f
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.core.errors import OutcomeUnknown
 from kvstore.core.log_entries import Run
@@ -18,6 +18,10 @@ from kvstore.node.step_output import StepOutput
 if TYPE_CHECKING:
     from kvstore.node.leader.serving.partition import LeaderPartition
     from kvstore.node.leader.txn.joint_commit import JointCommit
+
+
+ON_PROPOSAL: Final = -1
+"""In place of `acks`: the write is answered as soon as it is in an entry, with only the stamp of that."""
 
 
 class QueuedWrite(NamedTuple):

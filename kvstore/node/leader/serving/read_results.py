@@ -85,7 +85,9 @@ def finds_undecided(
 def are_undecided(state: PartitionState, keys: list[bytes], as_of: int) -> list[bool]:
     """Return `finds_undecided` for each key."""
     holds = state.open.locks
-    expired = state.rows.expired_reads(holds) if state.rows.is_expiring and any(map(holds.is_read, keys)) else ()
+    expired = holds.expired_leaderless_reads(as_of)
+    if state.rows.is_expiring and any(map(holds.is_read, keys)):
+        expired |= state.rows.expired_reads(holds)
     return [key in expired or ((writer := holds.writer_of(key)) is not None and writer.stamp <= as_of) for key in keys]
 
 

@@ -102,7 +102,7 @@ def has_valid_puts(state: PartitionState, share: PrepareRequest) -> bool:
 
     The state must be neither ahead nor redoing, and have no prepared transactions.
     """
-    if share.snapshot or share.ranges or share.fingerprint:
+    if share.snapshot or share.ranges or share.fingerprint or share.valid_until:
         return False
     if share.sequence <= state.client_table.window(share.client).sequence_max:
         return False

@@ -32,7 +32,7 @@ from kvstore.node.leader.state.open_transactions import Decided
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import DECIDED, STATUS, Answer
 from kvstore.txn.locks import Prepared, TransactionId
-from kvstore.txn.validation import ValidationFailure, find_conflict, writes_of
+from kvstore.txn.validation import ValidationFailure, find_conflict, has_expired, writes_of
 
 _WRITTEN = Status.WRITTEN.value
 _ABORTED = Status.ABORTED.value
@@ -77,6 +77,8 @@ def record_share(state: PartitionState, share: PrepareRequest, answer: Answer) -
 
 def validated_writes(state: PartitionState, share: PrepareRequest, stamp: int) -> list[Command] | ValidationFailure:
     """Return what a share writes, or why it is refused."""
+    if has_expired(share, stamp):
+        return ValidationFailure(Status.CONFLICT.value, share.operations)  # a place that names no key
     failure = find_conflict(share, state.open.locks, state.rows)
     if failure is not None:
         return failure
@@ -98,7 +100,8 @@ def _accept(state: PartitionState, share: PrepareRequest, writes: list[Command],
         changed = {command.key for command in writes}
         reads = [key for key in share.keys if key not in changed]  # a delete of a missing key depends on that, too
         ranges = [(each.start, each.end) for each in share.ranges]
-        state.open.locks.add(Prepared(*transaction, share.anchor, stamp, reads, ranges, writes, share.fingerprint))
+        held = Prepared(*transaction, share.anchor, stamp, reads, ranges, writes, share.fingerprint, share.valid_until)
+        state.open.locks.add(held)
         return
     write_commands(state, writes, stamp, stamp)
     if share.participants:  # this is the anchor, which keeps the decision until they all have it

@@ -282,11 +282,13 @@ class TransactionCoordinators:
     def _send(self, out: StepOutput, request: InternalRequest) -> None:
         self.ask(out, request.request, lambda out, answer: self._on_answer(out, request, answer))
 
-    def ask(self, out: StepOutput, request: Request, on_answer: OnAnswer) -> None:
+    def ask(self, out: StepOutput, request: Request, on_answer: OnAnswer, timeout_ms: int = REQUEST_TIMEOUT_MS) -> None:
         """Send a request once. A later `step` passes on its answer."""
-        self._requests[self._run(out, request, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS))] = on_answer
+        self._requests[self._run(out, request, Millis(out.now.monotonic + timeout_ms))] = on_answer
 
-    def ask_all(self, out: StepOutput, requests: Sequence[Request], on_end: OnAnswers) -> None:
+    def ask_all(
+        self, out: StepOutput, requests: Sequence[Request], on_end: OnAnswers, timeout_ms: int = REQUEST_TIMEOUT_MS
+    ) -> None:
         """Send each request once. `on_end` gets the answers, in the order of the requests."""
         answers: dict[int, Answer] = {}
 
@@ -296,7 +298,7 @@ class TransactionCoordinators:
                 on_end(out, [answers[each] for each in sorted(answers)])
 
         for number, request in enumerate(requests):
-            self.ask(out, request, partial(on_answer, number))
+            self.ask(out, request, partial(on_answer, number), timeout_ms)
         if not requests:
             on_end(out, [])
 
