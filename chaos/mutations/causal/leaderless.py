@@ -95,7 +95,7 @@ def _take_last_page(parts: list[tuple[list[Record], bytes]], *, lww: bool) -> tu
     return parts[-1]
 
 
-def _ignore_expiry(record: bytes, wall: Millis) -> bytes:
+def _ignore_expiry(record: bytes, wall: Millis, keeps_expiries: bool = False) -> bytes:
     return record
 
 

@@ -135,7 +135,9 @@ def is_caused_by_split(error: KvError) -> bool:
 
 
 def for_caller(error: KvError) -> KvError:
-    """Return the error to raise if no time is left for a retry. Programs do not expect the internal WrongPartition."""
+    """Return the error to raise if no time is left for a retry. Programs do not expect the internal errors."""
+    if isinstance(error, NotLeader):
+        return NotReady(f"the leader of the partition has changed: {reason_of(error)}; nothing was written")
     if isinstance(error, WrongPartition) and is_caused_by_split(error):
         return NotReady("the keyspace has just been split: try again", split=True)
     return error

@@ -5,7 +5,7 @@ partitions, are made here once and written into the command, so that every node 
 `home` if an embedded database creates its copy of a cluster's keyspace; that cluster has checked the limits already.
 """
 
-from kvstore.core.errors import Unavailable, UnknownKeyspace
+from kvstore.core.errors import InvalidRequest, Unavailable, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.staged_names import check_not_intents, is_staged
 from kvstore.node.config import LimitsConfig
@@ -79,7 +79,13 @@ def _with_intents(
     intents = settings_of_intents(change.settings, sum(node.may_hold_replicas for node in state.nodes))
     if not change.settings.has_intents or state.keyspaces.get(intents.name) is not None:
         return change
+
     require_level(Feature.LEADERLESS_TRANSACTIONS, state.level)
+    if isinstance(change, AlterKeyspace) and change.keyspace in state.plan.resizes:  # the plan would miss the intents
+        raise InvalidRequest(
+            f"the number of replicas of {change.settings.name!r} is changing; nothing was changed: turn transactions "
+            "on when `kvstore cluster plan` shows that the change has ended"
+        )
     check_partition_limits(intents, state, limits)
     return EnableTransactions(
         change, plan_in_groups(apply_change(state, change), intents, leader_zone, if_absent=False)

@@ -14,6 +14,7 @@ from kvstore.client.rpc.retry_policy import (
     Retry,
     as_unknown_outcome,
     expired_error,
+    for_caller,
     interrupted_error,
     more_informative,
     retry_decision,
@@ -34,6 +35,7 @@ from kvstore.core.errors import (
     QuorumUnreachable,
     StorageFull,
     TransactionConflict,
+    Unavailable,
 )
 
 KINDS = [BY_CODE[code] for code in sorted(BY_CODE)]
@@ -166,3 +168,8 @@ def test_the_error_at_the_deadline() -> None:
     assert isinstance(
         expired_error(sent=False, maybe_applied=False, is_connected=True, last=InvalidRequest("odd")), InvalidRequest
     )
+
+
+def test_a_redirection_that_ends_a_call_is_reported_as_unavailable():
+    error = for_caller(NotLeader("n2 is the leader", leader="n2"))
+    assert isinstance(error, Unavailable) and error.definite and "n2" in str(error)

@@ -285,6 +285,17 @@ def test_unsafe_settings_and_calls_are_refused(db, carts):
             write()
 
 
+def test_transactions_are_turned_on_only_after_a_change_of_the_replicas(cluster, db):
+    db.create_keyspace("carts", mode="leaderless", partitions=1)
+    db.cluster.set_replicas("carts", 1)
+    db.cluster.commit()
+    with pytest.raises(errors.InvalidRequest, match="is changing"):
+        db.alter_keyspace("carts", transactions=True)
+    db.cluster.wait()
+    db.alter_keyspace("carts", transactions=True)
+    assert len(db.keyspace("carts~txn").partitions()[0].replicas) == 1
+
+
 def test_a_cluster_below_level_4_refuses_the_option(monkeypatch):
     monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 3)
     with SimCluster() as cluster, pytest.raises(errors.NotYetAvailable, match="level 4"):

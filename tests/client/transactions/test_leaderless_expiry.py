@@ -193,11 +193,14 @@ def test_a_commit_reaches_all_replicas_if_it_is_asked_to(cluster, seats, option)
     near, far = ["n1", "n2"], "n3"
     for node in near:
         cluster.set_distance(cluster.zone_of(node), cluster.zone_of(far), round_trip_ms=100)
-    with patch("kvstore.client.transactions.leaderless.copy_to_replicas", return_value=False):
-        with pytest.raises(errors.OutcomeUnknown, match="is committed"):
-            seats.write("lost", b"1", if_absent=True, **option)
     seats.write("name", b"taken", if_absent=True, **option)
     assert all(b"taken" in record for record in stored(cluster, seats, "name"))
+
+    follower = next(node for node in cluster.nodes if node != cluster.client().keyspace("seats~txn").where("k").leader)
+    cluster.kill(follower)
+    with pytest.raises((errors.OutcomeUnknown, errors.DeadlineExceeded)):
+        seats.write("late", b"1", if_absent=True, timeout=2, **option)
+    assert seats.get("late") == b"1"
 
 
 def test_the_answer_to_a_commit_confirms_its_publication(cluster):
