@@ -14,15 +14,14 @@ import click
 
 from bench.harness.processes import cpu_seconds
 from bench.load import folder_option, output_option, print_figures
-from bench.stores.kvstore_cluster import KvstoreCluster
+from bench.stores.kvstore_cluster import DIRECTLY, METRICS_TIMEOUT_S, KvstoreCluster
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.recipes.queue import AsyncQueue
 
 QUEUE = "jobs"
 VALUE = bytes(100)
 BULK_JOBS = 5_000
-SETTLING_S = 6.0
-"""The nodes flush the bulk writes meanwhile."""
+FLUSH_POLL_S = 0.5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +56,19 @@ async def _prepare(url: str, waiting: int, finished: int) -> None:
         await _fill(client.queue(QUEUE), 2 * finished)
         await client.delete_range(f"{QUEUE}/")
         await _fill(client.queue(QUEUE), waiting)
-    await asyncio.sleep(SETTLING_S)
+
+
+def _is_flushed(address: str) -> bool:
+    with DIRECTLY.open(f"http://{address}/metrics", timeout=METRICS_TIMEOUT_S) as reply:
+        lines = reply.read().decode().splitlines()
+    return not any(float(line.split()[-1]) for line in lines if line.startswith("kvstore_flush_lag{"))
+
+
+async def _wait_for_flushes(cluster: KvstoreCluster) -> None:
+    """The flush of the bulk writes takes longer for a long queue, and would count as the cost of its jobs."""
+    for node in cluster.running().record.nodes:
+        while not await asyncio.to_thread(_is_flushed, node.http):  # noqa: ASYNC110
+            await asyncio.sleep(FLUSH_POLL_S)
 
 
 async def _measure(cluster: KvstoreCluster, waiting: int, finished: int, workers: int, seconds: float) -> QueueResult:
@@ -68,6 +79,8 @@ async def _measure(cluster: KvstoreCluster, waiting: int, finished: int, workers
         for queue in queues:  # warms up
             await queue.put(VALUE)
             await _work(queue, until=0)
+        await _wait_for_flushes(cluster)
+
         node_cpu_s = cpu_seconds(cluster.pids)
         client_cpu_s = process_time()
         began = perf_counter()

@@ -6,13 +6,11 @@ import pytest
 from click.testing import CliRunner
 
 from bench.__main__ import main
-from bench.scenarios import job_queue
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy]
 
 
-def test_the_command(monkeypatch):
-    monkeypatch.setattr(job_queue, "SETTLING_S", 0)
+def test_the_command():
     done = CliRunner().invoke(main, ["queue", "--nodes", "1", "--jobs", "100", "--seconds", "0.1", "-o", "json"])
     assert done.exit_code == 0, done.output
     lines = json.loads(done.stdout)
