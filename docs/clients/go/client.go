@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	_ "google.golang.org/grpc/health" // enables health checks
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
 	pb "example/kvstorev1"
@@ -27,8 +28,9 @@ type Client struct {
 	id       uint64
 	sequence atomic.Uint64
 	nodes    []*grpc.ClientConn
-	index    map[string]int // name of a node -> its place in nodes
-	leaders  sync.Map       // keyspace -> place of the node that served its last call
+	index    map[string]int    // name of a node -> its place in nodes
+	modes    map[string]string // keyspace -> its mode, as of Connect
+	leaders  sync.Map          // keyspace -> place of the node that served its last call
 }
 
 // Connect learns all nodes from the one at this address. The options must include transport credentials.
@@ -42,7 +44,12 @@ func Connect(ctx context.Context, address string, options ...grpc.DialOption) (*
 	if err != nil {
 		return nil, err
 	}
-	client := &Client{id: uint64(rand.Int63()) | 1, index: map[string]int{}} // random since Go 1.20
+	id := uint64(rand.Int63()) | 1 // random since Go 1.20
+	client := &Client{id: id, index: map[string]int{}, modes: map[string]string{}}
+	for _, keyspace := range ring.Keyspaces {
+		client.modes[keyspace.Name] = keyspace.Mode
+	}
+	client.modes[""] = client.modes["default"]
 	options = append(options, grpc.WithDefaultServiceConfig(serviceConfig),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
 	for place, node := range ring.Nodes {
@@ -67,7 +74,8 @@ func (c *Client) Operation() *pb.OperationId {
 	return &pb.OperationId{Client: c.id, Sequence: c.sequence.Add(1)}
 }
 
-// Call makes a call that may be repeated, at one node after the other, until the context ends.
+// Call makes a call at one node after the other, until the context ends. Reads, the calls of Locks and most writes with
+// an operation id may be repeated. The attempt of any other write must pass its error through Once, as in Update.
 func Call[Reply any](
 	ctx context.Context, c *Client, keyspace string, attempt func(context.Context, *grpc.ClientConn) (Reply, error),
 ) (Reply, error) {
@@ -99,6 +107,25 @@ func Call[Reply any](
 	}
 }
 
+// Once turns the error of a write that may have happened into Unknown, after which Call does not repeat it. The option
+// grpc.Peer has filled in reached, unless the write was never sent.
+func Once(err error, reached *peer.Peer) error {
+	if reached.Addr == nil {
+		return err
+	}
+	switch failure := status.Convert(err); failure.Code() {
+	case codes.Unavailable, codes.ResourceExhausted:
+		// gRPC also reports a broken connection as Unavailable, but without the details of a node.
+		if len(failure.Proto().GetDetails()) > 0 {
+			return err
+		}
+	case codes.DeadlineExceeded:
+	default:
+		return err
+	}
+	return status.Errorf(codes.Unknown, "the write may have happened: %v", err)
+}
+
 func (c *Client) Get(ctx context.Context, keyspace, key string) (*pb.Record, error) {
 	reply, err := Call(ctx, c, keyspace, func(ctx context.Context, node *grpc.ClientConn) (*pb.GetReply, error) {
 		return pb.NewKvClient(node).Get(ctx, &pb.GetRequest{Keyspace: keyspace, Key: []byte(key)})
@@ -115,8 +142,15 @@ func (c *Client) Put(ctx context.Context, request *pb.PutRequest) (*pb.WriteRepl
 
 func (c *Client) Update(ctx context.Context, request *pb.UpdateRequest) (*pb.WriteReply, error) {
 	request.Operation = c.Operation()
+	// Without a single leader, two nodes would each count an addition.
+	isRepeatable := request.Type != pb.ValueType_VALUE_TYPE_COUNTER || c.modes[request.Keyspace] == "leader"
 	return Call(ctx, c, request.Keyspace, func(ctx context.Context, node *grpc.ClientConn) (*pb.WriteReply, error) {
-		return pb.NewKvClient(node).Update(ctx, request)
+		var reached peer.Peer
+		reply, err := pb.NewKvClient(node).Update(ctx, request, grpc.Peer(&reached))
+		if isRepeatable {
+			return reply, err
+		}
+		return reply, Once(err, &reached)
 	})
 }
 

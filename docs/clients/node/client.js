@@ -4,8 +4,13 @@ import { setTimeout as sleep } from "node:timers/promises";
 import grpc from "@grpc/grpc-js";
 import protoLoader from "@grpc/proto-loader";
 
-const RETRIED = [grpc.status.UNAVAILABLE, grpc.status.RESOURCE_EXHAUSTED];
+const { ABORTED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, UNAVAILABLE, UNKNOWN } = grpc.status;
+const RETRIED = [UNAVAILABLE, RESOURCE_EXHAUSTED, DEADLINE_EXCEEDED];
+const READ_METHODS = /^(Get|GetMany|GetRing|Outcome|Status)$/;
 const ATTEMPT_MS = 3_000;
+const CONNECT_MS = 1_000;
+
+const statusError = (code, cause, text) => Object.assign(new Error(`${text}: ${cause.message}`, { cause }), { code });
 
 export class Client {
   #services;
@@ -13,6 +18,7 @@ export class Client {
   #addresses;
   #nodes = new Map(); // name of a node -> its address
   #leaders = new Map(); // keyspace -> address of the node that served its last call
+  #modes = new Map(); // keyspace -> its mode, as of `connect`
   #stubs = new Map();
   #id = ((randomBytes(8).readBigUInt64BE() >> 1n) | 1n).toString();
   #sequence = 0;
@@ -36,6 +42,7 @@ export class Client {
   async connect() {
     const ring = await this.call("Admin", "GetRing", { compact: true });
     this.#nodes = new Map(ring.nodes.map((node) => [node.id, node.client_address]));
+    this.#modes = new Map(ring.keyspaces.map((keyspace) => [keyspace.name, keyspace.mode]));
     this.#addresses = [...new Set([...this.#nodes.values(), ...this.#addresses])];
     return this;
   }
@@ -48,19 +55,21 @@ export class Client {
     return this.write("Put", { keyspace, key: Buffer.from(key), value: Buffer.from(value), ...more });
   }
 
-  // Every attempt has the same operation id, so the write is applied once.
+  // Every attempt has the same operation id, by which the nodes recognize a repetition.
   write(method, request) {
     return this.call("Kv", method, { ...request, operation: { client: this.#id, sequence: ++this.#sequence } });
   }
 
-  // Makes a call that may be repeated, at one node after the other.
+  // Makes a call at one node after the other. It fails with UNKNOWN if it may have happened and must not be repeated.
   call(service, method, request) {
-    return this.#retry(request.keyspace ?? "", RETRIED, (address) => this.#attempt(address, service, method, request));
+    const attempt = this.#isRepeatable(service, method, request) ? this.#attempt : this.#attemptOnce;
+    const keyspace = request.keyspace ?? "";
+    return this.#retry(keyspace, RETRIED, (address) => attempt.call(this, address, service, method, request));
   }
 
   // Runs `work({ get, put })` in a transaction, and again after a conflict. All its calls go to one node.
   transaction(keyspace, work) {
-    return this.#retry(keyspace, [...RETRIED, grpc.status.ABORTED], async (address) => {
+    return this.#retry(keyspace, [...RETRIED, ABORTED], async (address) => {
       const { transaction } = await this.#attempt(address, "Transactions", "Begin", {});
       const call = (method, request) => this.#attempt(address, "Transactions", method, { transaction, ...request });
       const puts = [];
@@ -74,7 +83,7 @@ export class Client {
         throw error;
       }
       return call("Commit", { puts }).catch((error) => {
-        if (error.code === grpc.status.ABORTED) throw error;
+        if (error.code === ABORTED) throw error;
         throw new Error(`the commit failed, or its result is unknown: ${error.details}`, { cause: error });
       });
     });
@@ -82,6 +91,14 @@ export class Client {
 
   close() {
     for (const stub of this.#stubs.values()) stub.close();
+  }
+
+  #isRepeatable(service, method, request) {
+    if (service === "Locks" || READ_METHODS.test(method)) return true;
+    if (service !== "Kv" || method === "PutMany" || !request.operation) return false;
+    // Without a single leader, two nodes would each count the addition.
+    const isAddition = method === "Update" && ["VALUE_TYPE_COUNTER", 1].includes(request.type);
+    return !isAddition || this.#modes.get(request.keyspace || "default") === "leader";
   }
 
   async #retry(keyspace, codes, attempt) {
@@ -93,25 +110,44 @@ export class Client {
         this.#leaders.set(keyspace, this.#nodes.get(reply.receipt?.node) ?? address);
         return reply;
       } catch (error) {
-        const isRetried = codes.includes(error.code) || error.code === grpc.status.DEADLINE_EXCEEDED;
-        if (!isRetried || Date.now() >= deadline) throw error;
+        if (!codes.includes(error.code) || Date.now() >= deadline) throw error;
         address = this.#addresses[(this.#addresses.indexOf(address) + 1) % this.#addresses.length];
         await sleep(Math.random() * boundMs);
       }
     }
   }
 
-  #attempt(address, service, method, request) {
+  // Like #attempt, but its error has a status of RETRIED only if nothing happened.
+  async #attemptOnce(address, service, method, request) {
+    await new Promise((resolve, reject) => {
+      const done = (error) => (error ? reject(statusError(UNAVAILABLE, error, "nothing was sent")) : resolve());
+      this.#stub(address, service).waitForReady(Date.now() + CONNECT_MS, done);
+    });
+    try {
+      return await this.#attempt(address, service, method, request);
+    } catch (error) {
+      // gRPC also reports a broken connection as UNAVAILABLE, but without the details of a node.
+      const isRefusal = error.code !== DEADLINE_EXCEEDED && error.metadata?.get("grpc-status-details-bin").length > 0;
+      if (isRefusal || !RETRIED.includes(error.code)) throw error;
+      throw statusError(UNKNOWN, error, "the write may have happened");
+    }
+  }
+
+  #stub(address, service) {
     const name = `${service} at ${address}`;
     if (!this.#stubs.has(name)) {
       const channel = { "grpc.max_receive_message_length": 64 << 20 };
       this.#stubs.set(name, new this.#services[service](address, this.#options.credentials, channel));
     }
+    return this.#stubs.get(name);
+  }
+
+  #attempt(address, service, method, request) {
     const metadata = new grpc.Metadata();
     if (this.#options.token) metadata.set("authorization", `Bearer ${this.#options.token}`);
     return new Promise((resolve, reject) => {
       const done = (error, reply) => (error ? reject(error) : resolve(reply));
-      this.#stubs.get(name)[method](request, metadata, { deadline: Date.now() + ATTEMPT_MS }, done);
+      this.#stub(address, service)[method](request, metadata, { deadline: Date.now() + ATTEMPT_MS }, done);
     });
   }
 }
