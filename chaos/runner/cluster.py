@@ -16,6 +16,8 @@ class Testbed(Protocol):
 
     name: str
     """`live` or `sim`."""
+    timeout_s: float
+    """The timeout of new clients."""
 
     @property
     def machines(self) -> Sequence[NodeId]:
@@ -25,6 +27,10 @@ class Testbed(Protocol):
     @property
     def nodes(self) -> Sequence[NodeId]:
         """Those that were neither removed nor lost."""
+        ...
+
+    def is_running(self, node: NodeId) -> bool:
+        """Return whether the machine has a process, which may be paused or stopping."""
         ...
 
     def now(self) -> float:

@@ -19,6 +19,7 @@ class LiveTestbed:
     """A local cluster that is running."""
 
     name = "live"
+    timeout_s = TIMEOUT_S
     notes: Sequence[str] = ()
     """Notes for the reader of the recording."""
 
@@ -30,14 +31,17 @@ class LiveTestbed:
     def nodes(self) -> Sequence[NodeId]:
         return [NodeId(node.id) for node in self._cluster.record.nodes if not node.is_removed]
 
+    def is_running(self, node: NodeId) -> bool:
+        return self._cluster.state(node) in ("up", "paused")
+
     def now(self) -> float:
         return (time.monotonic_ns() - self._began) / 1e9
 
     def client(self, near: NodeId | None = None) -> AsyncClient:
-        return AsyncClient(self._url(near), timeout=TIMEOUT_S)
+        return AsyncClient(self._url(near), timeout=self.timeout_s)
 
     def synchronous_worker(self, near: NodeId) -> SynchronousWorker:
-        return SynchronousWorker(Client(self._url(near), timeout=TIMEOUT_S))
+        return SynchronousWorker(Client(self._url(near), timeout=self.timeout_s))
 
     def _url(self, near: NodeId | None) -> str:
         zone = "" if near is None else f"/?zone={self._cluster.node(near).zone}"

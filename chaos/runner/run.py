@@ -16,6 +16,7 @@ from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import is_healthy, wait_converged
 from chaos.runner.member_changes import MemberChanges
+from chaos.runner.planned import PlannedOperations
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
 from chaos.runner.splits import count_partitions
@@ -76,6 +77,8 @@ class Run:
     observer: AsyncClient = field(init=False)
     """A client that only reads the cluster's status."""
     member_changes: MemberChanges = field(init=False)
+    planned: PlannedOperations | None = None
+    """Set in a run with planned operations only."""
     hand_overs: int = 0
     doublings: int = 0
     """How often splits have doubled the partitions of the keyspace."""
@@ -141,6 +144,8 @@ class Run:
         if failures := self.calls.errors[RequestFailed.__name__]:
             finding = f"{failures} calls ended with RequestFailed; the logs of the nodes have the cause"
             seen += (CheckResult(check=CHECK_NO_FAILURES, verdict=Verdict(Answer.INVALID, (finding,))),)
+        if self.planned is not None:
+            seen += tuple(self.planned.check())
         moved = [f"{self.hand_overs} hand-overs"] if self.hand_overs else []
         moved += [f"{count} {what}" for what, count in self.member_changes.ended.items() if count]
         notes = (*moved, *self.injector.refused, *testbed.crash_logs())
@@ -204,7 +209,7 @@ class Run:
         while not self._is_over:
             await self.clients_active.wait()
             await self.workload.turn(caller)
-            await asyncio.sleep(self.workload.pause_s)
+            await (asyncio.sleep if self.planned is None else self.planned.pause)(self.workload.pause_s)
 
     async def hand_over_partitions(self, seconds: float) -> None:
         """Hand random partitions over to the groups of other nodes, during this time."""

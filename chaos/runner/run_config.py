@@ -13,12 +13,14 @@ from chaos.recording import Recording
 from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import leaders
+from chaos.runner.planned import PlannedOperations
 from chaos.runner.run import Run, RunResult
 from chaos.runner.splits import keep_splitting
 from chaos.schedules import Schedule
 from chaos.workloads.registry import kind_for
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from chaos.workloads.workload import PARTITIONS as USUAL_PARTITIONS
+from kvstore.client.options import TIMEOUT_DEFAULT_S
 from kvstore.faults import ClockDrift, ClockJump, MemberFault, MoveReplicas, SplitKeyspace
 from kvstore.faults.catalog import FAULTS, NETWORK_FAULTS, PARTITIONS, Choice, parse_choices
 
@@ -47,6 +49,7 @@ MODIFIERS: Final = {
     "move": "replicas move to other nodes all the time, beside the other faults",
     "members": "nodes join, leave, are drained, and are lost and replaced, beside the other faults",
     "split": "the keyspace grows from 1 to 16 partitions, beside the other faults; not in mode leader",
+    "planned": "only rolling restarts, joins, leaves, moves, splits and the like; no call may fail or be in doubt",
     "small-limits": "a new cluster has short logs and small files, so it sends snapshots and its data files grow",
 }
 """Names of `--nemesis` that are not drawn."""
@@ -85,6 +88,8 @@ class RunPlan:
             rule_for_nodes(self.broken)
         if self.broken and self.previous:
             raise ValueError("nodes of another revision cannot break a rule: use either --previous or --broken")
+        if self.is_planned and (set(self.faults.split(",")) - {"planned", "small-limits"} or self.previous):
+            raise ValueError("calls may fail beside faults and releases: use `planned` alone, and without --previous")
         if self.hands_over and self.mode != LEADER:
             raise ValueError(f"mode {self.mode} has no Raft groups between which partitions could be handed over")
         if self.splits and self.mode == LEADER:
@@ -116,6 +121,10 @@ class RunPlan:
             return SETTINGS
         known_to_releases = {"leaderless": SETTINGS["leaderless"]} if self.previous else {}
         return SETTINGS | SMALL_LIMITS | known_to_releases
+
+    @property
+    def is_planned(self) -> bool:
+        return self._has("planned") and self.schedule is None
 
     @property
     def injects_pairs(self) -> bool:
@@ -159,7 +168,7 @@ class RunPlan:
 
     @property
     def _has_short_feeds(self) -> bool:
-        return self._has("move") or self.splits or self._has("small-limits")
+        return self._has("move") or self.splits or self.is_planned or self._has("small-limits")
 
     @property
     def _has_clock_faults(self) -> bool:
@@ -168,6 +177,8 @@ class RunPlan:
         return any(name.startswith("clock-") for choice in self.choices for name in choice)
 
     def workload_on(self, testbed: Testbed) -> Workload:
+        if self.is_planned:
+            testbed.timeout_s = TIMEOUT_DEFAULT_S
         replicas = min(REPLICAS_MAX, len(testbed.nodes))
         config = WorkloadConfig(
             self.mode,
@@ -179,6 +190,7 @@ class RunPlan:
             has_older_nodes=bool(self.previous),
             partitions=1 if self.splits else USUAL_PARTITIONS,
             has_clock_faults=self._has_clock_faults,
+            uses_defaults=self.is_planned,
         )
         return kind_for(self.workload, self.mode)(config)
 
@@ -188,6 +200,10 @@ class RunPlan:
         run.injector.repeats_requests = run.workload.tolerates_repeats(self.mode)
         if self.schedule is not None:
             await follow_schedule(run.injector, self.schedule)
+            return
+        if self.is_planned:
+            run.planned = PlannedOperations(run)
+            await run.planned.run(self.seconds)
             return
         nemesis = Nemesis(
             run.injector,
@@ -213,6 +229,8 @@ class RunPlan:
         """Return how often each named kind of fault was injected. `all` is counted kind by kind."""
         if self.schedule is not None:
             return {}
+        if run.planned is not None:
+            return dict(run.planned.done)
         names = [kind for name in self._drawn_names for kind in (FAULTS if name == "all" else [name])]
         counts = {name: sum(run.injector.kinds[kind] for kind in parse_choices([name])[0]) for name in names}
         changes = [each.fault for each in run.injector.injected if isinstance(each.fault, MemberFault)]

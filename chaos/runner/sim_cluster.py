@@ -28,6 +28,7 @@ class SimTestbed:
     """A simulated cluster, and the event loop of its clients."""
 
     name = "sim"
+    timeout_s = TIMEOUT_S
 
     def __init__(self, cluster: Simulator) -> None:
         self.cluster, self.loop = cluster, VirtualLoop(cluster.scheduler)
@@ -38,12 +39,16 @@ class SimTestbed:
     def nodes(self) -> Sequence[NodeId]:
         return [machine.name for machine in self.cluster.in_service()]
 
+    def is_running(self, node: NodeId) -> bool:
+        return self.cluster.machines[node].is_up
+
     def now(self) -> float:
         return self.loop.time()
 
     def client(self, near: NodeId | None = None) -> AsyncClient:
         """Return a client that all nodes can reach, whatever the partitions between them."""
-        return self.new_client(NodeId(""), zone="" if near is None else f"z{self.machines.index(near) % 3}")
+        zone = "" if near is None else f"z{self.machines.index(near) % 3}"
+        return self.new_client(NodeId(""), zone=zone, timeout_s=self.timeout_s)
 
     def new_client(
         self,

@@ -9,6 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import partial
+from itertools import cycle
 from pathlib import Path
 
 import click
@@ -21,6 +22,7 @@ from chaos.shrinking.case import read as read_case
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.process_pool import map_in_processes
 from chaos.simulation.run import DRAW_FUNCTIONS, Report, config_of, run_seed
+from chaos.workloads.registry import names_for
 from kvstore.core.errors import ConfigError
 
 HOUR = 3_600.0
@@ -66,7 +68,7 @@ def reports(seeds: Iterable[int], seconds: int, processes: int, mode: str) -> It
 @click.option("--processes", type=click.IntRange(1), default=1, show_default=True, help="Number of processes.")
 @click.option("--play", type=click.Path(dir_okay=False, path_type=Path), help="Repeat a run that `shrink` saved.")
 @click.option("--workload", metavar="NAME", callback=show_workloads,
-              help="Run a workload of `live` in the simulator, not a drawn configuration; or `list`.")  # fmt: skip
+              help="Run a workload of `live`, not a drawn configuration; or `list`, or `all` in turn.")  # fmt: skip
 @click.option("--nemesis", "faults", metavar="NAMES", default="all", show_default=True, callback=show_menu,
               help="With a workload: kinds of faults, as for `live`.")  # fmt: skip
 @click.option("--schedule", type=click.Path(dir_okay=False), help="With a workload: inject the faults of this file.")
@@ -111,10 +113,12 @@ def sim(
 
         if unused := _given(DRAWN_OPTIONS):
             click.echo(f"warning: {', '.join(unused)}: no effect beside {_given(WORKLOAD_OPTIONS)[0]}", err=True)
-        what = workload or "register"
+        names = [workload or "register"]
+        if workload == "all":
+            names = names_for(mode) or names  # `parse_plan` refuses a mode without workloads
         plans = [
             parse_plan("sim", mode, what, faults, seconds, each, nodes, schedule, None, previous, broken)
-            for each in seeds
+            for each, what in zip(seeds, cycle(names))
         ]
         try:
             sys.exit(run_all(plans, save_schedule))

@@ -64,7 +64,7 @@ class CausalTransactions(Workload):
         tag = rng.choice(TAGS)
         if me.name not in self._lives:
             self._lives[me.name] = _Life(me.db.session(), f"s{number}") if rng.random() < 0.6 else _Life(me.db, None)
-        if rng.random() < REROUTE_SHARE:
+        if rng.random() < REROUTE_SHARE and not self.config.uses_defaults:
             await _route(me, tag, rng.choice((None, rng.randrange(self.config.replicas))))
         life = self._lives[me.name]
         tx = life.space.space(tag).transaction(level="causal")
@@ -79,7 +79,8 @@ class CausalTransactions(Workload):
             await me.call("write", tag, (number, puts, deletes), self._commit(me, tx, tag))
 
     async def _commit(self, me: RecordingClient, tx: AsyncTransaction[bytes], tag: str) -> CallResult:
-        dies_after_s = me.rng.uniform(0, DEATH_AFTER_S_MAX) if me.rng.random() < DEATH_SHARE else None
+        dies = me.rng.random() < DEATH_SHARE and not self.config.uses_defaults
+        dies_after_s = me.rng.uniform(0, DEATH_AFTER_S_MAX) if dies else None
         commit = asyncio.ensure_future(tx.commit())
         await asyncio.wait([commit], timeout=dies_after_s)
         if commit.cancel():

@@ -168,7 +168,7 @@ class Sets(MergedValues):
         if me.is_read_only or draw < 0.3:
             await self.read(me, key)
         elif draw < 0.3 + self.remove_share and seen:
-            is_whole = me.rng.random() < 0.1 and self.config.mode == LEADERLESS
+            is_whole = me.rng.random() < 0.1 and self.config.mode == LEADERLESS and not self.config.uses_defaults
             removed = seen if is_whole else (me.rng.choice(seen),)
 
             async def remove(db: AsyncSpace[bytes]) -> CallResult:

@@ -76,7 +76,7 @@ class LeaderlessTransactions(Transactions):
                 return output
             if me.rng.random() < 0.5:  # other transactions may come and go meanwhile
                 await asyncio.sleep(me.rng.uniform(0, 2 * self.pause_s))
-            if me.rng.random() < DYING_SHARE:
+            if me.rng.random() < DYING_SHARE and not self.config.uses_defaults:
                 try:
                     async with asyncio.timeout(me.rng.uniform(0.0002, 0.004)):
                         await tx.commit()

@@ -20,6 +20,7 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from kvstore.client.aio.lock import AsyncLock
+from kvstore.core.errors import LockLost
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Millis
 
@@ -34,6 +35,7 @@ class Locks(Workload):
     about = "a lock has one holder, and its fences keep late holders out"
     modes = (LEADER,)
     clients = 3
+    provoked_errors = (LockLost,)
 
     def __init__(self, config: WorkloadConfig) -> None:
         super().__init__(config)

@@ -28,9 +28,13 @@ WORKLOADS: tuple[type[Workload], ...] = (
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 
 
+def names_for(mode: str) -> list[str]:
+    return [kind.name for kind in WORKLOADS if mode in kind.modes]
+
+
 def kind_for(name: str, mode: str) -> type[Workload]:
     """Return the workload class. Raises ValueError, which lists the workloads of the mode."""
-    fitting = ", ".join(kind.name for kind in WORKLOADS if mode in kind.modes)
+    fitting = ", ".join(names_for(mode))
     kinds = [kind for kind in WORKLOADS if kind.name == name]
     if not kinds:
         raise ValueError(f"there is no workload {name}; for mode {mode} there are: {fitting}")

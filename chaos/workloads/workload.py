@@ -13,6 +13,7 @@ from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from kvstore.client.options import TransactionLevel
+from kvstore.core.errors import KvError
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.scheduler import happens
 
@@ -83,6 +84,8 @@ class WorkloadConfig:
     """With how many partitions the workload creates its keyspace."""
     has_clock_faults: bool = False
     """Whether the clocks of nodes may jump or drift, so that values expire early."""
+    uses_defaults: bool = False
+    """Whether clients keep to the default quorums and routing, and await each result, so that no call has to fail."""
 
     @property
     def read_quorum(self) -> int:
@@ -138,6 +141,8 @@ class Workload(ABC):
     """Number of background clients, which are active during the whole run."""
     mix: ClassVar[Mix] = ()
     """The usual mix of requests."""
+    provoked_errors: ClassVar[tuple[type[KvError], ...]] = ()
+    """Errors that its clients cause on purpose, also in a healthy cluster."""
 
     def __init__(self, config: WorkloadConfig) -> None:
         self.config = config

@@ -18,6 +18,7 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, final_reads, read_back
 from kvstore.client.recipes.election import AsyncElection
+from kvstore.core.errors import LockHeld
 
 ONE_PER_TOKEN: Final = "no token has two leaders"
 TOKENS_GROW: Final = "tokens grow"
@@ -41,6 +42,7 @@ class Elections(Workload):
     clients = 3
     background_clients = 1
     pause_s = 0.1
+    provoked_errors = (LockHeld,)  # a campaign has a timeout
     mix = (("resign", 2), ("die", 1))
 
     def __init__(self, config: WorkloadConfig) -> None:

@@ -25,6 +25,7 @@ from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_rea
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.recipes.job import AsyncJob
 from kvstore.client.recipes.queue import AsyncQueue
+from kvstore.core.errors import LockLost
 
 NOT_LOST: Final = "no job is lost"
 ONCE: Final = "a job takes effect once"
@@ -51,6 +52,7 @@ class Queues(Workload):
     clients = 2
     background_clients = 3
     pause_s = 0.55
+    provoked_errors = (LockLost,)  # workers stall
     mix = (("finish", 10), ("stall", 2), ("extend", 2), ("retry", 3), ("die", 2), ("reject", 1), ("block", 4))
 
     def __init__(self, config: WorkloadConfig) -> None:

@@ -136,6 +136,7 @@ class AsyncClusterAdmin:
         await self._runtime.ready(self._deadline(timeout))
         deadline = self._deadline(COMPACTION_TIMEOUT_S if timeout is None else timeout)
         request = build_message(pb.CompactRequest, node=node)
+        await self._runtime.pool.dial(node, deadline)
         return CompactionResult.of(await call_node(self._runtime, node, request, deadline))
 
     async def plan_recovery(self, *lost_nodes: str, timeout: Duration | None = None) -> RecoveryPlan:

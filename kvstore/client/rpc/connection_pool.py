@@ -185,6 +185,19 @@ class ConnectionPool:
             return None
         return await connection.ping()
 
+    async def dial(self, node: str, deadline: float) -> None:
+        """Make an attempt to connect to a node, and wait for its end. `find_any` avoids a node that has restarted."""
+        connection = self._connection_to(node)
+        if connection is None:
+            return
+        if connection.may_have_ended(self._clock()):
+            await connection.catch_up()
+        connection.open()
+        while self._clock() < deadline:
+            if connection.state is not ConnectionState.CONNECTING:
+                break
+            await sleep(POLL_INTERVAL_S)
+
     def _responsive(self, node: str) -> NodeConnection | None:
         known = self._by_node.get(node)
         return known if known is not None and known.state is OPEN and not known.is_silent else None

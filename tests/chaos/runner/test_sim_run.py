@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from chaos import schedules
 from chaos.checkers.verdict import Answer
-from chaos.runner import run
+from chaos.runner import planned, run
 from chaos.runner.run_config import RunPlan
 from chaos.runner.sim_run import run_simulated
 from chaos.simulation.command import sim
@@ -33,6 +33,43 @@ def test_partitions_are_handed_over_beside_other_faults() -> None:
     assert recording.faults and recording.notes[0].endswith(" hand-overs")
     with pytest.raises(ValueError, match="no Raft groups"):
         RunPlan("sim", "leaderless", "register", "hand-over", seconds=3.0, seed=1, nodes=3).check()
+
+
+@pytest.mark.parametrize(
+    ("mode", "workload"), [("leader", "bank"), ("leaderless", "counter"), ("multileader", "causal")]
+)
+def test_no_call_fails_beside_planned_operations(mode: str, workload: str) -> None:
+    recording, _ = run_simulated(RunPlan("sim", mode, workload, "planned", seconds=1.0, seed=1, nodes=3))
+    assert recording.answer is Answer.VALID, recording.check_results
+    assert [interval.what for interval in recording.faults][:3] == ["Stop"] * 3
+    assert planned.NO_CALL_FAILS in [result.check for result in recording.check_results]
+
+
+def test_a_planned_run_fails_without_the_dismissal_of_sessions() -> None:
+    def failed_checks(seed: int) -> list[str]:
+        plan = RunPlan("sim", "leaderless", "counter", "planned", 1.0, seed, 3, broken="sessions-are-dismissed")
+        return [each.check for each in run_simulated(plan)[0].check_results if each.verdict.answer is not Answer.VALID]
+
+    assert next(filter(None, map(failed_checks, range(20)))) == [planned.NO_CALL_FAILS]
+
+
+def test_a_planned_run_fails_if_a_lease_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    operate = planned.PlannedOperations._operate
+
+    async def operate_and_delete(self, seconds):
+        await self._run.observer.delete("registered")
+        await operate(self, seconds)
+
+    monkeypatch.setattr(planned.PlannedOperations, "_operate", operate_and_delete)
+    recording, _ = run_simulated(RunPlan("sim", "leader", "lock", "planned", seconds=6.0, seed=1, nodes=1))
+    assert [each.check for each in recording.check_results if each.verdict.answer is Answer.INVALID] == [
+        planned.NOTHING_IS_LOST
+    ]
+
+
+def test_planned_operations_exclude_faults() -> None:
+    with pytest.raises(ValueError, match="use `planned` alone"):
+        RunPlan("sim", "leader", "register", "planned,kill", seconds=1.0, seed=1, nodes=3).check()
 
 
 @pytest.mark.heavy
