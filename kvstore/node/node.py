@@ -597,6 +597,7 @@ class Node:
             config=self.config,
             replicas=self.replicas,
             report_sender=self._report_sender,
+            forwards=self.forwards,
             ledger=self.ledger,
             ledger_hand_over=self.ledger_hand_over,
             usage=self.usage,

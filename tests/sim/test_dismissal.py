@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvstore.core.errors import OutcomeUnknown
+from kvstore.core.errors import KvError, OutcomeUnknown
 from kvstore.faults import SlowDisk
 from kvstore.testing import SimCluster
 
@@ -73,6 +73,27 @@ def test_an_addition_that_a_stopping_node_has_accepted_but_not_answered_is_not_r
             cluster.stop("n1")
             with pytest.raises(OutcomeUnknown, match="the node is stopping"):
                 await asyncio.wait_for(addition, 10)
+
+        cluster.run(main())
+
+
+@pytest.mark.detects("leaving-nodes-await-their-writes")
+def test_a_client_of_a_leaving_node_has_no_addition_in_doubt():
+    with counting_cluster(4, "multileader") as cluster:
+        replicas = [replica.id for replica in cluster.client().where("n").replicas]
+        (leaving,) = set(cluster.nodes) - set(replicas)
+        db = cluster.async_client()
+        cluster.inject(SlowDisk(replicas[0], 30_000, 30_000))
+        cluster.inject(SlowDisk(replicas[1], 30_000, 30_000))
+
+        async def main():
+            await db.route_to(node=leaving)
+            await db.cluster.leave(leaving)
+            await db.cluster.commit()
+            with pytest.raises(KvError) as caught:
+                while True:
+                    await db.counter("n").add(1)
+            assert cluster.state(leaving) == "removed" and caught.value.definite
 
         cluster.run(main())
 

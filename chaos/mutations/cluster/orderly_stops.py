@@ -1,10 +1,22 @@
 """Rules by which a node stops without leaving calls in doubt."""
 
-from chaos.mutations.patching import Rule, combine, do_nothing, replace_with
+from collections.abc import Callable
+from typing import Any
+
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, wrap_with
 from kvstore.client.rpc import dispatcher
 from kvstore.node.requests.forwards import Forwards
 from kvstore.server.sessions.session import ServerSession
 from kvstore.testing.sim_transport import SimSession
+
+
+def _never_refusing(forward: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: Forwards, *arguments: Any, **options: Any) -> None:
+        self.refuses_writes = False
+        forward(self, *arguments, **options)
+
+    return broken
+
 
 RULES = (
     Rule(
@@ -24,5 +36,14 @@ RULES = (
         "A node that stops asks its peers to forward requests to other replicas.",
         replace_with(Forwards, "announce_stop", do_nothing),
         mode="leaderless",
+    ),
+    Rule(
+        "leaving-nodes-await-their-writes",
+        "A leaving node is removed only when it forwards no more writes, and those that it has forwarded are answered.",
+        combine(
+            wrap_with(Forwards, "forward", _never_refusing),
+            replace_with(Forwards, "has_open_writes", property(return_false)),
+        ),
+        mode="multileader",
     ),
 )

@@ -3,6 +3,9 @@
 That leader plans moves of replicas with them. A report also says what the node still keeps for others, hints and
 entries of the conflict ledger, because it must not leave the cluster before these are handed over. A node reports after
 every measurement of its CPU, and each second while the cluster changes or an outage may lead to a replacement.
+
+Peers do not answer a node that was removed. So a leaving node that keeps nothing forwards no further write, and reports
+that it may go only when the earlier ones are answered.
 """
 
 from typing import Final
@@ -19,9 +22,11 @@ from kvstore.node.members.report_sender import ReportSender
 from kvstore.node.metadata.state import is_changing
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import NodeReport
+from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import UsageReport
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.nodes import MembershipState
+from kvstore.placement.plan_review import holders
 from kvstore.placement.spreading import NodeUsage, UsageCounter
 
 REPORT_INTERVAL_MS: Final = 1_000
@@ -38,6 +43,7 @@ class NodeReporter:
         config: NodeConfig,
         replicas: Replicas,
         report_sender: ReportSender,
+        forwards: Forwards,
         ledger: ConflictLedger,
         ledger_hand_over: LedgerHandOver,
         usage: UsageCounter,
@@ -48,6 +54,7 @@ class NodeReporter:
         self._config = config
         self._replicas = replicas
         self._report_sender = report_sender
+        self._forwards = forwards
         self._ledger = ledger
         self._ledger_hand_over = ledger_hand_over
         self._usage = usage
@@ -79,6 +86,8 @@ class NodeReporter:
 
     def on_heartbeat(self, out: StepOutput) -> None:
         """Go on measuring, and send a report if one is due."""
+        self._forwards.refuses_writes = self._is_about_to_leave()
+
         now = out.now.monotonic
         metadata = self._replicas.metadata
         outage = self._outages.on_heartbeat(now, metadata.keyspaces)
@@ -86,17 +95,18 @@ class NodeReporter:
         if not Feature.SHARED_GROUPS.is_at(metadata.level) or not (is_urgent or self._has_usage):
             return
         self._sizes.measure(metadata)
-        me = next((each for each in metadata.nodes if each.id == self._me), None)
-        if me is None or not (is_urgent or self._is_due):
+        is_listed = any(each.id == self._me for each in metadata.nodes)
+        if not is_listed or not (is_urgent or self._is_due):
             return
+
         report = NodeReport(
             self._me,
             self._sizes.partition_bytes,
             self._load,
             leads=sum(group.raft.is_leader for group in self._replicas.raft_groups()),
-            is_leaving=me.standing is MembershipState.LEAVING,
+            is_leaving=self._forwards.refuses_writes and not self._forwards.has_open_writes,
             hint_stores=sum(1 for _ in self._replicas.hint_stores),
-            ledger_entries=0 if self._ledger_hand_over.is_complete else self._ledger.entries,
+            ledger_entries=self._ledger_entries,
             disk=self._sizes.disk_usage(),
             outage=outage,
             uneven_sizes=self._sizes.uneven_bytes,
@@ -107,3 +117,14 @@ class NodeReporter:
         self._report_at = Millis(now + REPORT_INTERVAL_MS)
         self._last = report
         self._report_sender.send(out, report)
+
+    @property
+    def _ledger_entries(self) -> int:
+        return 0 if self._ledger_hand_over.is_complete else self._ledger.entries
+
+    def _is_about_to_leave(self) -> bool:
+        ring = self._replicas.ring
+        if ring is None or self._me not in ring.nodes or ring.nodes[self._me].standing is not MembershipState.LEAVING:
+            return False
+        has_hints = any(True for _ in self._replicas.hint_stores)
+        return not has_hints and not self._ledger_entries and self._me not in holders(ring)

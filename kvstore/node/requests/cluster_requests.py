@@ -225,7 +225,7 @@ class NodeReport(msgspec.Struct, frozen=True, gc=False):
     """Operations per second, for its busiest keyspaces."""
     leads: int = 0
     is_leaving: bool = False
-    """Whether its own metadata says so."""
+    """Whether its own metadata says so, and it keeps nothing and waits for no forwarded write."""
     hint_stores: int = 0
     ledger_entries: int = 0
     """The size of its conflict ledger; 0 if other nodes have all entries."""

@@ -105,6 +105,8 @@ class Forwards:
         """The handles of this node's own notices."""
         self.named_leaders: dict[GroupId, NodeId] = {}
         """For each partition, the leader that a peer named when it last refused a request."""
+        self.refuses_writes = False
+        """Whether this node is about to be removed, after which it would get no answer (`members/node_reports.py`)."""
         self.held: deque[_HeldMessage] = deque(maxlen=RECENT_MAX)
         """Messages that wait for the first heartbeat of their sender's process."""
 
@@ -112,6 +114,9 @@ class Forwards:
 
     def forward(self, out: StepOutput, handle: int, request: Request, to: NodeId, *, hops: int = 1) -> None:
         """Forward an open request to the node that should answer it."""
+        if self.refuses_writes and isinstance(request, WriteRequest):
+            out.reply(handle, Failure.of(NotReady("the node is leaving the cluster; nothing was written")))
+            return
         if to not in self._liveness.peers:
             out.reply(handle, Failure.of(NoLeader(f"{to} is not a node of this cluster")))
             return
@@ -150,6 +155,10 @@ class Forwards:
         self._number += 1
         send = out.send_after_fsync if after_fsync else out.send
         send(NODE_LEVEL, to, Forward(self._number, NOTIFY_DEADLINE_MS, request))
+
+    @property
+    def has_open_writes(self) -> bool:
+        return any(isinstance(forwarded.request, WriteRequest) for forwarded in self._open.values())
 
     def announce_stop(self, out: StepOutput) -> None:
         """Ask the peers to prefer other replicas. The notices are open requests, for which a stopping node waits.
