@@ -101,6 +101,8 @@ class ReadMode(NamedTuple):
     quorum: int = 0
     session: SessionTracker | None = None
     as_of: int = 0
+    is_validated: bool = False
+    """Whether it begins the snapshot of a serializable transaction."""
 
 
 class WriteMode(NamedTuple):

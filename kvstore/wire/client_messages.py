@@ -65,6 +65,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 read.divisible,
                 read.to_first_leader,
                 read.digests,
+                read.is_validated,
             )
         case "page":
             page = call.page
@@ -82,6 +83,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 page.as_of,
                 page.may_be_empty,
                 page.spans,
+                tuple(page.beside),
             )
         case "history":
             history = call.history
@@ -124,6 +126,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.read.read_quorum = request.read_quorum
             call.read.to_first_leader = request.to_first_leader
             call.read.digests = request.digests
+            call.read.is_validated = request.is_validated
             call.read.after, call.read.divisible = request.after, request.divisible
             call.read.as_of, call.read.lock, call.read.spans = request.as_of, request.lock, request.spans
         case PageRequest():
@@ -139,6 +142,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.page.after = request.after
             call.page.as_of, call.page.may_be_empty = request.as_of, request.may_be_empty
             call.page.spans = request.spans
+            call.page.beside.extend(request.beside)
         case HistoryRequest():
             call.history.SetInParent()
             call.history.key, call.history.limit, call.history.before = request.key, request.limit, request.before

@@ -127,6 +127,19 @@ def _refuse_from_memory(self: LeaderPartition, out: Any, handle: int, *_: Any) -
     self.fail(out, [handle], TransactionConflict(KEY_IS_LOCKED))
 
 
+def _validate_at_every_level(read: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda self, route, key, deadline, locks, exclusive, is_validated=False: read(
+        self, route, key, deadline, locks, exclusive, True
+    )
+
+
+def _skip_wait_of_validated_reads(awaits_decision: Callable[..., bool]) -> Callable[..., bool]:
+    def broken(state: PartitionState, request: Any, arrival_stamp: int) -> bool:
+        return not getattr(request, "is_validated", False) and awaits_decision(state, request, arrival_stamp)
+
+    return broken
+
+
 def _rule(name: str, description: str, broken: Any) -> Rule:
     return Rule(name, description, broken, mode="transactions")
 
@@ -236,6 +249,16 @@ RULES = (
         "covered-partitions-have-nothing-prepared",
         "Reads of one partition need validation if their snapshot began during a two-phase commit there.",
         replace_with(reads, "covers_partition", return_true),
+    ),
+    _rule(
+        "first-reads-await-their-keys",
+        "The snapshot of a serializable transaction begins after the decisions about the keys of its first read.",
+        wrap_with(reads, "_awaits_decision", _skip_wait_of_validated_reads),
+    ),
+    _rule(
+        "unvalidated-snapshots-await-all-decisions",
+        "At the level snapshot, a transaction begins after all decisions that are open in its first partition.",
+        wrap_with(attempt.Attempt, "_read", _validate_at_every_level),
     ),
     _rule(
         "snapshots-await-expiries",

@@ -234,7 +234,7 @@ class Batchers:
         self._runtime = runtime
         self._writes: dict[tuple[RouteVersion, WriteMode, bool, type[SingleWrites]], WriteBatcher[Any]] = {}
         self._reads: dict[tuple[RouteVersion, ReadMode, bool], ReadBatcher[Any]] = {}
-        self._snapshot_reads: dict[tuple[Route, int], ReadBatcher[FullRow]] = {}
+        self._snapshot_reads: dict[tuple[Route, int, bool], ReadBatcher[FullRow]] = {}
         self._open: defaultdict[type, dict[GroupId, Any]] = defaultdict(dict)
 
     def open_batches(self, kind: type[B]) -> dict[GroupId, B]:
@@ -266,17 +266,18 @@ class Batchers:
             kept[route.version, mode, full] = batcher
         return batcher
 
-    def snapshot_reads(self, route: Route, as_of: int) -> ReadBatcher[FullRow]:
+    def snapshot_reads(self, route: Route, as_of: int, is_validated: bool = False) -> ReadBatcher[FullRow]:
         """Return a batcher with `full` responses for a snapshot (0: a new one). Of a receipt only `stamp`,
         `covers_keyspace` and `covers_partition` apply to every key. Transactions that began with the same response have
-        the same snapshot, and share batches.
+        the same snapshot, and share batches. `is_validated` is as in `ReadMode`.
         """
-        batcher = self._snapshot_reads.get((route, as_of))
+        key = (route, as_of, is_validated)
+        batcher = self._snapshot_reads.get(key)
         if batcher is None:
             if len(self._snapshot_reads) >= SNAPSHOT_BATCHERS_MAX:
                 self._snapshot_reads.pop(next(iter(list(self._snapshot_reads))), None)
-            mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=as_of)
-            batcher = self._snapshot_reads[route, as_of] = ReadBatcher(self._runtime, route, mode, True, True)
+            mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=as_of, is_validated=is_validated)
+            batcher = self._snapshot_reads[key] = ReadBatcher(self._runtime, route, mode, True, True)
         return batcher
 
 

@@ -122,7 +122,7 @@ class ReadCall(KeysBatch):
             self._address(call)
             if self.spans:
                 read.spans = True
-        level, bound_ms, quorum, session, as_of = self.mode
+        level, bound_ms, quorum, session, as_of, is_validated = self.mode
         read.level = level  # type: ignore[assignment]  # the number of an enum; the stub expects the enum
         if bound_ms:
             read.max_staleness_ms = bound_ms
@@ -130,6 +130,8 @@ class ReadCall(KeysBatch):
             read.read_quorum = quorum
         if as_of:
             read.as_of = as_of
+        if is_validated:
+            read.is_validated = True
         if session is not None:
             session.add_requirements(self, read)
 
@@ -226,7 +228,7 @@ class ScanPageCall(RequestBatch):
     If the page `spans` all partitions, and the node has not merged them, the future gets None.
     """
 
-    __slots__ = ("any_replica", "page", "session")
+    __slots__ = ("any_replica", "is_merged", "page", "session")
 
     counts_towards_limit = False
 
@@ -234,7 +236,10 @@ class ScanPageCall(RequestBatch):
         self, route: Route, group: GroupId, deadline: float, page: pb.Page, session: SessionTracker | None = None
     ) -> None:
         super().__init__(route, group, deadline)
-        self.page, self.session = page, session
+        self.page = page
+        self.session = session
+        self.is_merged = False
+        """Whether the response has the rows of the partitions `beside` this one, too."""
         self.any_replica = page.level == pb.READ_LEVEL_FOLLOWER
 
     def fill(self, call: pb.Call) -> None:
@@ -248,6 +253,7 @@ class ScanPageCall(RequestBatch):
             if self.futures and not self.futures[0].done():
                 self.futures[0].set_result(None)
             return
+        self.is_merged = reply.page.spans
         rows: list[PageRow]
         try:
             if self.route.is_causal:

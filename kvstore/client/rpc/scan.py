@@ -2,8 +2,8 @@
 
 A scan is not a snapshot of the cluster: each page shows its partition at the time when the page is read.
 
-Most scans are short. So if one Raft group carries all partitions, its leader merges the first page, and only the rest
-of the range is read from each partition. A range within one hash tag is read only from the partition of that tag.
+Most scans are short. So the leader of each Raft group merges the first page of the partitions that it carries, and only
+the rest of the range is read from each partition. A range within one hash tag is read only from that tag's partition.
 A synchronous client gets the first page of a scan with a small limit by a direct call, if one request is enough.
 
 After a split of the keyspace, the scan continues in the new partitions after the last key that it has passed.
@@ -11,15 +11,17 @@ After a split of the keyspace, the scan continues in the new partitions after th
 The history of a key is read in pages, too.
 """
 
-from asyncio import Future
+from asyncio import Future, gather
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from operator import itemgetter
 from typing import Any, Final
 
 from kvstore.client.options import Options, ReadMode
 from kvstore.client.rpc.batching import LATEST
+from kvstore.client.rpc.bulk import cancel_all
 from kvstore.client.rpc.read_requests import HistoryCall, PageRow, Row, ScanPageCall
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -53,6 +55,17 @@ def next_page_bytes(size: int, waited_s: float, size_max: int) -> int:
     [500000, 200000, 50000]
     """
     return min(size_max, max(PAGE_BYTES_MIN, int(size * PAGE_S / max(waited_s, PAGE_S / 16))))
+
+
+def joined(pages: Sequence[Page]) -> Page:
+    """Return one page from pages of different partitions that have the same start. It ends with the first of them.
+
+    >>> joined([([(b"a", 1), (b"d", 2)], b""), ([(b"b", 3)], b"c")])
+    ([(b'a', 1), (b'b', 3)], b'c')
+    """
+    end = min((resume for _, resume in pages if resume), default=b"")
+    rows = [row for page_rows, _ in pages for row in page_rows if not end or row[0] < end]
+    return sorted(rows, key=itemgetter(0)), end
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,13 +165,18 @@ class ScanCursor:
         route = self.route = await self._find_route(self._deadline())
         self._mode = self.options.read_mode(route.info, route.timeline)
         self._groups_in_range = route.groups_in(self._range.start, self._range.end)
+
         first = await self._read_first_page()
         rows, start = first or ([], self._range.start)
         rows = self._existing(rows)
-        self._left -= min(len(rows), self._left)
+        if self._range.limit:
+            rows = rows[: self._left]
+            self._left -= len(rows)
+
         if first is not None and (not start or (self._range.limit and not self._left)):
             self.close()
             return rows
+
         await self._runtime.direct_calls.move_to_loop()
         if self._merger is None:  # or it was closed meanwhile
             self._range = replace(self._range, start=start)
@@ -166,31 +184,90 @@ class ScanCursor:
         return rows
 
     async def _read_first_page(self) -> Page | None:
-        """Return the first rows of all partitions; None if a single request does not get them."""
+        """Return the first rows of all partitions; None if each partition has to be asked for its own."""
         groups = self._groups_in_range
         self._first_bytes = min(self._runtime.scan_bytes or FIRST_PAGES_BYTES, FIRST_PAGES_BYTES)
         if len(groups) == 1 and self._runtime.direct_calls.is_current():
             with suppress(WrongPartition):  # `_merge` follows the split
                 return await self._read_page(groups[0], self._page(groups[0], self._range.start))
-        may_merge = self.may_begin_merged and 1 < len(groups) <= MERGED_PARTITIONS_MAX and self._mode == LATEST
-        target = self.route.common_target(groups) if may_merge and not self.route.is_causal else None
-        return None if target is None else await self._read_page(target, self._merged_page())
 
-    def _merged_page(self) -> pb.Page:
+        may_merge = self.may_begin_merged and len(groups) > 1 and self._mode == LATEST and not self.route.is_causal
+        if not may_merge:
+            return None
+
+        shares = self._shares()
+        if len(shares) == 1:
+            page = self._first_page_of(groups)
+            page.spans = True  # unlike `beside`, older nodes know it
+            return await self._read_page(groups[0], page)
+
+        # A scan that continues sends these requests in addition, so it has to save more of them.
+        is_short = 0 < self._range.limit <= MERGED_PAGE_ROWS
+        shares_max = len(groups) - 1 if is_short else len(groups) // 2
+        return await self._read_shares(shares) if len(shares) <= shares_max else None
+
+    def _shares(self) -> list[list[GroupId]]:
+        """Divide the partitions into *shares*, whose rows one leader can merge."""
+        by_raft_group: dict[GroupId, list[GroupId]] = {}
+        targets = self.route.targets_for(may_span=True)
+        for group in self._groups_in_range:
+            by_raft_group.setdefault(targets[self._number_of(group)], []).append(group)
+
+        return [
+            carried[first : first + MERGED_PARTITIONS_MAX]
+            for carried in by_raft_group.values()
+            for first in range(0, len(carried), MERGED_PARTITIONS_MAX)
+        ]
+
+    def _number_of(self, group: GroupId) -> int:
+        return group - self.route.groups[0]  # the partitions of a keyspace have consecutive ids
+
+    async def _read_shares(self, shares: list[list[GroupId]]) -> Page:
+        """Return the first rows of all partitions, with one request for each share."""
+        await self._runtime.direct_calls.move_to_loop()
+        calls = [self._call_for_share(share) for share in shares]
+        pages = await self._send_all(calls)
+
+        # A leader that could not merge its share has returned the rows of the first partition.
+        missing = [
+            group for call, share in zip(calls, shares, strict=True) if not call.is_merged for group in share[1:]
+        ]
+        pages += await self._send_all([self._call_for_share([group]) for group in missing])
+        return joined(pages)
+
+    def _call_for_share(self, share: list[GroupId]) -> ScanPageCall:
+        page = self._first_page_of(share)
+        page.beside.extend(map(self._number_of, share[1:]))
+        return ScanPageCall(self.route, share[0], self._deadline(), page)
+
+    def _first_page_of(self, share: list[GroupId]) -> pb.Page:
+        """Build the request for the part of the scan's first page that some of its partitions have."""
         what = self._range
+        rows = min(what.limit or MERGED_PAGE_ROWS, MERGED_PAGE_ROWS)
+        size = self._first_bytes if rows == what.limit else MERGED_PAGE_BYTES
+        parts = len(self._groups_in_range) // len(share)
+
         page = pb.Page(start=what.start, end=what.end, keys_only=what.keys_only, level=pb.READ_LEVEL_LINEARIZABLE)
-        page.limit = min(what.limit or MERGED_PAGE_ROWS, MERGED_PAGE_ROWS)
-        page.bytes_max = self._first_bytes if page.limit == what.limit else MERGED_PAGE_BYTES
-        page.spans = True
+        page.limit = page_limit(rows, parts, 0)
+        page.bytes_max = max(min(size, PAGE_BYTES_MIN), size // parts)
         return page
 
-    def _read_page(self, group: GroupId, page: pb.Page) -> Awaitable[Page | None]:
-        batch = ScanPageCall(self.route, group, self._deadline(), page)
-        if self._runtime.direct_calls.is_current():
-            return self._runtime.direct_calls.call(batch)
-        future = batch.create_future(self._runtime.loop)
-        self._runtime.dispatcher.enqueue(batch)
+    async def _send_all(self, calls: list[ScanPageCall]) -> list[Page]:
+        futures = [self._send(call) for call in calls]
+        try:
+            return list(await gather(*futures))
+        finally:
+            cancel_all(futures)
+
+    def _send(self, call: ScanPageCall) -> "Future[Any]":
+        future = call.create_future(self._runtime.loop)
+        self._runtime.dispatcher.enqueue(call)
         return future
+
+    def _read_page(self, group: GroupId, page: pb.Page) -> Awaitable[Page | None]:
+        call = ScanPageCall(self.route, group, self._deadline(), page)
+        direct_calls = self._runtime.direct_calls
+        return direct_calls.call(call) if direct_calls.is_current() else self._send(call)
 
     def _begin_partitions(self) -> PageMerger[Row]:
         self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self._groups_in_range))))

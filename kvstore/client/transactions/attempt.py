@@ -278,7 +278,7 @@ class Attempt:
             exclusive = (route.info.name, key) in self._written
         try:
             try:
-                row = await self._read(route, key, deadline, locks, exclusive)
+                row = await self._read(route, key, deadline, locks, exclusive, self.is_serializable)
             except PermissionDenied:  # a lock needs the right to write, which the earlier attempts may not have needed
                 if not (locks and self._is_repeated):
                     raise
@@ -311,10 +311,10 @@ class Attempt:
         return row if own is None else apply_own_write(key, row, own)
 
     async def _read(
-        self, route: Route, key: bytes, deadline: float, locks: bool, exclusive: bool
+        self, route: Route, key: bytes, deadline: float, locks: bool, exclusive: bool, is_validated: bool = False
     ) -> StoredValue | None:
         """Read a committed row. The first response determines the snapshot, or the age for locks, so concurrent reads
-        wait for it.
+        wait for it. `is_validated`: the commit validates this read, and all later ones.
         """
         runtime = self.runtime
         while (is_first := not (self.started if locks else self.as_of)) and self._waiting_reads is not None:
@@ -332,7 +332,7 @@ class Attempt:
                 await self.acquire_capacity(route, weight, deadline)
                 (row,), stamp = await self._lock(route, key, deadline, weight, exclusive)
             else:  # batched with all other reads of the same snapshot
-                batcher = runtime.batchers.snapshot_reads(route, self.as_of)
+                batcher = runtime.batchers.snapshot_reads(route, self.as_of, is_first and is_validated)
                 if self._locked:
                     await self.acquire_capacity(route, weight, deadline)
                     row, receipt = await batcher.add(key, deadline, weight)

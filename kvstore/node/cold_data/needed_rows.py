@@ -23,7 +23,7 @@ from kvstore.node.leader.group.apply_waits import PUT_BATCH_TAG, rows_of_share
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.rows.mvcc_store import NEWER_VERSIONS_MAX
 from kvstore.node.leader.serving.read_results import HISTORY_ROWS_MAX, PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX
-from kvstore.node.leader.serving.spanning import partition_ids_of
+from kvstore.node.leader.serving.spanning import partition_ids_of, partitions_of_page
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import (
     BackupLogRequest,
@@ -181,14 +181,14 @@ class NeededRows:
         size = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX)
         if not is_causal:  # such a page counts neither the headers of rows nor the values that it leaves out
             size = PAGE_BYTES_MAX if request.keys_only else size + size // 8
-        partitions = self._replicas.place_of(request.group).keyspace.partitions
-        if not request.spans:
+
+        merged = partitions_of_page(self._replicas.place_of(request.group).keyspace, request)
+        if len(merged) == 1:
             yield from self._span(request.group, request.start, request.end, rows_max, size, request.as_of)
-        elif len(partitions) <= MERGED_PARTITIONS_MAX:
-            parts = max(1, len(partitions) // 2)  # twice the mean share of a partition
-            for each in partitions:
-                limits = rows_max // parts + 1, size // parts
-                yield from self._span(each.group, request.start, request.end, *limits, request.as_of)
+        elif len(merged) <= MERGED_PARTITIONS_MAX:
+            parts = max(1, len(merged) // 2)  # twice the mean share of a partition
+            for partition in merged:
+                yield from self._span(partition, request.start, request.end, rows_max // parts + 1, size // parts)
 
     def _span(
         self, partition: GroupId, start: bytes, end: bytes, rows_max: int, bytes_max: int, as_of: int = 0

@@ -143,6 +143,8 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     """Multileader: whether it is forwarded to the first leader that is up (`placement/commit_order.py`)."""
     digests: int = 0
     """Multileader: the number of keys at the end for which the answer has only digests."""
+    is_validated: bool = False
+    """Whether a new snapshot may lack commits of other keys, because the client validates its reads of those."""
     covers_keyspace: bool = False
     """Set by the leader when it chooses `as_of`, for the receipt (`spanning.covers_keyspace`)."""
     covers_partition: bool = False
@@ -169,6 +171,8 @@ class PageRequest(msgspec.Struct, frozen=True, gc=False):
     """Whether the sender understands `PageFound.resume`."""
     spans: bool = False
     """Leader mode: whether the rows of all partitions are wanted (`leader/serving/spanning.py`)."""
+    beside: tuple[int, ...] = ()
+    """Leader mode: the numbers in the keyspace of further partitions whose rows are wanted, if they can be merged."""
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, gc=False):

@@ -29,7 +29,7 @@ from kvstore.core.crdt.state import MAGIC
 from kvstore.core.crdt.validation import checked_state
 from kvstore.core.errors import Corruption, InvalidRequest, KeyTooLarge, NotReady, WrongMode, WrongPartition, WrongType
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.core.limits import KEY_BYTES_MAX, MERGED_PARTITIONS_MAX
 from kvstore.core.mode_names import transaction_advice
 from kvstore.core.staged_names import is_intents
 from kvstore.core.text_format import quoted
@@ -172,8 +172,9 @@ def check_read(request: ReadRequest | PageRequest | HistoryRequest | OutcomeRequ
         _check_locking_read(request)
     if isinstance(request, PageRequest):
         _check_bounds(request.start, request.end)
-        if request.spans:
+        if request.spans or request.beside:
             _check_may_span(place, is_plain=request.level <= ReadLevel.LINEARIZABLE and not request.after)
+            _check_partitions_beside(request, place)
         return
     keys = [request.key] if isinstance(request, HistoryRequest) else request.keys
     for key in keys:
@@ -184,6 +185,17 @@ def check_read(request: ReadRequest | PageRequest | HistoryRequest | OutcomeRequ
         _check_may_span(place, is_plain=needs_leader and not request.after)
     else:
         check_partition(keys, place)
+
+
+def _check_partitions_beside(request: PageRequest, place: Place) -> None:
+    numbers = [place.number, *request.beside]
+    are_distinct = len(set(numbers)) == len(numbers)
+    exist = max(numbers) < len(place.keyspace.partitions)
+    if not (are_distinct and exist) or len(numbers) > MERGED_PARTITIONS_MAX or (request.spans and request.beside):
+        raise InvalidRequest(
+            f"`beside` names fewer than {MERGED_PARTITIONS_MAX} other partitions of the keyspace, each once, and is "
+            "not for a page that `spans` all"
+        )
 
 
 def _check_locking_read(request: ReadRequest) -> None:

@@ -14,6 +14,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import Corruption, KvError, Overloaded, PreconditionFailed, StorageFull, ValueTooLarge
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.node.leader.rows import mvcc_store
+from kvstore.node.leader.serving import reads
 from kvstore.node.requests.messages import WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.storage.write_admission import WriteAdmission
@@ -41,7 +42,10 @@ def calls(cluster, monkeypatch):
     sent = []
 
     def record(batch):
-        sent.append(("merged" if batch.page.spans else "page") if isinstance(batch, ScanPageCall) else batch.count)
+        if isinstance(batch, ScanPageCall):
+            sent.append("merged" if batch.page.spans or batch.page.beside else "page")
+        else:
+            sent.append(batch.count)
 
     observe_calls(monkeypatch, record)
     return sent
@@ -58,8 +62,41 @@ def test_a_short_scan_takes_one_call(cluster, calls):
     assert calls == ["merged"] * 3
 
 
+async def divide(db):
+    """Hand two partitions each to the groups of the two other nodes."""
+    for number, partition in enumerate((await db.partitions())[:4]):
+        await db.hand_over(partition.group, partition.replicas[1 + number % 2])
+    await asyncio.sleep(1)
+
+
+def test_a_short_scan_takes_one_call_for_each_group(cluster, calls):
+    cluster.run(divide(cluster.db))
+    assert cluster.run(rows_of(cluster.db, "key:1")) == list(ROWS.items())[10:20]
+    assert cluster.run(rows_of(cluster.db, start="key:05", limit=3, keys_only=True)) == list(ROWS)[5:8]
+    assert calls == ["merged"] * 6
+    assert list(cluster.client().scan(limit=9)) == list(ROWS.items())[:9]
+
+
+def test_a_group_with_very_many_partitions_merges_them_in_parts(cluster, calls):
+    cluster.run(cluster.db.create_keyspace("wide", partitions=2 * MERGED_PARTITIONS_MAX))
+    wide = cluster.db.keyspace("wide")
+    cluster.run(wide.put_many(ROWS))
+    calls.clear()
+    assert cluster.run(rows_of(wide)) == list(ROWS.items())
+    assert calls == ["merged"] * 2
+
+
+def test_nodes_that_merge_no_partitions_get_one_call_for_each(cluster, calls, monkeypatch):
+    cluster.run(divide(cluster.db))
+    monkeypatch.setattr(reads, "merged_page", lambda *_: None)  # the answer of a node that ignores `beside`
+    assert cluster.run(rows_of(cluster.db, "key:1")) == list(ROWS.items())[10:20]
+    assert calls == ["merged"] * 3 + ["page"] * 5
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_a_scan_continues_behind_its_merged_page(cluster, calls, monkeypatch, seed):
+    if seed % 2:
+        cluster.run(divide(cluster.db))
     monkeypatch.setattr(scan, "MERGED_PAGE_ROWS", 7)
     monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", 16 * mvcc_store.ROW_EFFORT)
     rng, model, keys = Random(seed), dict(ROWS), list(ROWS)
@@ -96,8 +133,6 @@ def test_a_scan_has_the_keys_of_a_partition_that_has_moved(cluster, calls, monke
 
 def test_other_scans_read_each_partition(cluster, calls):
     async def work(db):
-        await db.create_keyspace("wide", partitions=2 * MERGED_PARTITIONS_MAX)
-        await rows_of(db.keyspace("wide"))
         await rows_of(db, consistency="follower")
         async with db.transaction() as tx:
             await rows_of(tx)

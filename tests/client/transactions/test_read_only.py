@@ -128,6 +128,7 @@ def test_reads_in_one_partition_are_validated_if_a_two_phase_commit_is_open_ther
         async with db.transaction() as tx:
             if scans:
                 return [key async for key, _ in tx.scan("key:")]
+            await tx.get("earlier")  # a get waits only for the decision about its own key
             return [key for key in (b"key:first", b"key:second") if await tx.get(key) is not None]
 
     async def work(cluster):
@@ -144,3 +145,51 @@ def test_reads_in_one_partition_are_validated_if_a_two_phase_commit_is_open_ther
     with SimCluster(seed=1, partitions=1) as cluster:
         *written, found = cluster.run(work(cluster))
     assert written == [None, None] and isinstance(found, TransactionConflict), found
+
+
+def read_before_a_decision_arrives(keys, **options):
+    """Read keys in a transaction just after a commit of `written` has returned, whose anchor's clock is ahead.
+
+    Return the values, the seconds that the first read took, and the number of attempts.
+    """
+
+    async def read(tx):
+        began = cluster.now
+        values = [await tx.get(keys[0])]
+        waits.append(cluster.now - began)
+        return values + [await tx.get(key) for key in keys[1:]]
+
+    async def work():
+        db, reader = cluster.async_client(), cluster.async_client()
+        await db.create_keyspace("far", partitions=1)
+        far = (await db.keyspace("far").where("any")).leader
+        assert far != (await reader.where("any")).leader
+        others = [name for name in cluster.nodes if name != far]
+        cluster.inject(ClockJump(far, 2_000))
+        cluster.inject(Weather(NetworkFaults(delay_us_min=100_000, delay_us_max=101_000), between([far], others)))
+        async with db.transaction() as tx:
+            await tx.keyspace("far").put("written", b"new")
+            await tx.put("written", b"new")
+        return await reader.run_transaction(read, **options)
+
+    waits = []
+    with SimCluster(seed=1, partitions=1) as cluster:
+        return cluster.run(work()), waits[0], len(waits)
+
+
+def test_a_serializable_transaction_waits_for_no_decision_about_other_keys():
+    values, waited_s, attempts = read_before_a_decision_arrives(["other", "written"])
+    assert waited_s < 0.05
+    assert values == [None, b"new"] and attempts > 1, "its first snapshot lacks the commit, and is not valid"
+
+
+@pytest.mark.detects("first-reads-await-their-keys")
+def test_a_single_read_has_a_commit_whose_decision_is_on_its_way():
+    values, _, attempts = read_before_a_decision_arrives(["written"])
+    assert (values, attempts) == ([b"new"], 1)
+
+
+@pytest.mark.detects("unvalidated-snapshots-await-all-decisions")
+def test_the_level_snapshot_has_a_commit_of_other_keys_whose_decision_is_on_its_way():
+    values, _, attempts = read_before_a_decision_arrives(["other", "written"], level="snapshot")
+    assert (values, attempts) == ([None, b"new"], 1)

@@ -29,12 +29,13 @@ from kvstore.replication.raft import messages as raft
 U32 = st.integers(0, (1 << 32) - 1)
 U64 = st.integers(0, (1 << 64) - 1)
 BLOBS = st.binary(max_size=12)
-NARROW: dict[str, st.SearchStrategy[int]] = {
+NARROW: dict[str, st.SearchStrategy[Any]] = {
     "group": U32, "partition": U32, "deadline_ms": U32, "limit": U32, "bytes_max": U32, "max_staleness_ms": U32,
     "staleness_ms": U32, "acknowledged": U32, "on_disk": U32, "acks": st.sampled_from(Acks).map(int),
     "level": st.sampled_from(ReadLevel).map(int), "sloppy": st.sampled_from(Sloppy).map(int), "siblings": U32,
     "wait_ms": U32, "behind_ms": U32, "timeline": U32, "checksum": U32,
     "repaired": U32, "read_quorum": U32, "write_quorum": U32, "bits": U32, "depth": U32, "below": U32, "changed": U32,
+    "beside": st.lists(U32, max_size=3).map(tuple),
 }  # fmt: skip
 """Fields that the wire keeps in fewer bits than a Python integer has."""
 

@@ -64,6 +64,7 @@ from kvstore.node.requests.messages import (
     Found,
     HistoryRequest,
     OutcomeRequest,
+    PageFound,
     PageRequest,
     ReadLevel,
     ReadRequest,
@@ -259,6 +260,13 @@ class LeaderPartitionReads:
             if state is not None and isinstance(request, (ReadRequest, PageRequest)) and request.spans:
                 self._serve_spanning(out, handle, state, request, by_lease=by_lease)
                 return
+            if state is not None and isinstance(request, PageRequest) and request.beside:
+                receipt = self._read_receipt(state, request, 0, by_lease)
+                page = merged_page(out, self.carrier, self._partition_place.keyspace, request, receipt)
+                if page is not None:
+                    out.reply(handle, page)
+                    return
+                request = replace(request, beside=())  # the client gets this partition's rows, and asks for the others
             if state is None or isinstance(request, OutcomeRequest):
                 is_late = False
             elif isinstance(request, HistoryRequest):
@@ -292,7 +300,8 @@ class LeaderPartitionReads:
         keyspace = self._partition_place.keyspace
         if isinstance(request, PageRequest):
             receipt = self._read_receipt(state, request, 0, by_lease)
-            out.reply(handle, merged_page(out, self.carrier, keyspace, request, receipt))
+            page = merged_page(out, self.carrier, keyspace, request, receipt)
+            out.reply(handle, PageFound(encode([]), False, receipt) if page is None else page)
             return
         if request.lock:
             grants = read_with_free_locks(out, self.carrier, keyspace, request)
@@ -317,13 +326,15 @@ class LeaderPartitionReads:
         """Choose the stamp of a read that needs a snapshot of the present; it stays 0 if the read has to wait first.
 
         Transactions that were prepared when the read came may have taken effect already, at a stamp that is ahead of
-        this clock. That includes those on other keys, because the client may read these next, at the same stamp.
+        this clock.
         """
         if request.as_of:
             return request
+
         arrival_stamp = self._arrival_stamps.setdefault(handle, state.stamp)
-        if any(prepared.stamp <= arrival_stamp for prepared in state.open.locks.prepared.values()):
+        if _awaits_decision(state, request, arrival_stamp):
             return request
+
         del self._arrival_stamps[handle]
         if isinstance(request, ReadRequest):
             return self._with_new_stamp(out, state, request)
@@ -457,12 +468,24 @@ def _check_not_restored(keyspace: Keyspace) -> None:
         )
 
 
+def _awaits_decision(state: PartitionState, request: ReadRequest | PageRequest, arrival_stamp: int) -> bool:
+    """Return whether a new snapshot has to wait for a transaction that was prepared up to that stamp."""
+    if isinstance(request, ReadRequest) and request.is_validated:
+        # Its own keys still count, because a transaction with a single read is not validated.
+        return finds_undecided(state, request, arrival_stamp)
+
+    # The client may read any other key next, at the same stamp.
+    return any(prepared.stamp <= arrival_stamp for prepared in state.open.locks.prepared.values())
+
+
 def _refuse_partly_free(state: PartitionState | None, request: AnyRead) -> None:
     """Raise WrongPartition if only some keys of a divisible read wait for prepared transactions."""
     if state is None or not isinstance(request, ReadRequest) or not request.divisible or request.lock:
         return
-    as_of = request.as_of if request.level == _SNAPSHOT else STAMP_MAX  # 0: all keys wait for a stamp
-    are_locked = are_undecided(state, request.keys, as_of)
+    if request.level == _SNAPSHOT and not (request.as_of or request.is_validated):
+        return  # all keys wait for a stamp
+
+    are_locked = are_undecided(state, request.keys, request.as_of or STAMP_MAX)
     if any(are_locked) and not all(are_locked):
         raise refusal_of_locked(are_locked)
 

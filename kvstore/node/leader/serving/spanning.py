@@ -14,8 +14,8 @@ A spanning read with locks has one for each key, and these belong to any transac
 would delay all. A key whose lock is taken, or whose value is about to change, gets no result and no lock, and its
 client sends it again alone.
 
-A spanning page has the merged rows of all partitions of the keyspace. It never waits either: if it cannot be served at
-once, the answer says so, and the client scans each partition.
+A merged page has the rows of all partitions of the keyspace, or of those that the request names `beside` its own. It
+never waits either: if it cannot be served at once, the answer says so, and the client scans each partition.
 """
 
 from collections.abc import Iterable, Sequence
@@ -148,18 +148,32 @@ def read_with_free_locks(out: StepOutput, group: "PartitionGroup", keyspace: Key
     return encode(grants)
 
 
+def partitions_of_page(keyspace: Keyspace, request: PageRequest) -> list[GroupId]:
+    """Return the partitions whose rows a page asks for. The request need not be checked."""
+    partitions = keyspace.partitions
+    if request.spans:
+        return [each.group for each in partitions]
+    numbers = request.beside[:MERGED_PARTITIONS_MAX]
+    return [request.group, *(partitions[number].group for number in numbers if number < len(partitions))]
+
+
 def merged_page(
     out: StepOutput, group: "PartitionGroup", keyspace: Keyspace, request: PageRequest, receipt: Receipt
-) -> PageFound:
-    """Return a page with the latest rows of all partitions; one that is empty and does not span if that fails."""
-    with suppress(WrongPartition, Corruption, RequestTooLarge):
-        if len(keyspace.partitions) <= MERGED_PARTITIONS_MAX:
-            states = list(_states_of(group, [each.group for each in keyspace.partitions]).values())
-            if not any(finds_undecided(state, request) for state in states):
-                page = read_page(out, states, request, receipt, out.now.wall)
-                if page is not None:
-                    return replace(page, spans=True)
-    return PageFound(encode([]), False, receipt)
+) -> PageFound | None:
+    """Return a page with the latest rows of several partitions; None if it cannot be served at once."""
+    partitions = partitions_of_page(keyspace, request)
+    if len(partitions) > MERGED_PARTITIONS_MAX:
+        return None
+
+    try:
+        states = list(_states_of(group, partitions).values())
+        if any(finds_undecided(state, request) for state in states):
+            return None
+        out.read_effort += ROW_EFFORT * len(states)  # a seek in each
+        page = read_page(out, states, request, receipt, out.now.wall)
+    except (WrongPartition, Corruption, RequestTooLarge):
+        return None
+    return None if page is None else replace(page, spans=True)
 
 
 def covers_keyspace(group: "PartitionGroup", keyspace: Keyspace) -> bool:

@@ -447,3 +447,32 @@ def test_a_page_of_all_partitions_has_no_value_that_has_expired_by_the_clock(clu
     cluster.run(20)
     cluster.now += 40
     assert not merged_keys(cluster)
+
+
+def page_beside(cluster, beside, name=None, **fields):
+    return cluster.answer(name or cluster.leader, PageRequest(cluster.group_of(KEYS[0]), b"", beside=beside, **fields))
+
+
+def test_a_page_has_the_partitions_that_it_names_or_only_its_own(cluster):
+    cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v")))
+    own, other = cluster.group_of(KEYS[0]), cluster.group_of(cluster.other_key)
+    beside = (cluster.nodes["n1"].replicas.place_of(other).number,)
+
+    def found(page):
+        return page.spans, [row[0] for row in msgspec.msgpack.decode(page.rows)]
+
+    both = sorted(key for key in KEYS if cluster.group_of(key) in (own, other))
+    assert [found(page_beside(cluster, beside, name)) for name in cluster.names] == [(True, both)] * 3
+
+    prepare(cluster, cluster.other_key)
+    cluster.run(20)
+    assert found(page_beside(cluster, beside)) == (False, [key for key in both if cluster.group_of(key) == own])
+
+
+def test_a_page_names_each_partition_of_its_keyspace_at_most_once(cluster):
+    own = cluster.nodes["n1"].replicas.place_of(cluster.group_of(KEYS[0])).number
+    other = own ^ 1
+    for beside in ((own,), (other, other), (1_000,)):
+        assert page_beside(cluster, beside).code == "InvalidRequest"
+    assert page_beside(cluster, (other,), spans=True).code == "InvalidRequest"
+    assert page_beside(cluster, (other,), level=ReadLevel.FOLLOWER).code == "InvalidRequest"
