@@ -59,6 +59,7 @@ class Feature(Enum):
     SPLITS = (3, f"more partitions need format level 3: {_HOW_TO_RISE}")
     STAGED_RESTORES = (4, f"a restore beside the present keyspace needs format level 4: {_HOW_TO_RISE}")
     USERS = (2, "users and roles need format level 2: `kvstore cluster level` shows what it waits for")
+    WHOLE_KEYSPACES = (5, f"keeping a keyspace in one group needs format level 5: {_HOW_TO_RISE}")
 
     def __init__(self, level: int, refusal: str) -> None:
         self.level = level

@@ -32,6 +32,7 @@ changes.
     zones.py             the home zone; what the loss of each zone would stop
     disk_room.py         how much more data a plan may put on each node
     target_layout.py     the nodes that each partition should have after a change of the cluster
+    whole_keyspaces.py   the keyspaces that this layout keeps in one group
     target_load.py       exchanges in that layout that balance the operations
     target_leaders.py    the preferred leaders of that layout
     move_plan.py         the tasks that lead there; the voters of group 0

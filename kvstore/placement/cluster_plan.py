@@ -5,6 +5,7 @@ placement fits. Clients import this module: it has the actions of a `PlanRequest
 """
 
 from collections.abc import Sequence
+from enum import IntEnum
 
 import msgspec
 
@@ -112,7 +113,27 @@ class SetBalancing(msgspec.Struct, frozen=True, tag="balancing"):
     enabled: bool
 
 
-PlanAction = ShowPlan | StageChange | CommitPlan | ClearPlan | PauseMoves | CancelPlan | DrainNode | SetBalancing
+class Grouping(IntEnum):
+    """Whether the planner keeps a leader keyspace in one Raft group (`whole_keyspaces.py`)."""
+
+    PINNED = 1
+    """An operator wants it in one group."""
+    KEPT_FOR_LOAD = 2
+    """It was not divided, because most of its calls span partitions."""
+    DIVIDED = 3
+    """An operator wants it on all nodes, whatever its load is."""
+
+
+class SetGrouping(msgspec.Struct, frozen=True, tag="grouping"):
+    """Pin a keyspace to one group, or divide it. The moves begin at once."""
+
+    keyspace: str
+    is_whole: bool
+
+
+PlanAction = (
+    ShowPlan | StageChange | CommitPlan | ClearPlan | PauseMoves | CancelPlan | DrainNode | SetBalancing | SetGrouping
+)
 
 # ── the answer ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -239,7 +260,7 @@ class ClusterPlan(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     """What is weak in the result, such as a cluster of two."""
     advice: tuple[Advice, ...] = ()
-    """The keyspaces that the cluster has outgrown."""
+    """The keyspaces that the cluster has outgrown, and those that it keeps in one Raft group."""
     zones: tuple[ZoneLoss, ...] = ()
     """What the loss of each zone would stop after the moves. Empty if there is only one zone."""
     needs_force: tuple[str, ...] = ()

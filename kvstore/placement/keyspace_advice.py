@@ -4,14 +4,16 @@ Only an operator gives a keyspace more partitions or more replicas. The status a
 does not make a cluster unhealthy.
 """
 
+from collections.abc import Mapping
 from typing import Final
 
+from kvstore.core.ids import KeyspaceId
 from kvstore.core.limits import REPLICAS_DEFAULT
 from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.core.staged_names import is_intents
 from kvstore.core.text_format import format_count, format_names
 from kvstore.core.watch_groups import WATCH_GROUPS
-from kvstore.placement.cluster_plan import Advice
+from kvstore.placement.cluster_plan import Advice, Grouping
 from kvstore.placement.keyspaces import REDIS_CHANNELS, Keyspace
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import partitions_for
@@ -22,7 +24,9 @@ INTERNAL: Final = (BACKUP_SCHEDULE, REDIS_CHANNELS, WATCH_GROUPS)
 """These keyspaces have one partition on purpose."""
 
 
-def keyspace_advice(ring: Ring, split: Split | None, is_balancing: bool) -> tuple[Advice, ...]:
+def keyspace_advice(
+    ring: Ring, split: Split | None, is_balancing: bool, groupings: Mapping[KeyspaceId, Grouping]
+) -> tuple[Advice, ...]:
     """Return at most one piece of advice of each kind. Its command is for the first keyspace that it names."""
     nodes = sum(node.may_hold_replicas for node in ring.nodes.values())
     if nodes < REPLICAS_DEFAULT:  # a second replica alone would tolerate no failure either
@@ -32,7 +36,9 @@ def keyspace_advice(ring: Ring, split: Split | None, is_balancing: bool) -> tupl
     if fragile := [each for each in keyspaces if each.settings.replicas < REPLICAS_DEFAULT]:
         advice.append(_more_replicas(fragile, nodes))
     splitting = None if split is None else split.keyspace
-    narrow = [each for each in keyspaces if _needs_partitions(each, nodes) and each.id != splitting]
+    whole = [number for number, grouping in groupings.items() if grouping is not Grouping.DIVIDED]
+    exempt = {splitting, *whole}
+    narrow = [each for each in keyspaces if _needs_partitions(each, nodes) and each.id not in exempt]
     if to_split := [each for each in narrow if each.settings.mode != "leader"]:
         advice.append(_more_partitions(to_split, nodes))
     if to_copy := [each for each in narrow if each.settings.mode == "leader"]:

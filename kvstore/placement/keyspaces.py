@@ -224,6 +224,12 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
         return not all(partition.carrier for partition in self.partitions)
 
     @property
+    def is_in_one_group(self) -> bool:
+        """Whether one shared group carries all its partitions."""
+        carrier = self.partitions[0].carrier
+        return bool(carrier) and all(partition.carrier == carrier for partition in self.partitions)
+
+    @property
     def may_be_uneven(self) -> bool:
         """Whether a hash tag can make one of its partitions far larger than the others."""
         return self.settings.hash_tags and len(self.partitions) > 1

@@ -19,9 +19,10 @@ from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
-from kvstore.placement.target_layout import Bundle, Goal, Item, bytes_of, final_replicas, plan_layout
+from kvstore.placement.target_layout import Bundle, Goal, Item, bytes_of, final_replicas, plan_layout, present_bundles
 from kvstore.placement.target_leaders import LeaderChoice
 from kvstore.placement.target_load import balance_load
+from kvstore.placement.whole_keyspaces import WholeKeyspaces, groupings_of
 from kvstore.placement.zones import home_zone
 
 VOTERS_MAX: Final = 5
@@ -96,13 +97,23 @@ def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
     home = home_zone(ring, goal.receivers(ring), goal.leader_zone, may_move=goal.balance)
     domains = FailureDomains(ring.nodes.values(), home)
     room = DiskRoom(ring, goal.room, goal.size_of)
-    bundles = balance_load(ring, goal, domains, plan_layout(ring, goal, domains, room), room)
+
+    pools = present_bundles(ring, goal)
+    whole = WholeKeyspaces(ring, groupings_of(ring, goal), room)
+    for pool in pools.values():
+        whole.fuse(pool)
+
+    bundles = plan_layout(ring, goal, pools, domains, room)
+    bundles = balance_load(ring, goal, domains, bundles, room)
     leaders = LeaderChoice(ring, goal, bundles)
     leaders.choose()
+    whole.unfuse(bundles, leaders.merged)
+
     tasks = _Tasks(ring, goal, domains)
     before = final_replicas(ring).get(METADATA_GROUP, ring.voters)
     voters = _target_voters(before, goal.receivers(ring), goal, domains)
     tasks.change(METADATA_GROUP, before, voters, ())
+    tasks.tasks += [HandPartitions(part.origin, target, _numbers(part)) for part, target in whole.hand_overs]
     tasks.place(bundles, leaders.merged)
     return MovePlan(tuple(tasks.tasks), tuple(bundles), voters, frozenset(room.passed_over), room.shortfalls())
 

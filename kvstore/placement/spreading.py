@@ -56,6 +56,18 @@ class NodeUsage(msgspec.Struct, frozen=True, array_like=True):
     """Keys that it read or wrote, for its busiest keyspaces."""
 
 
+class CallMix(msgspec.Struct, frozen=True, array_like=True):
+    """The recent calls of a keyspace: those that do not mind its division among groups, and those that do."""
+
+    single: int = 0
+    """Reads and writes of one key, scans, and transactions in one partition."""
+    spanning: int = 0
+    """Transactions and small batches of writes in several partitions."""
+
+    def __add__(self, other: "CallMix") -> "CallMix":
+        return CallMix(self.single + other.single, self.spanning + other.spanning)
+
+
 class SpreadTrial(msgspec.Struct, frozen=True, array_like=True):
     """A keyspace that is being spread and measured, or that goes back."""
 
@@ -106,6 +118,8 @@ class SpreadPolicy:
         """Whether a report has arrived since the last `next_step`. Without one, no trial begins."""
         self.leader_zone = ""
         """If not empty, only the nodes of this zone get partitions: no other one would lead its group."""
+        self.pinned: set[KeyspaceId] = set()
+        """The keyspaces that an operator keeps in one group."""
         self._trial: SpreadTrial | None = None
         self._trial_since = self._moved_at = Millis(0)
         self._rests: dict[KeyspaceId, tuple[int, int]] = {}
@@ -148,7 +162,7 @@ class SpreadPolicy:
         keyspace = ring.keyspace_by_id(trial.keyspace)
         if keyspace is None:
             return None
-        if not trial.is_reversal and now - self._trial_since > TRIAL_MS_MAX:
+        if not trial.is_reversal and (now - self._trial_since > TRIAL_MS_MAX or keyspace.id in self.pinned):
             return trial.reversed_trial()
         if moves := plan_moves([each.carrier for each in keyspace.partitions], trial.groups):
             self._moved_at = now
@@ -170,13 +184,13 @@ class SpreadPolicy:
 
     def _new_trial(self, now: Millis, ring: Ring, leader: str) -> SpreadTrial | None:
         keyspace = self._busy_keyspace(now, ring, leader)
-        if keyspace is None or self._rests.get(keyspace.id, (0, 0))[0] > now:
+        if keyspace is None or keyspace.id in self.pinned or self._rests.get(keyspace.id, (0, 0))[0] > now:
             return None
         first = keyspace.partitions[0]
-        if first.replicas[0] != leader or not first.carrier or len(keyspace.partitions) > PARTITIONS_MAX:
+        if first.replicas[0] != leader or len(keyspace.partitions) > PARTITIONS_MAX:
             return None
         throughput = self._throughput(now, keyspace)
-        if throughput is None or any(each.carrier != first.carrier for each in keyspace.partitions):
+        if throughput is None or not keyspace.is_in_one_group:
             return None
         helpers = [
             each.id for each in groups_on(ring.groups, first.replicas) if self._can_help(now, ring, each.replicas[0])
@@ -205,16 +219,40 @@ def _operations(window: Iterable[NodeUsage]) -> Counter[KeyspaceId]:
 
 
 REPORTED_KEYSPACES_MAX: Final = 16
+SMALL_BATCH_KEYS: Final = 100
+"""Larger batches, such as those of an import, still give each group enough keys for an efficient call."""
 
 
 class UsageCounter:
-    """Counts the operations of each keyspace on a node since the last measurement of the CPU."""
+    """Counts the operations of each keyspace on a node since the last measurement of the CPU, and its `CallMix`.
+
+    The same calls must count alike in one group and in several, because a trial compares these counts.
+    """
 
     def __init__(self) -> None:
         self.operations: Counter[KeyspaceId] = Counter()
         self._earlier: Counter[KeyspaceId] = Counter()
+        self._single_calls: Counter[KeyspaceId] = Counter()
+        self._spanning_calls: Counter[KeyspaceId] = Counter()
         self.idle_cores = 0.0
         """At the last measurement."""
+
+    def count_reads(self, keyspace: KeyspaceId, reads: int, *, is_in_transaction: bool = False) -> None:
+        self.operations[keyspace] += reads
+        if not is_in_transaction:  # otherwise the commit is the call
+            self._single_calls[keyspace] += reads
+
+    def count_writes(self, keyspace: KeyspaceId, keys: int, bulk_calls: int, bulk_keys: int) -> None:
+        """Count a request. `bulk_keys` of its keys come from `bulk_calls` batches, and the others from single calls."""
+        self.operations[keyspace] += keys
+        self._single_calls[keyspace] += max(0, keys - bulk_keys)
+        if bulk_calls and bulk_keys <= SMALL_BATCH_KEYS * bulk_calls:
+            self._spanning_calls[keyspace] += min(bulk_calls, keys)
+
+    def count_commit(self, keyspace: KeyspaceId, partitions: int) -> None:
+        self.operations[keyspace] += 1
+        calls = self._spanning_calls if partitions > 1 else self._single_calls
+        calls[keyspace] += 1
 
     def take(self, duration_ms: int, used_cores: float, idle_cores: float) -> NodeUsage:
         """Return the usage in the time of a measurement, and begin to count anew."""
@@ -227,6 +265,18 @@ class UsageCounter:
         """Return the operations since the node has started."""
         return self._earlier + self.operations
 
+    def call_mixes(self) -> dict[KeyspaceId, CallMix]:
+        """Return the calls of the keyspaces that have the most."""
+        busiest = (self._single_calls + self._spanning_calls).most_common(REPORTED_KEYSPACES_MAX)
+        return {number: CallMix(self._single_calls[number], self._spanning_calls[number]) for number, _ in busiest}
+
+    def halve_calls(self) -> None:
+        """Let the calls so far count half as much as later ones."""
+        for calls in (self._single_calls, self._spanning_calls):
+            for keyspace in calls:
+                calls[keyspace] //= 2
+
     def discard(self, keyspace: KeyspaceId) -> None:
         """Remove the counts of a dropped keyspace."""
-        del self._earlier[keyspace], self.operations[keyspace]
+        for counts in (self._earlier, self.operations, self._single_calls, self._spanning_calls):
+            del counts[keyspace]

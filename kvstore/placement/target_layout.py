@@ -11,7 +11,8 @@ take from all keyspaces alike: keys are hashed, so a node that has its share of 
 `target_load.py` corrects the layout where that is not so.
 
 A keyspace that an operator has given more partitions is a pool of its own, if it has enough of them for all nodes.
-Otherwise it would stay on the nodes of its former partition as long as other keyspaces fill the rest.
+Otherwise it would stay on the nodes of its former partition as long as other keyspaces fill the rest. For the same
+reason, so is a keyspace in one group that an operator wants divided.
 
 A node gets only what its disk has room for (`disk_room.py`). If a replica must move and fits nowhere, the layout has
 it all the same, as a *shortfall*: such a plan cannot be committed, and such a move does not begin.
@@ -24,11 +25,13 @@ from itertools import product
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.placement.cluster_plan import Grouping
 from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.ring import Ring
+from kvstore.placement.spreading import CallMix
 
 PARTITION_BYTES: Final = 1 << 20
 """The cost of an empty partition. It makes small partitions count by their number."""
@@ -70,6 +73,9 @@ class Goal:
     """The bytes that each node can still take."""
     leader_zone: str = ""
     """The value of `raft.leader_zone` on which the nodes agree."""
+    groupings: Mapping[KeyspaceId, Grouping] = field(default_factory=dict)
+    """As the metadata has them; `whole_keyspaces.py` adds what the load requires."""
+    calls: Mapping[KeyspaceId, CallMix] = field(default_factory=dict)
 
     def size_of(self, keyspace: KeyspaceId, partition: GroupId) -> int:
         return self.uneven_sizes.get(partition, self.sizes.get(keyspace, 0))
@@ -113,6 +119,8 @@ class Item(NamedTuple):
     """Its weight in the shares of the nodes."""
     size_bytes: int
     """The room that it needs on a disk."""
+    partitions: int = 1
+    """More if it stands for a keyspace that is not divided (`whole_keyspaces.py`)."""
 
 
 @dataclass(eq=False)
@@ -175,39 +183,48 @@ def final_replicas(ring: Ring) -> dict[GroupId, tuple[NodeId, ...]]:
 
 def pool_of(ring: Ring, goal: Goal, bundle: Bundle, replicas: int) -> PoolId:
     keyspace = ring.keyspace_by_id(bundle.items[0].keyspace)
-    if keyspace is None or not keyspace.ancestors:
-        return PoolId(bundle.is_shared, replicas, 0)
-    fills_nodes = len(keyspace.partitions) * replicas >= OWN_POOL_REPLICAS_MIN * len(goal.receivers(ring))
-    return PoolId(bundle.is_shared, replicas, keyspace.id if fills_nodes else 0)
+    if keyspace is not None and _fills_nodes_after_split(ring, goal, keyspace, replicas):
+        return PoolId(bundle.is_shared, replicas, keyspace.id)
+    return PoolId(bundle.is_shared, replicas, 0)
+
+
+def _fills_nodes_after_split(ring: Ring, goal: Goal, keyspace: Keyspace, replicas: int) -> bool:
+    if not keyspace.ancestors:
+        return False
+    return len(keyspace.partitions) * replicas >= OWN_POOL_REPLICAS_MIN * len(goal.receivers(ring))
 
 
 def present_bundles(ring: Ring, goal: Goal) -> dict[PoolId, list[Bundle]]:
     """Return the bundles as they are after the changes in progress, by their pool."""
-    changing = final_replicas(ring)
-    found: dict[tuple[GroupId, bool, int], tuple[tuple[NodeId, ...], list[Item]]] = {}
+    found: dict[tuple[GroupId, PoolId], tuple[tuple[NodeId, ...], list[Item]]] = {}
     for keyspace in ring.keyspaces:
         count = goal.replicas.get(keyspace.id, keyspace.settings.replicas)
         cost = PARTITION_BYTES + goal.mean_size(keyspace)
+        is_to_divide = goal.balance and goal.groupings.get(keyspace.id) is Grouping.DIVIDED and keyspace.is_in_one_group
+        own_pool = keyspace.id if is_to_divide or _fills_nodes_after_split(ring, goal, keyspace, count) else 0
         for each in keyspace.partitions:
-            key = (each.carrier or each.group, bool(each.carrier), count)
+            key = (each.carrier or each.group, PoolId(bool(each.carrier), count, own_pool))
             item = Item(each.group, keyspace.id, cost, goal.size_of(keyspace.id, each.group))
             found.setdefault(key, (each.replicas, []))[1].append(item)
+
+    changing = final_replicas(ring)
     pools: dict[PoolId, list[Bundle]] = {}
-    for (group, is_shared, count), (replicas, items) in found.items():
+    for (group, pool), (replicas, items) in found.items():
         row = changing.get(group, replicas)
-        bundle = Bundle(group, is_shared, row, list(row), items)
-        pools.setdefault(pool_of(ring, goal, bundle, count), []).append(bundle)
+        pools.setdefault(pool, []).append(Bundle(group, pool.is_shared, row, list(row), items))
     return pools
 
 
-def plan_layout(ring: Ring, goal: Goal, domains: FailureDomains, room: DiskRoom) -> list[Bundle]:
-    """Return the bundles of the target.
+def plan_layout(
+    ring: Ring, goal: Goal, pools: Mapping[PoolId, list[Bundle]], domains: FailureDomains, room: DiskRoom
+) -> list[Bundle]:
+    """Change the present bundles into those of the target, and return them.
 
     A pool with more replicas than there are nodes gets a replica on each. While a node is leaving, it only gains
     replicas: the leave would make them fewer.
     """
     is_leaving = any(node.standing is MembershipState.LEAVING for node in ring.nodes.values())
-    pools, receivers = present_bundles(ring, goal), goal.receivers(ring)
+    receivers = goal.receivers(ring)
     total: Counter[NodeId] = Counter()
     for bundles in pools.values():
         for bundle in bundles:
@@ -220,15 +237,17 @@ def plan_layout(ring: Ring, goal: Goal, domains: FailureDomains, room: DiskRoom)
             if goal.balance:
                 pool.spread_over_domains()
                 pool.balance(prefers_new=not pool_id.keyspace)
-            join_equal_bundles(bundles)
         else:
             for bundle in bundles:
                 _add_receivers(ring, bundle.row, receivers, count)
-    return [bundle for bundles in pools.values() for bundle in bundles]
+
+    target = [bundle for bundles in pools.values() for bundle in bundles]
+    join_equal_bundles(target)
+    return target
 
 
 def join_equal_bundles(bundles: list[Bundle]) -> None:
-    """Undo the splits in a pool whose parts have got the same nodes."""
+    """Undo the splits whose parts have got the same nodes."""
     first: dict[tuple[GroupId, frozenset[NodeId]], Bundle] = {}
     for bundle in bundles:
         kept = first.setdefault((bundle.origin, frozenset(bundle.row)), bundle)

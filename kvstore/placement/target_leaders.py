@@ -37,7 +37,7 @@ class LeaderChoice:
         """Bundles that join the group of another one in the end."""
 
     def _load_of(self, items: Iterable[Item]) -> float:
-        return sum(IDLE_OPERATIONS + self._rates.get(item.keyspace, 0.0) for item in items)
+        return sum(item.partitions * (IDLE_OPERATIONS + self._rates.get(item.keyspace, 0.0)) for item in items)
 
     def _level(self, node: NodeId, more: float = 0.0) -> float:
         return (self._led[node] + more) / self._ring.nodes[node].weight
@@ -124,7 +124,7 @@ class LeaderChoice:
 
     def _may_split(self, bundle: Bundle) -> bool:
         """The check for automatic balancing has a wider tolerance. For that, only a busy group is a reason to begin."""
-        measured = self._load[bundle] - IDLE_OPERATIONS * len(bundle.items)
+        measured = self._load[bundle] - IDLE_OPERATIONS * sum(item.partitions for item in bundle.items)
         return self._goal.tolerance <= TOLERANCE or measured >= BUSY_OPERATIONS
 
     def _has_dead_node(self, bundle: Bundle) -> bool:

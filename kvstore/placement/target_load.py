@@ -159,7 +159,7 @@ class _Exchanges:
         return _Part(bundle, items, sum(item.cost for item in items), sum(map(self._rate, items)))
 
     def _rate(self, item: Item) -> float:
-        return self._rates.get(item.keyspace, 0.0)
+        return item.partitions * self._rates.get(item.keyspace, 0.0)
 
     def _can_split(self, pool: _Pool, bundle: Bundle) -> bool:
         return len(bundle.items) > 1 and len(pool.bundles) + 2 <= GROUPS_PER_NODE_MAX * len(self._nodes)

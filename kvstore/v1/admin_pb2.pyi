@@ -231,7 +231,7 @@ class TransferLeaderReply(_message.Message):
     def __init__(self) -> None: ...
 
 class PlanRequest(_message.Message):
-    __slots__ = ("leave", "replace", "weight", "replicas", "rebalance", "commit", "clear", "paused", "cancel", "drain", "undrain", "balancing")
+    __slots__ = ("leave", "replace", "weight", "replicas", "rebalance", "commit", "clear", "paused", "cancel", "drain", "undrain", "balancing", "gather", "spread")
     LEAVE_FIELD_NUMBER: _ClassVar[int]
     REPLACE_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
@@ -244,6 +244,8 @@ class PlanRequest(_message.Message):
     DRAIN_FIELD_NUMBER: _ClassVar[int]
     UNDRAIN_FIELD_NUMBER: _ClassVar[int]
     BALANCING_FIELD_NUMBER: _ClassVar[int]
+    GATHER_FIELD_NUMBER: _ClassVar[int]
+    SPREAD_FIELD_NUMBER: _ClassVar[int]
     leave: str
     replace: ReplaceNode
     weight: NodeWeight
@@ -256,7 +258,9 @@ class PlanRequest(_message.Message):
     drain: str
     undrain: str
     balancing: bool
-    def __init__(self, leave: _Optional[str] = ..., replace: _Optional[_Union[ReplaceNode, _Mapping]] = ..., weight: _Optional[_Union[NodeWeight, _Mapping]] = ..., replicas: _Optional[_Union[KeyspaceReplicas, _Mapping]] = ..., rebalance: _Optional[bool] = ..., commit: _Optional[_Union[CommitPlan, _Mapping]] = ..., clear: _Optional[bool] = ..., paused: _Optional[bool] = ..., cancel: _Optional[bool] = ..., drain: _Optional[str] = ..., undrain: _Optional[str] = ..., balancing: _Optional[bool] = ...) -> None: ...
+    gather: str
+    spread: str
+    def __init__(self, leave: _Optional[str] = ..., replace: _Optional[_Union[ReplaceNode, _Mapping]] = ..., weight: _Optional[_Union[NodeWeight, _Mapping]] = ..., replicas: _Optional[_Union[KeyspaceReplicas, _Mapping]] = ..., rebalance: _Optional[bool] = ..., commit: _Optional[_Union[CommitPlan, _Mapping]] = ..., clear: _Optional[bool] = ..., paused: _Optional[bool] = ..., cancel: _Optional[bool] = ..., drain: _Optional[str] = ..., undrain: _Optional[str] = ..., balancing: _Optional[bool] = ..., gather: _Optional[str] = ..., spread: _Optional[str] = ...) -> None: ...
 
 class ReplaceNode(_message.Message):
     __slots__ = ("node", "successor")

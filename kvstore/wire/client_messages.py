@@ -48,6 +48,8 @@ def decode_request(call: pb.Call) -> DataRequest:
                 write.age_ms,
                 write.to_first_leader,
                 tuple(write.quota_exemptions),
+                write.bulk_calls,
+                write.bulk_keys,
             )
         case "read":
             read = call.read
@@ -118,6 +120,8 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.age_ms = request.age_ms
             call.write.to_first_leader = request.to_first_leader
             call.write.quota_exemptions.extend(request.quota_exemptions)
+            call.write.bulk_calls = request.bulk_calls
+            call.write.bulk_keys = request.bulk_keys
         case ReadRequest():
             call.read.SetInParent()
             call.read.keys.extend(request.keys)

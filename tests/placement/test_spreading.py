@@ -76,6 +76,14 @@ def test_no_partition_is_spread_to_a_node_outside_the_leader_zone():
     assert not model.run(120).trials
 
 
+def test_a_pinned_keyspace_ends_its_trial_and_gets_no_other():
+    model = Model(saturated(20_000)).run(50)
+    assert len(model.leaders) > 1
+    model.policy.pinned = {1}
+    model.run(3 * HOUR_S)
+    assert (len(model.leaders), len(model.trials)) == (1, 1)
+
+
 def test_a_keyspace_that_loses_goes_back_and_is_tried_ever_less_often():
     model = Model(saturated(6_000)).run(24 * HOUR_S)
     assert model.leaders == {"n1": 8} and model.state.spreads_undone == len(model.trials) == 5

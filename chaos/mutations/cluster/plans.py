@@ -15,6 +15,7 @@ from kvstore.placement import target_load
 from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.failure_domains import FailureDomains, Overlap
 from kvstore.placement.nodes import MembershipState
+from kvstore.placement.whole_keyspaces import WholeKeyspaces
 
 
 def _nothing_found(*args: Any) -> Any:
@@ -115,6 +116,11 @@ RULES = (
         "surplus-replicas-are-at-home",
         "With fewer zones than replicas, the same zone has the majority of every partition.",
         replace_with(FailureDomains, "_away", lambda self, zones: 0),
+    ),
+    Rule(
+        "whole-keyspaces-are-not-divided",
+        "A plan does not divide a keyspace that is pinned to one group, or whose load is mainly transactions.",
+        replace_with(WholeKeyspaces, "fuse", do_nothing),
     ),
     Rule(
         "plans-fit-disks",

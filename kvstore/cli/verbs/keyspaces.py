@@ -6,12 +6,11 @@ settings of a keyspace provide or do not, and the measured staleness of replicas
 
 import math
 import textwrap
-from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, size, span
 from kvstore.cli.global_options import ACKS
 from kvstore.cli.parameters import Argument, ArgumentType, Option
@@ -28,8 +27,8 @@ from kvstore.cli.results import (
     TableResult,
 )
 from kvstore.cli.splits.progress import running_split
-from kvstore.cli.verbs.inspect import view_cluster
 from kvstore.cli.verbs.keyspace_levels import given_levels
+from kvstore.cli.verbs.keyspace_spread import spread
 from kvstore.core.limits import PARTITIONS_DEFAULT
 from kvstore.core.mode_names import MODE_ALIASES
 
@@ -232,39 +231,6 @@ def _leaderless_facts(info: Any) -> dict[str, str]:
     }
 
 
-def spread(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.placement.spreading import plan_moves
-
-    name = str(parsed.word("name"))
-    if context.client.describe_keyspace(name).is_leaderless:
-        raise CommandRefused(
-            f"{name} has no single leader: each of its replicas accepts writes",
-            f"to spread its data over more nodes: kvstore keyspace alter {name} --partitions N",
-        )
-    partitions = context.client.keyspace(name).partitions()
-    led = Counter(partition.replicas[0] for partition in partitions)
-    nodes = sorted(
-        {node for partition in partitions for node in partition.replicas}, key=lambda node: (-led[node], node)
-    )
-    if len(nodes) > len(partitions[0].replicas):
-        raise CommandRefused(f"{name} is spread already: it has fewer replicas than the cluster has nodes")
-    count = parsed.number("leaders")
-    if count != 1 and (zone := view_cluster(context).leader_zone):
-        context.warn(f"raft.leader_zone is set: nodes outside {zone} pass their leaderships to that zone")
-    if count is not None and not 1 <= count <= len(nodes):
-        raise CommandRefused(f"--leaders {count}: expected 1 to {len(nodes)}, the replicas of {name}")
-    leaders = nodes[: min(count or len(nodes), len(partitions))]
-    moving = plan_moves([partition.replicas[0] for partition in partitions], leaders)
-    for done, (number, node) in enumerate(moving, 1):
-        if context.terminal.stderr_is_terminal:
-            context.terminal.print_note(f"{done}/{len(moving)}: p{number:02d} to {node}")
-        context.client.hand_over(partitions[number].group, node, timeout=context.settings.timeout)
-    message = (
-        f"OK  keyspace {name} is led by {' '.join(sorted(leaders))}; {format_count(len(moving), 'partition')} moved"
-    )
-    return DoneResult(message=message, facts={"name": name, "leaders": sorted(leaders), "moved": len(moving)}, raw=name)
-
-
 def accept(context: Context, parsed: Parsed) -> CliResult:
     name = str(parsed.word("name"))
     context.confirm(f"Keep keyspace {name} as it is? Later backups will lack the keys that were not restored.")
@@ -463,19 +429,20 @@ COMMANDS = (
     ),
     CliCommand(
         ("keyspace", "spread"),
-        "divide the partitions of a keyspace among several leaders, or gather them at one",
+        "divide the partitions of a keyspace among several leaders, or keep them at one",
         spread,
         section="keyspaces",
         writes=True,
         arguments=(_NAME,),
         options=(
-            Option("leaders", kind=ArgumentType.NUMBER, help="number of leading nodes (default: all its replicas)"),
+            Option("leaders", kind=ArgumentType.NUMBER, help="number of leading nodes (default: as many as possible)"),
         ),
         examples=(Example("keyspace spread users"), Example("keyspace spread users --leaders 1")),
-        about="A keyspace with a replica on every node begins with one leader, which needs the least work for each\n"
-        "write. Spread it when that node uses a whole core and the others have cores to spare. No data is copied,\n"
-        "and each partition that moves pauses for a moment. All replicas must be up. Partitions move one after the\n"
-        "other, so thousands take minutes; after an interruption, run the command again.",
+        about="One leader needs the least work, above all for transactions and batches. --leaders 1 keeps a keyspace\n"
+        "in one Raft group on a cluster of any size, until it is spread again. Spread it when that leader uses a\n"
+        "whole core, or when its nodes need the room. Each partition that moves pauses for a moment, and all its\n"
+        "replicas must be up. Data is copied only if the cluster has more nodes than the keyspace has replicas.\n"
+        "Thousands of partitions take minutes; after an interruption, run the command again.",
     ),
     CliCommand(
         ("keyspace", "accept"),

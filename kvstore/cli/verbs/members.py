@@ -61,7 +61,9 @@ def follow_moves(context: Context, is_done: Callable[["ClusterPlan"], bool]) -> 
     return plan
 
 
-def _follow(context: Context, is_done: Callable[["ClusterPlan"], bool] = lambda plan: plan.is_settled) -> "ClusterPlan":
+def follow_plan(
+    context: Context, is_done: Callable[["ClusterPlan"], bool] = lambda plan: plan.is_settled
+) -> "ClusterPlan":
     try:
         return follow_moves(context, is_done)
     except KeyboardInterrupt:
@@ -118,7 +120,7 @@ def _finish(context: Context, parsed: Parsed, plan: "ClusterPlan", outcome: Outc
     if parsed.flag("no_wait"):
         return _done(f"committed; {FOLLOW}", plan)
     began = time.monotonic()
-    plan = _follow(context, lambda each: not each.committed and (each.is_settled or not each.running))
+    plan = follow_plan(context, lambda each: not each.committed and (each.is_settled or not each.running))
     return _done(f"{outcome(plan)} ({span(max(1, round(time.monotonic() - began)))})", plan)
 
 
@@ -192,7 +194,7 @@ def show_plan(context: Context, parsed: Parsed) -> CliResult:
         if plan.split:
             context.note(f"keyspace {plan.split.name} is being split")
             follow_split(context, plan.split)
-        plan = _follow(context)
+        plan = follow_plan(context)
     return _report(context, plan, with_all=parsed.flag("all"))
 
 
@@ -311,7 +313,7 @@ def move(context: Context, parsed: Parsed) -> CliResult:
     facts: dict[str, Any] = {"keyspace": keyspace.name, "partition": partition.number, "replicas": after}
     if parsed.flag("no_wait"):
         return DoneResult(message=f"OK  {name} moves to {' '.join(after)}; {FOLLOW}", facts=facts)
-    plan = _follow(context, lambda p: all((m.move.source, m.move.target) != (source, target) for m in p.running))
+    plan = follow_plan(context, lambda p: all((m.move.source, m.move.target) != (source, target) for m in p.running))
     context.client.describe_keyspace(keyspace.name)
     if target not in context.db.partitions()[partition.number].replicas:
         raise cancelled(f"{name} is still on {source}")

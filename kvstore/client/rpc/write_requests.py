@@ -240,6 +240,12 @@ class WriteCall(KeysBatch):
     def acks(self) -> int:  # type: ignore[override]  # it is never set
         return self.mode.acks
 
+    def _describe_bulk_calls(self, write: pb.Write) -> None:
+        """Tell the node which keys belong together. It cannot distinguish a batch from concurrent single writes."""
+        if self.callers:
+            write.bulk_calls = len(self.callers)
+            write.bulk_keys = sum(map(len, self.callers))
+
     def fill(self, call: pb.Call) -> None:
         if self._encoded is None:
             if self.may_span and not self.first and len(self.keys) > 1:
@@ -254,6 +260,7 @@ class WriteCall(KeysBatch):
             self._address(call)
             if self.spans:
                 write.spans = True
+                self._describe_bulk_calls(write)
         if len(self.keys) > 1 and not self.spans:
             write.divisible = True
         acks, quorum, sloppy, session = self.mode
@@ -467,6 +474,10 @@ class BulkWriteCall(WriteCall):
     @property
     def count(self) -> int:
         return len(self.keys)
+
+    def _describe_bulk_calls(self, write: pb.Write) -> None:
+        write.bulk_calls = 1
+        write.bulk_keys = len(self.keys)
 
     def keep(self, positions: list[int]) -> None:
         """Drop the batch: its single future waits for all operations or for none."""

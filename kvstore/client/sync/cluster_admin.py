@@ -91,6 +91,21 @@ class ClusterAdmin(Handle):
         """Switch automatic balancing on or off."""
         return self._thread.run(self._inner.set_balancing(enabled, timeout=timeout))
 
+    def gather(self, keyspace: str, *, timeout: Duration | None = None) -> ClusterPlan:
+        """Begin to move a keyspace in mode `leader` into one Raft group, and keep it there until `spread`.
+
+        Its transactions and batches then cost as little as on three nodes, but it uses only as many nodes as it has
+        replicas. For a leaderless keyspace, this applies to its transactions. It does not wait for the moves.
+        """
+        return self._thread.run(self._inner.gather(keyspace, timeout=timeout))
+
+    def spread(self, keyspace: str, *, timeout: Duration | None = None) -> ClusterPlan:
+        """Let a keyspace use all nodes, also after `gather`, and even if its load is mainly transactions.
+
+        This begins a round of balancing if the cluster has more nodes than the keyspace has replicas.
+        """
+        return self._thread.run(self._inner.spread(keyspace, timeout=timeout))
+
     def move(self, group: int, replicas: Sequence[str], *, timeout: Duration | None = None) -> None:
         """Begin to move a partition to these nodes at once, without a plan. The first is the preferred leader.
 

@@ -31,6 +31,8 @@ from kvstore.placement.spreading import NodeUsage, UsageCounter
 
 REPORT_INTERVAL_MS: Final = 1_000
 LOAD_SMOOTHING: Final = 0.1
+CALLS_HALF_LIFE_MS: Final = 86_400_000
+"""A node may join at night, when the present calls say little about those of the day."""
 
 
 class NodeReporter:
@@ -67,12 +69,14 @@ class NodeReporter:
         self._is_due = False
         self._report_at = Millis(0)
         """When the last report is repeated, even if nothing has changed."""
+        self._calls_age_ms = 0
         self._last = NodeReport("")
 
     def on_cpu_measured(self, out: StepOutput, event: CpuMeasured) -> None:
         """Update the load for the next report. The automatic spreading of busy keyspaces gets it at once."""
         usage = self._usage.take(event.duration_ms, event.used_cores, event.idle_cores)
         self._update_load(usage)
+        self._age_calls(usage.duration_ms)
         if self._config.raft.auto_spread and Feature.SHARED_GROUPS.is_at(self._replicas.metadata.level):
             self._report_sender.send(out, UsageReport(self._me, usage))
 
@@ -83,6 +87,12 @@ class NodeReporter:
         for keyspace, count in usage.operations.items():
             rates[keyspace] = rates.get(keyspace, 0.0) + LOAD_SMOOTHING * 1_000 * count / usage.duration_ms
         self._load = {keyspace: rate for keyspace, rate in rates.items() if rate >= 1}
+
+    def _age_calls(self, duration_ms: int) -> None:
+        self._calls_age_ms += duration_ms
+        if self._calls_age_ms >= CALLS_HALF_LIFE_MS:
+            self._calls_age_ms = 0
+            self._usage.halve_calls()
 
     def on_heartbeat(self, out: StepOutput) -> None:
         """Go on measuring, and send a report if one is due."""
@@ -99,6 +109,9 @@ class NodeReporter:
         if not is_listed or not (is_urgent or self._is_due):
             return
 
+        # The counts change with every call, which must not make a report due.
+        is_periodic = self._is_due or now >= self._report_at
+        calls = self._usage.call_mixes() if is_periodic else self._last.calls
         report = NodeReport(
             self._me,
             self._sizes.partition_bytes,
@@ -110,8 +123,9 @@ class NodeReporter:
             disk=self._sizes.disk_usage(),
             outage=outage,
             uneven_sizes=self._sizes.uneven_bytes,
+            calls=calls,
         )
-        if not self._is_due and now < self._report_at and report == self._last:
+        if not is_periodic and report == self._last:
             return
         self._is_due = False
         self._report_at = Millis(now + REPORT_INTERVAL_MS)

@@ -26,6 +26,7 @@ from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.requests.messages import HandOverReport, HandOverRequest, UsageReport
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.cluster_plan import Grouping
 from kvstore.placement.hand_over import HandOver, Stage
 from kvstore.placement.keyspaces import Partition
 from kvstore.placement.ring_plan import choose_target, groups_on, plan_groups, single_partitions
@@ -136,6 +137,8 @@ class HandOverCoordinator:
         if metadata.trial is None and not self._spreading.has_news:
             return None
         self._spreading.leader_zone = self._liveness.agreed_leader_zone()
+        groupings = metadata.plan.groupings
+        self._spreading.pinned = {number for number, each in groupings.items() if each is Grouping.PINNED}
         step = self._spreading.next_step(out.now.monotonic, metadata.ring(), metadata.trial)
         if not isinstance(step, PartitionMove):
             return None if step == metadata.trial else SetTrial(step)

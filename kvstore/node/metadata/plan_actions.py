@@ -14,6 +14,7 @@ from typing import NamedTuple, assert_never
 from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, KvError
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import KeyspaceId, NodeId
 from kvstore.core.staged_names import check_not_intents
 from kvstore.core.text_format import format_names, quoted
@@ -28,12 +29,14 @@ from kvstore.placement.cluster_plan import (
     ClearPlan,
     CommitPlan,
     DrainNode,
+    Grouping,
     Leave,
     PauseMoves,
     PlanAction,
     Rebalance,
     Replace,
     SetBalancing,
+    SetGrouping,
     SetReplicas,
     SetWeight,
     ShowPlan,
@@ -83,6 +86,8 @@ def command_for(metadata: Metadata, action: PlanAction, down: Collection[NodeId]
             return SetPlan(
                 replace(plan, is_balancing=enabled, activity=Activity.REPAIR if is_stopped else plan.activity)
             )
+        case SetGrouping():
+            return _regrouping(metadata, action, measure)
         case _:
             assert_never(action)
 
@@ -93,6 +98,7 @@ def goal_of(plan: PlanState) -> Goal:
         balance=plan.activity is Activity.BALANCE,
         replicas={keyspace: resize.after for keyspace, resize in plan.resizes.items()},
         successors={each.node: each.successor for each in plan.committed if isinstance(each, Replace)},
+        groupings=plan.groupings,
     )
 
 
@@ -170,6 +176,31 @@ def _drained(metadata: Metadata, action: DrainNode) -> NodeInfo:
     ):
         raise InvalidRequest(f"no other node could lead in place of {node.id}: undrain or add one first", node=node.id)
     return replace(node, drained=action.drained)
+
+
+def _regrouping(metadata: Metadata, action: SetGrouping, measure: Measure) -> SetPlan:
+    """Record that a keyspace stays in one group or is divided, and begin the moves that this needs."""
+    require_level(Feature.WHOLE_KEYSPACES, metadata.level)
+    check_not_intents(action.keyspace)
+    ring = metadata.ring()
+    named = ring.keyspace(action.keyspace)
+    keyspace = ring.keyspaces.intents_of(named) or named
+    if keyspace.settings.mode != "leader":
+        raise InvalidRequest(f"keyspace {named.name} is in mode {named.settings.mode}, which has no Raft groups")
+
+    grouping = Grouping.PINNED if action.is_whole else Grouping.DIVIDED
+    plan = replace(metadata.plan, groupings=metadata.plan.groupings | {keyspace.id: grouping})
+    if action.is_whole and not keyspace.is_in_one_group:
+        goal = measure(plan)
+        if refusals := too_little_room(goal, plan_cluster(ring, goal)):
+            raise InvalidRequest(f"keyspace {named.name} does not fit into one group: {'; '.join(refusals)}")
+        return SetPlan(replace(plan, activity=max(plan.activity, Activity.REPAIR)))
+
+    has_other_nodes = keyspace.settings.replicas < sum(node.may_hold_replicas for node in metadata.nodes)
+    if not action.is_whole and has_other_nodes:
+        committed = tuple(dict.fromkeys((*plan.committed, Rebalance())))
+        return SetPlan(replace(plan, activity=Activity.BALANCE, committed=committed))
+    return SetPlan(plan)
 
 
 # ── commit ────────────────────────────────────────────────────────────────────────────────────────────────────────────

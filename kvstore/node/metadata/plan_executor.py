@@ -23,6 +23,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP, GroupId, KeyspaceId, Millis, NodeId
 from kvstore.node.metadata.commands.apply import Change
 from kvstore.node.metadata.commands.plans import DropGroup, SetPlan, lost_empty_groups
@@ -38,7 +39,9 @@ from kvstore.placement.move_plan import ChangeMembers, fragile_groups, plan_clus
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.plan_review import holders, too_few_nodes
 from kvstore.placement.split import EndedSplit
+from kvstore.placement.spreading import CallMix
 from kvstore.placement.target_layout import Goal
+from kvstore.placement.whole_keyspaces import groupings_of
 
 REPORTS_WAIT_MS: Final = 3_000
 """A new leader waits this long for the sizes that it plans with."""
@@ -78,16 +81,19 @@ class PlanExecutor:
         sizes: dict[KeyspaceId, int] = {}
         uneven: dict[GroupId, int] = {}
         load: dict[KeyspaceId, float] = {}
+        calls: dict[KeyspaceId, CallMix] = {}
         for report in self.reports.values():
             sizes.update({number: max(size, sizes.get(number, 0)) for number, size in report.sizes.items()})
             uneven.update({group: max(size, uneven.get(group, 0)) for group, size in report.uneven_sizes.items()})
             load.update({number: rate + load.get(number, 0.0) for number, rate in report.load.items()})
+            calls.update({number: mix + calls.get(number, CallMix()) for number, mix in report.calls.items()})
         disks = {node: report.disk for node, report in self.reports.items() if report.disk is not None}
         return replace_fields(
             goal_of(plan),
             sizes=sizes,
             uneven_sizes=uneven,
             load=load,
+            calls=calls,
             room=room_on(disks),
             leader_zone=self.leader_zone,
         )
@@ -212,18 +218,20 @@ class PlanExecutor:
             self.waits_for.append(f"{', '.join(sorted(down))} is down")
             return None
         is_new = not self.is_current(metadata)
+        if is_new and (command := self._new_groupings(metadata)) is not None:
+            return command
         if is_new and not self._plan(now, metadata, down):
             return None
         assert self.tasks is not None, "a plan was made"
         try:
-            command = self.tasks.next_command(now, metadata, down)
+            next_command = self.tasks.next_command(now, metadata, down)
         except OutdatedPlanError:
             self.tasks = None
             self._plan_at = now + REPLAN_MS
             self._is_interrupted = True
             return None
-        if command is not None or self.tasks.tasks or metadata.changes or metadata.hand_over:
-            return command
+        if next_command is not None or self.tasks.tasks or metadata.changes or metadata.hand_over:
+            return next_command
         self.tasks = None
         if plan.activity is Activity.BALANCE:
             is_requested = any(isinstance(each, Rebalance) for each in plan.committed)
@@ -233,6 +241,13 @@ class PlanExecutor:
         # Only a new plan without tasks shows that nothing was missed, such as a keyspace that was created meanwhile.
         self._plan_at = now + REPLAN_MS if is_new else now
         return _completion(plan) if is_new and not _departing(metadata) else None
+
+    def _new_groupings(self, metadata: Metadata) -> SetPlan | None:
+        """Record the keyspaces that the next plan keeps whole for their load. The reports may not show it later."""
+        if not Feature.WHOLE_KEYSPACES.is_at(metadata.level):
+            return None
+        groupings = groupings_of(metadata.ring(), self.goal(metadata.plan))
+        return None if groupings == metadata.plan.groupings else SetPlan(replace(metadata.plan, groupings=groupings))
 
     def is_current(self, metadata: Metadata) -> bool:
         """Return whether the tasks were planned for the present goal."""

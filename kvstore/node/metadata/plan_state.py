@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.ids import KeyspaceId, NodeId
-from kvstore.placement.cluster_plan import SetReplicas, SetWeight, StagedChange
+from kvstore.placement.cluster_plan import Grouping, SetReplicas, SetWeight, StagedChange
 
 
 class Activity(IntEnum):
@@ -48,6 +48,8 @@ class PlanState(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the cluster balances its nodes without being asked to."""
     has_new_partitions: bool = False
     """Whether a split has left its partitions on the nodes of their parents."""
+    groupings: dict[KeyspaceId, Grouping] = {}
+    """The keyspaces that stay in one Raft group, or must not. The next plan removes those that were dropped."""
 
     @property
     def awaits_balancing(self) -> bool:

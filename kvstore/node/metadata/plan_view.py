@@ -27,6 +27,7 @@ from kvstore.placement.nodes import MembershipState
 from kvstore.placement.replica_change import ReplicaChange
 from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import Bundle, Goal, Item, bytes_of, present_bundles
+from kvstore.placement.whole_keyspaces import whole_keyspace_advice
 
 MOVE_SECONDS: Final = 1.0
 HAND_OVER_SECONDS: Final = 0.4
@@ -81,6 +82,7 @@ def show_plan(
     waiting = executor.tasks.waits_for if executor.tasks is not None and state.activity else []
     is_joining = any(node.standing is MembershipState.JOINING for node in metadata.nodes)
 
+    outgrown = keyspace_advice(ring, metadata.split, state.is_balancing, state.groupings)
     zones = plan_review.zone_losses_after(ring, goal, target)
     warnings = (
         *plan_review.warnings(ring, goal, target),
@@ -99,7 +101,7 @@ def show_plan(
         seconds=copy_seconds + steps * MOVE_SECONDS + hand_overs * HAND_OVER_SECONDS,
         less_safe=plan_review.less_safe(ring, down) + plan_review.less_safe_in_moves(ring, moving),
         warnings=warnings,
-        advice=keyspace_advice(ring, metadata.split, state.is_balancing),
+        advice=(*outgrown, *whole_keyspace_advice(ring, goal)),
         zones=zones,
         needs_force=tuple(commit.needs_force) if commit else (),
         refusals=tuple(commit.refusals or plan_review.too_little_room(goal, target)) if commit else (),

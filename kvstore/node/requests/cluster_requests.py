@@ -18,6 +18,7 @@ from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.recovery_plan import Inventory
 from kvstore.placement.replica_change import Progress
 from kvstore.placement.split import NodeCheck, ParentReport, SplitStage
+from kvstore.placement.spreading import CallMix
 
 
 class AlterKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
@@ -235,6 +236,7 @@ class NodeReport(msgspec.Struct, frozen=True, gc=False):
     outage: Outage | None = None
     uneven_sizes: dict[GroupId, int] = {}
     """Bytes of its largest partitions in keyspaces with hash tags."""
+    calls: dict[KeyspaceId, CallMix] = {}
 
 
 class QuotaReport(msgspec.Struct, frozen=True, gc=False):

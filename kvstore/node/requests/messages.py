@@ -114,6 +114,9 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     """As in `ReadRequest`."""
     quota_exemptions: tuple[str, ...] = ()
     """The keyspaces whose quotas it passes. Only nodes set this (`quota_exemptions.py`)."""
+    bulk_calls: int = 0
+    bulk_keys: int = 0
+    """The batches of the application in a spanning write, and their keys. They only count as load."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):

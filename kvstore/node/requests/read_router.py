@@ -25,6 +25,7 @@ from kvstore.node.leaderless.publisher import Publisher
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.backlog import Backlog
+from kvstore.node.requests.handles import is_client_handle
 from kvstore.node.requests.messages import (
     FeedRequest,
     HistoryRequest,
@@ -98,8 +99,14 @@ class ReadRouter:
         match request:
             case ReadRequest():
                 self._operations["read"] += len(request.keys)
-                self._usage.operations[place.keyspace.id] += len(request.keys)
-            case PageRequest() | HistoryRequest():
+                if forwarded or is_client_handle(handle):  # the publication of a commit reads, too
+                    is_in_transaction = bool(request.lock) or request.level == ReadLevel.SNAPSHOT
+                    self._usage.count_reads(place.keyspace.id, len(request.keys), is_in_transaction=is_in_transaction)
+            case PageRequest():
+                self._operations["page"] += 1
+                if place.number == 0:  # the number of all pages, or of their rows, rises with the groups
+                    self._usage.count_reads(place.keyspace.id, 1)
+            case HistoryRequest():
                 self._operations["page"] += 1
             case OutcomeRequest():
                 self._operations["outcome"] += 1

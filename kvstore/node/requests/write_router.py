@@ -19,7 +19,15 @@ from kvstore.core.errors import ClockTooFarAhead, StorageFull, TransactionConfli
 from kvstore.core.ids import GroupId, Index, KeyspaceId
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.staged_names import is_intents
-from kvstore.core.transaction_messages import PLAIN_BATCHES, AnyBatch, CommitBatch, CommitRequest, Publication, Release
+from kvstore.core.transaction_messages import (
+    PLAIN_BATCHES,
+    AnyBatch,
+    CommitBatch,
+    CommitRequest,
+    PrepareRequest,
+    Publication,
+    Release,
+)
 from kvstore.node.causal.clock_refusals import ClockRefusals
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.serving.partition import LeaderPartition
@@ -140,7 +148,8 @@ class WriteRouter:
             self._commit_all(out, handle, request, partition, batch)
             return
         if isinstance(batch, (CommitRequest, Release)):
-            self._usage.operations[place.keyspace.id] += 1
+            if isinstance(batch, CommitRequest):
+                self._usage.count_commit(place.keyspace.id, len(batch.shares))
             self._on_transaction(out, handle, partition, batch, request)
             return
         try:
@@ -164,7 +173,12 @@ class WriteRouter:
         count = len(batch)
         self._replicas.gathering.commands += count
         self._operations["write"] += count
-        self._usage.operations[place.keyspace.id] += count
+
+        # The steps of a two-phase commit, and the deletes of published intents, belong to a commit that has counted.
+        if isinstance(batch, PLAIN_BATCHES) and not is_own:
+            self._usage.count_writes(place.keyspace.id, count, request.bulk_calls, request.bulk_keys)
+        elif isinstance(batch, PrepareRequest) and batch.is_single_partition:
+            self._usage.count_commit(place.keyspace.id, partitions=1)
 
     def _room_check_for(self, request: WriteRequest) -> CheckRoom:
         check = self._write_admission.check_write
@@ -251,7 +265,8 @@ class WriteRouter:
         self._replicas.touch(group.group)
         self._replicas.gathering.commands += len(batch.transactions)
         self._operations["write"] += joint.stamps
-        self._usage.operations[keyspace] += len(batch.transactions)
+        for shares in batch.transactions:
+            self._usage.count_commit(keyspace, len(shares))
 
 
 def _with_second_copy(request: WriteRequest, settings: Settings) -> WriteRequest:

@@ -99,6 +99,7 @@ def conflicts_section(
 def cluster_section(replicas: Replicas, metadata_leader: MetadataLeader, splits: SplitObserver) -> Fields:
     ring = replicas.ring
     metadata = replicas.metadata
+    plan = metadata.plan
     hidden = sum(each.settings.has_intents for each in metadata.keyspaces.with_own_replicas)
     return {
         "timeline": ring.timeline if ring is not None else 0,
@@ -108,7 +109,7 @@ def cluster_section(replicas: Replicas, metadata_leader: MetadataLeader, splits:
         "moves": moves_status(replicas, metadata_leader),
         "partitions_lacking_replicas": partitions_lacking_replicas(replicas),
         "replacements": metadata_leader.plans.outlooks,
-        "advice": keyspace_advice(ring, metadata.split, metadata.plan.is_balancing) if ring is not None else (),
+        "advice": keyspace_advice(ring, metadata.split, plan.is_balancing, plan.groupings) if ring is not None else (),
         "zones": present_zone_losses(ring) if ring is not None else (),
         "split": splits.running,
         "cancelled_split": splits.cancelled,

@@ -48,7 +48,7 @@ from kvstore.node.requests.messages import (
     StatusRequest,
     TransferRequest,
 )
-from kvstore.placement.cluster_plan import ShowPlan
+from kvstore.placement.cluster_plan import SetGrouping, ShowPlan
 from kvstore.placement.keyspaces import PUBLIC_SETTINGS, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
@@ -273,7 +273,10 @@ class AdminApi(AccessApi, BackupApi):
     async def plan(self, request: pb.PlanRequest, deadline_ms: int) -> pb.PlanReply:
         # The leader of group 0 may run a version that drops the request.
         require_level(Feature.MEMBER_CHANGES, self._settled_level())
-        if (action := decode_action(request)) is not None:
+        action = decode_action(request)
+        if isinstance(action, SetGrouping):
+            require_level(Feature.WHOLE_KEYSPACES, self._settled_level())
+        if action is not None:
             await self._submit(PlanRequest(action), deadline_ms)
         try:
             plan_json = await self._submit(PlanRequest(ShowPlan()), deadline_ms)

@@ -19,6 +19,8 @@ _ACTIONS: Final[dict[str, Callable[[Any], plan.PlanAction]]] = {
     "drain": plan.DrainNode,
     "undrain": lambda node: plan.DrainNode(node, drained=False),
     "balancing": plan.SetBalancing,
+    "gather": lambda keyspace: plan.SetGrouping(keyspace, is_whole=True),
+    "spread": lambda keyspace: plan.SetGrouping(keyspace, is_whole=False),
 }
 _FLAGS: Final = ("rebalance", "clear", "cancel")
 

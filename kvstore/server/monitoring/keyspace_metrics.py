@@ -19,7 +19,9 @@ def keyspace_metrics(node: "Node") -> Iterator[Metric]:
     """Return the operations of each keyspace, and the names that belong to the label `group` of other metrics."""
     replicas, keyspaces = node.replicas, node.replicas.metadata.keyspaces
     operations = CounterMetricFamily(
-        "kvstore_keyspace_operations", "Reads and writes of keys that this node has served.", labels=["keyspace"]
+        "kvstore_keyspace_operations",
+        "Reads and writes of keys, commits and scans that this node has served.",
+        labels=["keyspace"],
     )
     for number, count in node.usage.totals().most_common(KEYSPACES_MAX):
         if (keyspace := keyspaces.by_id(number)) is not None:

@@ -37,7 +37,7 @@ class ModelCluster:
         self.rng, self.zones, self.now = Random(seed), zones, 0
         self.metadata, self.executor = Metadata(), PlanExecutor(0)
         self.down, self.sizes, self.load, self.hint_stores = set(), {}, {}, 0
-        self.uneven_sizes = {}
+        self.uneven_sizes, self.calls = {}, {}
         self.room = {}
         """The bytes that nodes with a small disk can hold."""
         self.copied, self.begun = Counter(), []
@@ -161,7 +161,15 @@ class ModelCluster:
             if node.id in self.room:
                 disk = DiskUsage(free_bytes=NEARLY_FULL_BYTES + self.room[node.id] - self.held()[node.id])
             self.executor.reports[node.id] = NodeReport(
-                node.id, self.sizes, load, 0, is_leaving, self.hint_stores, disk=disk, uneven_sizes=self.uneven_sizes
+                node.id,
+                self.sizes,
+                load,
+                0,
+                is_leaving,
+                self.hint_stores,
+                disk=disk,
+                uneven_sizes=self.uneven_sizes,
+                calls=self.calls if node is up[0] else {},
             )
 
     def step(self, ms=500):

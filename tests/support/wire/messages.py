@@ -36,6 +36,7 @@ NARROW: dict[str, st.SearchStrategy[Any]] = {
     "wait_ms": U32, "behind_ms": U32, "timeline": U32, "checksum": U32,
     "repaired": U32, "read_quorum": U32, "write_quorum": U32, "bits": U32, "depth": U32, "below": U32, "changed": U32,
     "beside": st.lists(U32, max_size=3).map(tuple),
+    "bulk_calls": U32, "bulk_keys": U32,
 }  # fmt: skip
 """Fields that the wire keeps in fewer bits than a Python integer has."""
 
@@ -45,6 +46,8 @@ def drawn(kind: type[Any], **given: st.SearchStrategy[Any]) -> st.SearchStrategy
     known, hints = {**NARROW, **given}, get_type_hints(kind)
     if kind is requests.WriteRequest:
         known["quota_exemptions"] = st.lists(st.text(max_size=6), max_size=2).map(tuple)
+    if kind is requests.ReadRequest:
+        known["digests"] = U32
     if kind is requests.Receipt:
         known["sloppy"] = st.booleans()
         known["repaired_nodes"] = st.lists(st.text(max_size=6), max_size=3).map(tuple)
