@@ -172,7 +172,7 @@ async def write_if(
             if runtime.clock() + delay_s >= deadline:
                 raise
         await sleep(delay_s)
-    assert attempt.operation is not None and attempt.receipt is not None, "it has written"
+    assert attempt.operation is not None and attempt.receipt is not None and isinstance(row, Versions), "it has written"
     (result,) = attempt.results
     written = written_version(route.latest, command.key, result.stamp, result.context)
     return Written(key, written if command.is_put or not row.is_deleted else None, attempt.operation, attempt.receipt)

@@ -38,6 +38,7 @@ async def commit_if(
     await runtime.direct_calls.move_to_loop()
     expected = await expected_version(space, key, if_version, deadline)
     route = await space._route(deadline)
+    replace(options, acks=None).write_mode(route.info)  # refuses a wrong number of replicas before the commit
 
     async def write(tx: AsyncTransaction[bytes]) -> Written:
         attempt = tx._attempt

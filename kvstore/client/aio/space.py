@@ -44,7 +44,6 @@ from kvstore.client.keys import (
     Key,
     Token,
     WriteCondition,
-    context_of,
     delete_condition_of,
     encode_key,
     encode_key_part,
@@ -112,6 +111,7 @@ K = TypeVar("K", str, bytes)
 D = TypeVar("D")
 P = ParamSpec("P")
 _PUT, _DELETE = int(Kind.PUT), int(Kind.DELETE)
+_NO_TERMS = WriteCondition()
 
 
 @with_method_hints
@@ -169,31 +169,27 @@ class AsyncSpace(AsyncEditableSpace[V]):
         """
         if unknown:
             raise unknown_argument("put", unknown)
-        data, encoded = self._stored_key(key), self._encode(value)
+        data = self._stored_key(key)
+        encoded = self._encode(value)
         deadline = self._deadline(timeout)
-        batcher, options = self._default_write_batcher, self._options
+        batcher = self._default_write_batcher
+        options = self._options
         if acks is not None or write is not None or sloppy is not None:
-            options, batcher = options.changed(acks=acks, write=write, sloppy=sloppy), None
+            options = options.changed(acks=acks, write=write, sloppy=sloppy)
+            batcher = None
+
+        condition, stamp, seen, ttl_ms = _NO_TERMS
+        if if_absent or if_version is not None or level is not None or context is not None or ttl is not None:
+            command = Command(0, _PUT, data, encoded, ttl_ms=ttl_ms_of(ttl))
+            prepared = await self._prepare_write(command, if_absent, if_version, level, context, options, deadline)
+            if isinstance(prepared, Written):
+                return version_of(prepared)
+            condition, stamp, seen, ttl_ms = prepared
+
         if batcher is None or not batcher.version.is_current:
             batcher = await self._write_batcher(deadline, options)
         if len(encoded) > batcher.value_bytes_max:
             raise ValueTooLarge(key=data, size=len(encoded), limit=batcher.value_bytes_max)
-        if level is not None:
-            check_condition(level, if_absent, if_version, context)
-            command = Command(0, _PUT, data, encoded, ttl_ms=ttl_ms_of(ttl))
-            return version_of(await write_if(self, options, command, if_version, deadline))
-        if context is not None and is_newer_than(batcher.route, context):
-            await self._fetch_latest_ring(deadline)
-        condition, stamp, seen, ttl_ms = 0, 0, b"", 0
-        if if_absent or if_version is not None or ttl is not None:
-            if batcher.route.info.has_intents and (if_absent or if_version is not None):
-                check_one_condition(if_absent, if_version, context)
-                command = Command(0, _PUT, data, encoded, ttl_ms=ttl_ms_of(ttl))
-                return version_of(await commit_if(self, options, command, if_version, deadline))
-            terms = write_condition_of(batcher.route, data, if_absent, if_version, context, ttl_ms_of(ttl))
-            condition, stamp, seen, ttl_ms = terms
-        elif context is not None:
-            seen = context_of(batcher.route, data, context)
         try:
             version = await batcher.submit(_PUT, data, encoded, condition, stamp, deadline, seen, ttl_ms)
         except PreconditionFailed as error:
@@ -223,20 +219,11 @@ class AsyncSpace(AsyncEditableSpace[V]):
         """
         options = self._options.changed(acks=acks, write=write, sloppy=sloppy)
         deadline = self._deadline(timeout)
-        data, route = self._stored_key(key), await self._route(deadline)
-        encoded = self._encode_checked(value, data, route)
-        if level is not None:
-            check_condition(level, if_absent, if_version, context)
-            command = Command(0, _PUT, data, encoded, ttl_ms=ttl_ms_of(ttl))
-            return await write_if(self, options, command, if_version, deadline)
-        if context is not None and is_newer_than(route, context):
-            await self._fetch_latest_ring(deadline)
-        if (if_absent or if_version is not None) and route.info.has_intents:
-            check_one_condition(if_absent, if_version, context)
-            command = Command(0, _PUT, data, encoded, ttl_ms=ttl_ms_of(ttl))
-            return await commit_if(self, options, command, if_version, deadline)
-        terms = write_condition_of(route, data, if_absent, if_version, context, ttl_ms_of(ttl))
-        return await self._write_with_receipt(_PUT, key, encoded, terms, deadline, options)
+        command = Command(0, _PUT, self._stored_key(key), self._encode(value), ttl_ms=ttl_ms_of(ttl))
+        prepared = await self._prepare_write(command, if_absent, if_version, level, context, options, deadline)
+        if isinstance(prepared, Written):
+            return prepared
+        return await self._write_with_receipt(_PUT, key, command.value, prepared, deadline, options)
 
     async def delete(
         self,
@@ -261,31 +248,24 @@ class AsyncSpace(AsyncEditableSpace[V]):
         """
         data = self._stored_key(key)
         deadline = self._deadline(timeout)
-        batcher, options = self._default_write_batcher, self._options
+        batcher = self._default_write_batcher
+        options = self._options
         if acks is not None or write is not None or sloppy is not None:
-            options, batcher = options.changed(acks=acks, write=write, sloppy=sloppy), None
+            options = options.changed(acks=acks, write=write, sloppy=sloppy)
+            batcher = None
+
+        command = Command(0, _DELETE, data)
+        terms = await self._prepare_write(command, False, if_version, level, context, options, deadline)
+        if isinstance(terms, Written):
+            return terms.found
+
         if batcher is None or not batcher.version.is_current:
             batcher = await self._write_batcher(deadline, options)
-        if level is not None:
-            check_condition(level, False, if_version, context)
-            return (await write_if(self, options, Command(0, _DELETE, data), if_version, deadline)).found
-        if context is not None and is_newer_than(batcher.route, context):
-            await self._fetch_latest_ring(deadline)
-        if if_version is not None and batcher.route.info.has_intents:
-            check_one_condition(False, if_version, context)
-            return (await commit_if(self, options, Command(0, _DELETE, data), if_version, deadline)).found
-        terms = delete_condition_of(batcher.route, data, if_version, context)
-        if batcher.route.is_causal and context is None:
-            with unless_unreadable():
-                known, _ = await self._read_siblings(data, deadline)
-                if known.is_deleted:
-                    return False
-                terms = WriteCondition(context=encode_context(known.context))
         try:
             version = await batcher.submit(_DELETE, data, b"", terms.condition, terms.stamp, deadline, terms.context)
-            return version is not None
         except PreconditionFailed as error:
             raise await self._add_current_record(error, key, deadline) from None
+        return version is not None
 
     async def erase(
         self,
@@ -304,27 +284,56 @@ class AsyncSpace(AsyncEditableSpace[V]):
         If a key of a leaderless keyspace does not exist, no write is sent, and the receipt is that of the read.
         """
         options = self._options.changed(acks=acks, write=write, sloppy=sloppy)
-        data = self._stored_key(key)
+        command = Command(0, _DELETE, self._stored_key(key))
         deadline = self._deadline(timeout)
+        prepared = await self._prepare_write(command, False, if_version, level, context, options, deadline)
+        if isinstance(prepared, Written):
+            return prepared
+        return await self._write_with_receipt(_DELETE, key, b"", prepared, deadline, options)
+
+    async def _prepare_write(
+        self,
+        command: Command,
+        if_absent: bool,
+        if_version: Token | None,
+        level: TransactionLevel | None,
+        context: Token | None,
+        options: Options,
+        deadline: float,
+    ) -> WriteCondition | Written:
+        """Return the terms with which to send a put or delete, or its result if nothing is left to send.
+
+        That is so in three cases: a condition at the level causal, a condition in a leaderless keyspace with
+        transactions, and a delete whose read finds no value.
+        """
+        key = command.key
+        batcher = self._default_write_batcher
+        route = batcher.route if batcher is not None and batcher.version.is_current else await self._route(deadline)
+        check_size(route, key, command.value)
+
         if level is not None:
-            check_condition(level, False, if_version, context)
-            return await write_if(self, options, Command(0, _DELETE, data), if_version, deadline)
-        route = await self._route(deadline)
+            check_condition(level, if_absent, if_version, context)
+            return await write_if(self, options, command, if_version, deadline)
+        if (if_absent or if_version is not None) and route.info.has_intents:
+            check_one_condition(if_absent, if_version, context)
+            return await commit_if(self, options, command, if_version, deadline)
+
         if context is not None and is_newer_than(route, context):
             await self._fetch_latest_ring(deadline)
-        if if_version is not None and route.info.has_intents:
-            check_one_condition(False, if_version, context)
-            return await commit_if(self, options, Command(0, _DELETE, data), if_version, deadline)
-        terms = delete_condition_of(route, data, if_version, context)
-        if route.is_causal and context is None:
-            options.write_mode(route.info)
-            with unless_unreadable():
-                known, receipt = await self._read_siblings(data, deadline)
-                if known.is_deleted:
-                    ids = self._runtime.operation_ids
-                    return Written(data[len(self._prefix) :], None, OperationId(ids.client, ids.allocate(1)), receipt)
-                terms = WriteCondition(context=encode_context(known.context))
-        return await self._write_with_receipt(_DELETE, key, b"", terms, deadline, options)
+        if command.kind == _PUT:
+            return write_condition_of(route, key, if_absent, if_version, context, command.ttl_ms)
+        terms = delete_condition_of(route, key, if_version, context)
+        if context is not None or not route.is_causal:
+            return terms
+
+        options.write_mode(route.info)  # wrong options are refused even if there is nothing to delete
+        with unless_unreadable():
+            known, receipt = await self._read_siblings(key, deadline)
+            if known.is_deleted:
+                ids = self._runtime.operation_ids
+                return Written(key[len(self._prefix) :], None, OperationId(ids.client, ids.allocate(1)), receipt)
+            terms = WriteCondition(context=encode_context(known.context))
+        return terms
 
     async def resolve(
         self,

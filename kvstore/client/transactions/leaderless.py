@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from kvstore.client.options import Level, Options, Quorum, ReadMode, is_above_majority
+from kvstore.client.options import Level, Quorum, ReadMode, is_above_majority
 from kvstore.client.records import Receipt
 from kvstore.client.rpc.batching import ReadBatcher
 from kvstore.client.rpc.bulk import Bulk
@@ -219,7 +219,8 @@ async def copy_to_replicas(runtime: ClientRuntime, keys: Iterable[RoutedKey], le
     """
 
     def mode_in(owner: Route) -> ReadMode:
-        return Options(read=level).read_mode(owner.info, owner.timeline)
+        replicas = owner.info.replicas
+        return ReadMode(quorum=min(level, replicas) if isinstance(level, int) else replicas)
 
     return await _read_all(runtime, keys, mode_in, deadline)
 

@@ -193,7 +193,7 @@ def test_a_commit_reaches_all_replicas_if_it_is_asked_to(cluster, seats, option)
     near, far = ["n1", "n2"], "n3"
     for node in near:
         cluster.set_distance(cluster.zone_of(node), cluster.zone_of(far), round_trip_ms=100)
-    seats.write("name", b"taken", if_absent=True, **option)
+    seats.put("name", b"taken", if_absent=True, **option)
     assert all(b"taken" in record for record in stored(cluster, seats, "name"))
 
     follower = next(node for node in cluster.nodes if node != cluster.client().keyspace("seats~txn").where("k").leader)
