@@ -54,10 +54,12 @@ class LogRequest(NamedTuple):
 class Coordinator:
     def __init__(self, transaction: TransactionId, anchor: int, shares: dict[int, PrepareRequest]) -> None:
         """`shares` maps each group to its share; the anchor's is among them."""
-        self.id, self.anchor = transaction, anchor
+        self.id = transaction
+        self.anchor = anchor
         self._shares = shares
         self.fingerprint = shares[anchor].fingerprint if shares else 0
         self._participants = [group for group in shares if group != anchor]
+
         self.phase = Phase.PREPARING
         self.committed = 0
         """Stamp of the commit; 0 if the transaction was aborted or is undecided."""
@@ -71,6 +73,7 @@ class Coordinator:
         """Raises MalformedFrame or InvalidRequest."""
         transaction = TransactionId(commit.client, commit.sequence)
         check_size(len(commit.shares))
+
         shares: dict[int, PrepareRequest] = {}
         for group, data in commit.shares:
             share = decode_any(data)
@@ -81,6 +84,7 @@ class Coordinator:
             shares[group] = replace(
                 share, client=commit.client, sequence=commit.sequence, answered_below=commit.answered_below
             )
+
         check_size(sum(share.operations for share in shares.values()))
         if len(shares) < 2 or anchor not in shares:
             raise InvalidRequest("a transaction over several partitions has shares of them, the anchor's first")
@@ -97,7 +101,9 @@ class Coordinator:
         """
         self = cls(transaction, anchor, {})
         self.fingerprint = fingerprint
-        self._participants, self.committed, self.phase = list(participants), committed, Phase.DECIDING
+        self._participants = list(participants)
+        self.committed = committed
+        self.phase = Phase.DECIDING
         return self
 
     @property
@@ -123,13 +129,17 @@ class Coordinator:
         """Handle a group's answer to a request that was sent in the phase `request_phase`."""
         if request_phase is not self.phase:
             return []  # a late answer: that phase is over
+
         if self.phase is Phase.PREPARING:
             return self._on_prepared(group, result)
+
+        # The anchor's log decides. It may have committed the transaction although an abort was requested.
         if self.phase in (Phase.DECIDING, Phase.ABORTING) and group == self.anchor:
             if result.status == _WRITTEN:
                 return self.notify(result.stamp)
             self.result = self.result or self._refusal_with_key(group, result)
             return self.notify(0)
+
         if self.phase is Phase.NOTIFYING:
             self._waiting_for.discard(group)
             if not self._waiting_for:
@@ -140,10 +150,13 @@ class Coordinator:
         if result.status != _WRITTEN:
             self.result = self._refusal_with_key(group, result)
             return self.notify(0)
+
         self._waiting_for.discard(group)
         self._prepared_at = max(self._prepared_at, result.stamp)
         if self._waiting_for:
             return []
+
+        # The anchor gets the latest stamp of all participants, because that of the commit must be larger.
         self.phase = Phase.DECIDING
         share = replace(self._shares[self.anchor], participants=self._participants, prepared_at=self._prepared_at)
         return [LogRequest(self.anchor, encode(share))]
@@ -161,15 +174,19 @@ class Coordinator:
         """
         if self.phase not in (Phase.PREPARING, Phase.DECIDING):
             return []
+
         # A conflict gets the anchor's result, which holds for all copies of the request. An error holds for one.
-        self.result, self.phase = None if isinstance(error, TransactionConflict) else error, Phase.ABORTING
+        self.result = None if isinstance(error, TransactionConflict) else error
+        self.phase = Phase.ABORTING
         return [LogRequest(self.anchor, encode(DecisionQuery(*self.id, self.fingerprint)))]
 
     def notify(self, committed: int) -> list[LogRequest]:
         """Record the decision and return the requests that notify all participants."""
-        self.phase, self.committed = Phase.NOTIFYING, committed
+        self.phase = Phase.NOTIFYING
+        self.committed = committed
         if committed:
             self.result = Result(_WRITTEN, committed)
+
         self._waiting_for = set(self._participants)
         decision = encode(Decision(*self.id, committed, fingerprint=self.fingerprint))
         return [LogRequest(group, decision) for group in self._participants]

@@ -71,5 +71,7 @@ class LockQueue(Generic[T]):
 
     def take_handles(self) -> list[int]:
         """Remove all requests, which the caller answers."""
-        heaps, self._heaps, self._ages = self._heaps, {}, {}
-        return [waiting[3] for heap in heaps.values() for waiting in heap]
+        handles = [handle for heap in self._heaps.values() for _, _, _, handle, _, _ in heap]
+        self._heaps = {}
+        self._ages = {}
+        return handles

@@ -98,6 +98,7 @@ class PreparedLocks:
         prepared = self.prepared.pop(transaction, None)
         if prepared is None:
             return None
+
         for command in prepared.writes:
             del self._written[command.key]
         for key in prepared.reads:  # `-=` would examine the keys of all other transactions
@@ -173,16 +174,19 @@ class LockTable:
         self._ranges: RangeIndex[TransactionId] = RangeIndex()
         self._exclusive_ranges: RangeIndex[TransactionId] = RangeIndex()
         """Those of `_ranges` that are not shared."""
+
         self._wounded: dict[TransactionId, Millis] = {}
         """Transactions that lost a lock to an older one, and until when they may still ask for more."""
         self._ended: dict[TransactionId, Millis] = {}
         """Transactions that have ended, oldest first, and until when a delayed request of theirs may still arrive; it
         gets no lock.
         """
+
         self._reservations: dict[int, tuple[int, list[bytes]]] = {}
         """The age and the keys of each waiting write, by its handle."""
         self._reserved: dict[bytes, int] = {}
         """For each of these keys, the age of the oldest write."""
+
         self._has_wounded = False
         """Whether locks were freed by wounding since the last `expire`: waiting requests have to be retried."""
 
@@ -198,26 +202,36 @@ class LockTable:
         requester = TransactionId(request.client, request.sequence)
         if requester in self._wounded or requester in self._ended:
             return LockResult.WOUNDED
-        wanted, exclusive = request.range, request.exclusive
-        requested = (
-            list(keys) if wanted is None else [key for key in (*self._holders, *self._reserved) if key in wanted]
-        )
+
+        # A range stands for those of its keys that are locked or reserved. No other key can cause a conflict.
+        if request.range is None:
+            requested = list(keys)
+        else:
+            requested = [key for key in (*self._holders, *self._reserved) if key in request.range]
+
         if self._reserved:
             age = min(request.started, self.age_of(request) or STAMP_MAX)  # they differ after a cancelled first read
             if any(self._reserved.get(key, STAMP_MAX) < age for key in requested):
                 return LockResult.WAIT
+
+        exclusive = request.exclusive
         conflicting = {other for key in requested for other in self._conflicting_owners(key, exclusive=exclusive)}
-        if wanted is not None:
-            conflicting.update(self._conflicting_ranges(exclusive=exclusive).owners_overlapping(wanted))
+        if request.range is not None:
+            conflicting.update(self._conflicting_ranges(exclusive=exclusive).owners_overlapping(request.range))
         conflicting.discard(requester)
+
+        # Wound-wait: younger holders lose their locks, and the request waits for the others.
         for other in conflicting:
             holder = self.owners[other]
-            if (request.started, requester) < (holder.started, other) and not holder.is_committing:
-                self._wounded[other], self._has_wounded = holder.until, True
+            is_younger = (request.started, requester) < (holder.started, other)
+            if is_younger and not holder.is_committing:
+                self._wounded[other] = holder.until
+                self._has_wounded = True
                 self.release(other)
         if any(other in self.owners for other in conflicting):
             return LockResult.WAIT
-        self.grant(request, request.started, requested if wanted is None else (), now)
+
+        self.grant(request, request.started, requested if request.range is None else (), now)
         return LockResult.GRANTED
 
     def is_free(self, request: LockRequest, key: bytes) -> bool:
@@ -257,7 +271,9 @@ class LockTable:
         kept = {handle: self._reservations[handle] for handle in handles if handle in self._reservations}
         if len(kept) == len(self._reservations):
             return False
-        self._reservations, self._reserved = {}, {}
+
+        self._reservations = {}
+        self._reserved = {}
         for handle, (age, keys) in kept.items():
             self._add_reservation(handle, age, keys)
         return True
@@ -330,11 +346,14 @@ class LockTable:
         expired = [transaction for transaction, owner in self.owners.items() if owner.until <= now]
         for transaction in expired:
             self.release(transaction)
+
         self._wounded = {transaction: until for transaction, until in self._wounded.items() if until > now}
         # In one pass: each new iterator of a dict skips all entries that were deleted at its beginning.
         for transaction, _ in list(takewhile(lambda ended: ended[1] <= now, self._ended.items())):
             del self._ended[transaction]
-        has_wounded, self._has_wounded = self._has_wounded, False
+
+        has_wounded = self._has_wounded
+        self._has_wounded = False
         return has_wounded or bool(expired)
 
 
@@ -344,7 +363,8 @@ class _Owner:
     __slots__ = ("is_committing", "keys", "started", "until")
 
     def __init__(self, started: int) -> None:
-        self.started, self.until = started, Millis(0)
+        self.started = started
+        self.until = Millis(0)
         self.keys: dict[bytes, bool] = {}
         """Maps each locked key to whether the lock is exclusive."""
         self.is_committing = False

@@ -55,7 +55,10 @@ class ValidationFailure(NamedTuple):
 
 def find_conflict(share: PrepareRequest, prepared_locks: PreparedLocks, rows: Rows) -> ValidationFailure | None:
     """Return the first precondition that does not hold, or None."""
-    place, has_prepared = 0, bool(prepared_locks.prepared)
+    has_prepared = bool(prepared_locks.prepared)
+    place = 0
+
+    # What was read must be unchanged. A prepared write counts as a change, because it may still be committed.
     for check in share.checks:
         may_change = has_prepared and prepared_locks.writer_of(check.key) is not None
         if may_change or (rows.stamp_of(check.key) != check.stamp and not _is_untouched(check, rows)):
@@ -65,14 +68,20 @@ def find_conflict(share: PrepareRequest, prepared_locks: PreparedLocks, rows: Ro
         if prepared_locks.writes_in(each.start, each.end) or rows.digest(each.start, each.end) != each.digest:
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
+
+    # A write conflicts with the lock of a prepared transaction, or at level `snapshot` with a later write.
     if not has_prepared and not share.snapshot:
         return None
+
+    # The checks have shown that these keys still have a version of the snapshot.
     unchanged = {check.key for check in share.checks if 0 < check.stamp <= share.snapshot}
     for command in share.commands:
         if has_prepared and prepared_locks.blocks_write(command.key):
             return ValidationFailure(Status.CONFLICT.value, place)
-        is_unchanged = not share.snapshot or command.kind == _UPDATE or command.key in unchanged
-        if not is_unchanged and rows.changed_after(command.key, share.snapshot):
+
+        # An update of a CRDT applies to any version.
+        needs_check = share.snapshot and command.kind != _UPDATE and command.key not in unchanged
+        if needs_check and rows.changed_after(command.key, share.snapshot):
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
     return None
@@ -84,6 +93,7 @@ def has_expired(share: PrepareRequest, stamp: int) -> bool:
 
 
 def _is_untouched(check: Check, rows: Rows) -> bool:
+    """Return whether the key was not written since a negative stamp, which `Check` uses for a missing key."""
     return check.stamp < 0 and not rows.changed_after(check.key, -check.stamp)
 
 
@@ -95,8 +105,10 @@ def writes_of(
     Deletes of absent keys and removals of absent elements write nothing. Each write's sequence is its place in the
     share: its stamp is `stamp` plus that place.
     """
+    reads = len(share.checks) + len(share.ranges)  # the place of a failure counts these first
     writes: list[Command] = []
     size = 0
+
     for place in places:
         command = share.commands[place]
         if command.kind == _UPDATE:
@@ -104,12 +116,13 @@ def writes_of(
             if isinstance(updated, Refusal):
                 if updated.status == Status.NOT_FOUND:
                     continue
-                return ValidationFailure(updated.status, len(share.checks) + len(share.ranges) + place)
+                return ValidationFailure(updated.status, reads + place)
             command = updated
         elif command.kind == _DELETE and not rows.stamp_of(command.key):
             continue
+
         size += len(command.value)
         if share.anchor and size > SHARE_BYTES_MAX:
-            return ValidationFailure(Status.TOO_LARGE.value, len(share.checks) + len(share.ranges) + place)
+            return ValidationFailure(Status.TOO_LARGE.value, reads + place)
         writes.append(Command(place, command.kind, command.key, command.value, 0, 0, b"", command.ttl_ms))
     return writes

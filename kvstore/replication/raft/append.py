@@ -37,20 +37,24 @@ if TYPE_CHECKING:
 def on_propose(replica: "RaftReplica", now: Millis, proposal: ProposalRequested, out: Effects) -> None:
     """Append payloads to the log and send them; the leader's own disk writes in parallel (§10.2.1)."""
     leadership = replica.leader_state
+    # The target of a transfer must reach the end of the log, so the log must not grow meanwhile.
     if leadership is None or leadership.transfer is not None or replica.damaged:
         out.refused = True
         return
-    payloads = proposal.payloads
     if leadership.uncommitted_bytes >= replica.settings.uncommitted_bytes_max:
-        out.refused = out.overloaded = True
+        out.refused = True
+        out.overloaded = True
         return
+
     if leadership.quiescing_since is not None:
         quiesce.wake(replica, now, out)
     leadership.idle_since = now
-    term, index = replica.hard_state.term, Index(replica.log.last.index + 1)
-    entries = [Entry(term, Index(i), payload) for i, payload in enumerate(payloads, index)]
-    leadership.uncommitted_bytes += sum(map(len, payloads))
-    out.accepted = (term, index)
+
+    term = replica.hard_state.term
+    first = Index(replica.log.last.index + 1)
+    entries = [Entry(term, Index(index), payload) for index, payload in enumerate(proposal.payloads, first)]
+    leadership.uncommitted_bytes += sum(map(len, proposal.payloads))
+    out.accepted = (term, first)
     append_and_send(replica, now, leadership, entries, out, may_defer=proposal.may_defer)
 
 
@@ -67,7 +71,9 @@ def append_and_send(
     if may_defer and deferral.may_defer(replica, now, leadership):
         deferral.defer_after(replica, now, leadership, replica.log.last.index)
     else:
-        leadership.deferred, leadership.sent_to_all_at = None, now
+        leadership.deferred = None
+        leadership.sent_to_all_at = now
+
     replica.log.extend(entries)
     out.append = entries
     for progress in leadership.followers:
@@ -91,10 +97,15 @@ def send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, prog
 
 
 def _send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, progress: Progress, out: Effects) -> None:
-    log, settings = replica.log, replica.settings
-    if log.start.index < progress.next <= log.evicted and not _can_read_evicted(replica, progress):
+    log = replica.log
+    is_next_evicted = log.start.index < progress.next <= log.evicted
+    if is_next_evicted and not _can_read_evicted(replica, progress):
         return  # until the follower's next reply
+
+    # A stream fills its window. A probe is one message, which must be answered first. During a snapshot, no entry is
+    # sent.
     if progress.state is ProgressState.STREAM:
+        settings = replica.settings
         last = deferral.last_to_send(replica, leadership, progress)
         while (
             progress.next <= last
@@ -104,7 +115,9 @@ def _send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, pro
             if progress.next <= log.start.index:
                 snapshot.begin(replica, now, progress, out)
                 return
-            progress.sent(now, *_send(replica, now, leadership, progress, out))
+            last_sent, size = _send(replica, now, leadership, progress, out)
+            progress.sent(now, last_sent, size)
+
     elif progress.state is ProgressState.PROBE and progress.probed_at is None:
         if progress.next <= log.start.index:
             snapshot.begin(replica, now, progress, out)
@@ -117,12 +130,18 @@ def _can_read_evicted(replica: "RaftReplica", progress: Progress) -> bool:
     """Return whether the entries that a follower may get now are in memory."""
     settings = replica.settings
     if progress.state is ProgressState.STREAM:
-        size = settings.inflight_bytes_max - progress.window_bytes
+        room_bytes = settings.inflight_bytes_max - progress.window_bytes
+    elif progress.state is ProgressState.PROBE and progress.probed_at is None:
+        room_bytes = 1  # admits a single message
     else:
-        size = int(progress.state is ProgressState.PROBE and progress.probed_at is None)
+        room_bytes = 0
+    if room_bytes <= 0:
+        return False
+
+    # The last message that fits may exceed the window by its whole size.
+    bytes_max = room_bytes + settings.append_bytes_max
     after = progress.next - 1
-    count = replica.log.evicted - after
-    return size > 0 and replica.log.are_loaded(progress.peer, after, count, size + settings.append_bytes_max)
+    return replica.log.are_loaded(progress.peer, after, replica.log.evicted - after, bytes_max)
 
 
 def _send(
@@ -134,15 +153,14 @@ def _send(
     entries, size = log.batch_after(before, replica.settings.append_bytes_max)
     term_before = log.term_at(before)
     assert term_before is not None, f"entry {before} was compacted and cannot be sent"
-    request = AppendRequest(
-        replica.hard_state.term,
-        LogPosition(term_before, before),
-        entries,
-        replica.commit,
-        now,
-        progress.follower_clock if now < leadership.lease_until and replica.has_lease(now) else None,
-        contradiction.checksum_upto(log, before) if progress.state is ProgressState.PROBE else 0,
-    )
+
+    # The echo lets the follower serve reads, so it needs the lease: only then is the commit index current.
+    has_lease = now < leadership.lease_until and replica.has_lease(now)
+    echo = progress.follower_clock if has_lease else None
+    checksum = contradiction.checksum_upto(log, before) if progress.state is ProgressState.PROBE else 0
+
+    previous = LogPosition(term_before, before)
+    request = AppendRequest(replica.hard_state.term, previous, entries, replica.commit, now, echo, checksum)
     out.send.append((progress.peer, request))
     return Index(before + len(entries)), size
 
@@ -155,12 +173,15 @@ def on_append_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply: 
     progress = leadership.progress[sender]
     if not lease.on_reply(replica, now, leadership, progress, reply):
         return
+
     if reply.rejected:
         _step_back(replica, progress, reply)
     else:
         on_match(replica, now, progress, reply.match, out)
     if reply.needs_snapshot is not None:
         snapshot.begin_repair(replica, now, progress, reply.needs_snapshot, out)
+
+    # The reply has freed a part of the window, or ended a probe.
     if progress.next <= replica.log.last.index or progress.state is ProgressState.PROBE:
         send_more(replica, now, leadership, progress, out)
     if out.committed:
@@ -184,6 +205,8 @@ def on_match(replica: "RaftReplica", now: Millis, progress: Progress, match: Ind
     """Record that the follower has everything up to `match` on disk."""
     if match > replica.log.last.index:
         return  # refers to a log that this leader does not have: no follower of this term can send it
+
+    # The match of a follower that lost its disk may also fall.
     if match > progress.match or progress.recovering:
         progress.accept(now, match)
         if match > replica.commit and not progress.recovering:
@@ -198,7 +221,8 @@ def on_match(replica: "RaftReplica", now: Millis, progress: Progress, match: Ind
 def _step_back(replica: "RaftReplica", progress: Progress, reply: AppendReply) -> None:
     """Go back to where the logs may match, since they differ at `rejected` (§5.3), and probe there."""
     if progress.recovering:
-        progress.match = Index(0)
+        progress.match = Index(0)  # what it has acknowledged earlier proves nothing
+
     if reply.rejected <= progress.match or progress.state is ProgressState.SNAPSHOT:
         return  # outdated: the match is known by now
     if progress.state is ProgressState.PROBE and reply.rejected != progress.next - 1:
@@ -206,9 +230,13 @@ def _step_back(replica: "RaftReplica", progress: Progress, reply: AppendReply) -
     if progress.state is ProgressState.STREAM and reply.match < progress.match:
         # outdated: the follower has more since; otherwise each message after a lost one would restart the stream
         return
+
     progress.transition(ProgressEvent.REJECTED)
-    log, hint = replica.log, reply.hint
-    possible_match = log.last_possible_match(hint).index if hint.index >= log.start.index else hint.index
+    hint = reply.hint
+    if hint.index >= replica.log.start.index:
+        possible_match = replica.log.last_possible_match(hint).index
+    else:
+        possible_match = hint.index  # compacted here, so the follower will get a snapshot
     progress.probed_at = None
     progress.next = Index(max(progress.match, possible_match) + 1)
 
@@ -221,8 +249,12 @@ def on_append_request(
 ) -> None:
     """Append the leader's entries if this log has the entry before them."""
     follower.on_leader_message(replica, now, sender, out)
-    log, state = replica.log, replica.follower_state
-    previous, entries = request.previous, request.entries
+    log = replica.log
+    previous = request.previous
+    entries = request.entries
+
+    # The request is refused if it contradicts a committed entry, if the entry before it has other content here, or if
+    # that entry is missing.
     if request.checksum or previous != log.last:
         contradiction.check_append(replica, request, out)
     if replica.contradiction is not None:
@@ -234,6 +266,8 @@ def on_append_request(
         # Log matching (§5.3): "the follower refuses the new entries" if it lacks the one before.
         out.send.append((sender, _rejection(replica, now, request, previous)))
         return
+
+    # The entries continue the log, overlap with it, or lie wholly in its compacted part.
     end = Index(previous.index + len(entries))
     if entries and previous.index == log.last.index:
         out.append = list(entries)
@@ -242,12 +276,16 @@ def on_append_request(
         _merge(replica, entries, out)
     if out.append:
         membership.on_appended(replica, now, out)
+
+    # The logs are now equal up to `end`. The commit index may follow the leader's only that far.
+    state = replica.follower_state
     is_announcement = not entries and request.commit == end <= state.verified
     if end > state.verified:
         state.verified = end
     if request.commit > replica.commit:
         commitment.follow_leader_commit(replica, request.commit, out)
     follower.learn_freshness(replica, now, request.echo, request.commit)
+
     # A reply to `announce_commit` would repeat the last one. A probe that looks the same is sent again, and then
     # advances no commit index.
     if not (is_announcement and out.committed):
@@ -264,7 +302,8 @@ def _merge(replica: "RaftReplica", entries: tuple[Entry, ...], out: Effects) -> 
             continue  # compacted: committed, hence equal
         term = log.term_at(entry.index)
         if term == entry.term:
-            continue
+            continue  # a repetition: it must not remove the later entries, which may be acknowledged
+
         if term is not None:
             assert entry.index > replica.commit, f"entry {entry.index} is committed and must not change"
             log.truncate(entry.index)
@@ -301,13 +340,17 @@ def tick(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     if lease.lost_majority(replica, now, leadership):
         replica.become_follower(now, out, replica.hard_state.term, None)
         return
+
     replica.wake_at = replica.next_tick(now)
     send_deferred(replica, now, leadership, out)  # they share the frame of the heartbeat
+
+    # Each of these two may end the leadership.
     leader_transfer.tick(replica, now, leadership, out)
     if replica.leader_state is not None:
         membership.tick(replica, now, leadership, out)
     if replica.leader_state is None:
         return
+
     snapshot.tick(replica, now, leadership, out)
     quiesce.propose(replica, now, leadership)
     if not replica.quiesced:
@@ -321,27 +364,29 @@ def on_heartbeat(replica: "RaftReplica", now: Millis, sender: NodeId, heartbeat:
     not vote for an election timeout, whether it received this heartbeat or not.
     """
     follower.on_leader_message(replica, now, sender, out)
-    log, state = replica.log, replica.follower_state
     if heartbeat.commit > replica.commit:
         commitment.follow_leader_commit(replica, heartbeat.commit, out)
     follower.learn_freshness(replica, now, heartbeat.echo, heartbeat.commit)
     if heartbeat.quiesce:
         quiesce.follow_leader(replica, sender, heartbeat)
+
+    verified = replica.follower_state.verified
     reply = HeartbeatReply(
         replica.hard_state.term,
         heartbeat.sent_at,
         follower.clock_for_leader(replica, now),
         heartbeat.context,
-        received=state.verified,
-        persisted=min(log.persisted, state.verified),
+        received=verified,
+        persisted=min(replica.log.persisted, verified),
         commit=replica.commit,
-        missing=state.verified < heartbeat.sent,
+        missing=verified < heartbeat.sent,
         quiesced=replica.quiesced,
         recovering=replica.voter_status is VoterStatus.RECOVERING,
         needs_snapshot=snapshot.snapshot_needed(replica),
         lease_ms=replica.settings.lease_ms,
     )
     out.send.append((sender, reply))
+
     if replica.recovery is not None:
         recovery.finish_if_caught_up(replica, now, out)
 
@@ -358,14 +403,18 @@ def on_heartbeat_reply(
         return
     if reply.commit > progress.commit:
         progress.commit = reply.commit
+
+    # A follower that lost its disk counts neither for the lease nor for reads (`recovery.py`).
     if not progress.recovering:
         if reply.sent_at > progress.heartbeat_sent_at and not replica.quiesced:
-            progress.heartbeat_sent_at, progress.round_trip_ms = reply.sent_at, now - reply.sent_at
+            progress.heartbeat_sent_at = reply.sent_at
+            progress.round_trip_ms = now - reply.sent_at
             progress.lease_ms = reply.lease_ms
             lease.renew_lease(replica, now, leadership)
         if reply.context > progress.context:
             progress.context = reply.context
             read_index.conclude_round(replica, now, leadership, out)
+
     _repair_lost_appends(replica, now, progress, reply, out)
     quiesce.on_reply(replica, now, leadership, progress, reply, out)
     if progress.next <= replica.log.last.index or progress.state is ProgressState.PROBE:
@@ -380,13 +429,16 @@ def _repair_lost_appends(
     Times count until the heartbeat was sent: on a slow link, the appends that left after it are still on their way.
     """
     if reply.persisted > progress.match and progress.state is not ProgressState.PROBE:
-        on_match(replica, now, progress, reply.persisted, out)
+        on_match(replica, now, progress, reply.persisted, out)  # the acknowledgement was lost, or is late
     if reply.needs_snapshot is not None:
         snapshot.begin_repair(replica, now, progress, reply.needs_snapshot, out)
-    stalled = progress.window and reply.sent_at - progress.moved_at >= replica.settings.append_retry_ms
-    if progress.state is ProgressState.STREAM and (reply.missing or stalled) and reply.sent_at > progress.lost_at:
+
+    is_stalled = progress.window and reply.sent_at - progress.moved_at >= replica.settings.append_retry_ms
+    is_new_loss = (reply.missing or is_stalled) and reply.sent_at > progress.lost_at
+    if progress.state is ProgressState.STREAM and is_new_loss:
         progress.transition(ProgressEvent.LOST)
         progress.lost_at = now  # everything sent until now is covered by this; replies to it must not restart the probe
-        progress.next = Index(min(max(progress.match, reply.received), replica.log.last.index) + 1)
+        received = max(progress.match, reply.received)
+        progress.next = Index(min(received, replica.log.last.index) + 1)
     elif progress.probed_at is not None and reply.sent_at - progress.probed_at >= replica.settings.heartbeat_ms:
         progress.probed_at = None  # the follower is alive and has not answered the probe: it was lost

@@ -14,6 +14,7 @@ def advance(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     """Leader: advance the commit index after this disk or a follower got further."""
     leadership = replica.leader_state
     assert leadership is not None, "only a leader counts"
+
     # The leader's own log counts only up to what is persisted: it writes in parallel with the followers.
     stored: list[int] = [0 if p.recovering else p.match for p in leadership.voters]
     stored.append(replica.log.persisted)
@@ -24,17 +25,22 @@ def advance(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     # a majority could still be overwritten; once one of this term is committed, all before it are (log matching).
     if index < leadership.first_index:
         return
-    first = replica.commit < leadership.first_index
+
+    is_first_of_term = replica.commit < leadership.first_index
     committed = replica.log.between(replica.commit, index)
     replica.commit = index
     deferral.on_commit(leadership, index)
     leadership.uncommitted_bytes -= sum([len(entry.payload) for entry in committed])
     out.committed += committed
-    if first and len(leadership.followers) < len(replica.peers):  # see `RaftReplica.become_leader`
+    if not is_first_of_term:
+        return
+
+    # Two things have waited for this commit: the learners of an only voter (`RaftReplica.become_leader`), and reads.
+    if len(leadership.followers) < len(replica.peers):
         membership.track_members(replica, now, leadership, out)
         for progress in leadership.followers:
             append.send_more(replica, now, leadership, progress, out)
-    if first and leadership.next_requesters:
+    if leadership.next_requesters:
         read_index.begin_round(replica, now, out)
 
 

@@ -55,16 +55,22 @@ def before_term_of(position: LogPosition) -> LogPosition:
 
 def check_append(replica: "RaftReplica", request: AppendRequest, out: Effects) -> None:
     """Compare an append with the log. If the branches part before it, rejections first lead the leader there."""
-    log, previous = replica.log, request.previous
+    log = replica.log
+    previous = request.previous
     positions = [previous, *(LogPosition(entry.term, entry.index) for entry in request.entries)]
+    leader_end = positions[-1]
+
+    # The branches part in the compacted entries, at or before the previous entry, or among the entries of the request.
     if any(_excludes(each, log.start) for each in positions):
-        _begin(replica, None, positions[-1], request.commit, out)
+        _begin(replica, None, leader_end, request.commit, out)
     elif has_other_content(log, previous, request.checksum):
         replica.follower_state.checksum_differed_in = replica.term
-        if previous.term == log.start.term:
-            _begin(replica, None, positions[-1], request.commit, out)
-    elif (previous.index <= log.start.index or log.has(previous)) and (first := _first_lost(replica, request.entries)):
-        _begin(replica, first, positions[-1], request.commit, out)
+        if previous.term == log.start.term:  # no probe can go back before this term
+            _begin(replica, None, leader_end, request.commit, out)
+    elif previous.index <= log.start.index or log.has(previous):
+        first = _first_lost(replica, request.entries)
+        if first:
+            _begin(replica, first, leader_end, request.commit, out)
 
 
 def check_snapshot(replica: "RaftReplica", chunk: SnapshotChunk, out: Effects) -> None:
@@ -76,7 +82,8 @@ def check_snapshot(replica: "RaftReplica", chunk: SnapshotChunk, out: Effects) -
 
 
 def _contradicts(replica: "RaftReplica", landmark: Landmark) -> bool:
-    log, position = replica.log, landmark.position
+    log = replica.log
+    position = landmark.position
     nearest_committed = log.position_at(max(log.start.index, min(position.index, replica.known_commit)))
     return _excludes(position, nearest_committed) or has_other_content(log, position, landmark.checksum)
 

@@ -62,8 +62,10 @@ def campaign(replica: "RaftReplica", now: Millis, out: Effects, *, pre: bool, tr
     if not pre:
         replica.hard_state = out.hard_state = HardState(term, replica.me)
     replica.become_candidate(now, out, attempt)
+
     request = VoteRequest(term, replica.log.last, pre, transfer)
-    (out.send if pre else out.send_after_fsync).extend((peer, request) for peer in replica.voters if peer != replica.me)
+    outbox = out.send if pre else out.send_after_fsync
+    outbox.extend((peer, request) for peer in replica.voters if peer != replica.me)
     count(replica, now, out)
 
 
@@ -84,14 +86,19 @@ def count(replica: "RaftReplica", now: Millis, out: Effects) -> None:
 
 def on_vote_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply: VoteReply, out: Effects) -> None:
     """Count the vote if it belongs to the present campaign. A refusal from a later term ends the campaign."""
-    attempt = replica.campaign
-    if reply.term > replica.hard_state.term and not (reply.pre and reply.granted):
+    # A granted pre-vote names the term that was asked about. All other replies name the sender's own.
+    has_senders_term = not (reply.pre and reply.granted)
+    if has_senders_term and reply.term > replica.hard_state.term:
         replica.become_follower(now, out, reply.term, None)
         return
+
+    attempt = replica.campaign
     if attempt is None or attempt.pre != reply.pre:
         return
-    if reply.term != (attempt.term if reply.granted else replica.hard_state.term):
+    expected_term = attempt.term if reply.granted else replica.hard_state.term
+    if reply.term != expected_term:
         return  # an answer to an earlier campaign
+
     attempt.votes.setdefault(sender, reply.granted)
     count(replica, now, out)
 
@@ -106,14 +113,20 @@ def on_vote_request(replica: "RaftReplica", now: Millis, sender: NodeId, request
     is_from_learner = request.pre and sender in replica.configuration.learners and request.log_end == replica.log.last
     if is_from_learner and not replica.is_leader:
         return  # `quiesce.wake_voters`: followers that wake without their leader would begin an election
+
+    # This is decided before the group wakes, because a quiesced group counts as having a leader.
     has_leader = follower.has_live_leader(replica, now) and not request.transfer
     if replica.quiesced:
         quiesce.wake(replica, now, out)  # another replica has no leader: check whether this group's leader is alive
+
+    # A pre-vote changes no state, so its reply need not wait for the disk.
     if request.pre:
         granted = not has_leader and request.term > replica.hard_state.term and may_vote_for(replica, request)
         term = request.term if granted else replica.hard_state.term
         out.send.append((sender, VoteReply(term, granted, pre=True)))
         return
+
+    # The term of a real request is older than this replica's, newer, or the same.
     if request.term < replica.hard_state.term:
         out.send.append((sender, VoteReply(replica.hard_state.term, granted=False)))
         return
@@ -121,11 +134,13 @@ def on_vote_request(replica: "RaftReplica", now: Millis, sender: NodeId, request
         return  # adopting the newer term would end the leader's lease
     if request.term > replica.hard_state.term:
         replica.become_follower(now, out, request.term, None)
+
     # This replica may have adopted the term another way, for example from a refusal; a recent leader message still
     # counts.
-    may_vote = replica.hard_state.voted_for == sender or (replica.hard_state.voted_for is None and not has_leader)
+    voted_for = replica.hard_state.voted_for
+    may_vote = voted_for == sender or (voted_for is None and not has_leader)
     granted = may_vote and may_vote_for(replica, request)
-    if granted and replica.hard_state.voted_for is None:
+    if granted and voted_for is None:
         # One vote a term, and it is on disk before the reply leaves.
         replica.hard_state = out.hard_state = HardState(request.term, sender)
         follower.reset_election_timer(replica, now)

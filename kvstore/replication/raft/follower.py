@@ -43,17 +43,22 @@ def reset_election_timer(replica: "RaftReplica", now: Millis) -> None:
     the others up to date and transfer, which is better than no leader if its log is ahead of theirs. A drained node
     waits for the others, too. An only voter does not wait.
     """
-    settings, following = replica.settings, replica.follower_state
-    low, high = settings.election_timeout_ms_min, settings.election_timeout_ms_max
+    low = replica.settings.election_timeout_ms_min
+    high = replica.settings.election_timeout_ms_max
     if replica.preferred_leader == replica.me:
         high = Millis(low + (high - low) // 8)
     if replica.me in replica.drained:
-        low, high = high, Millis(2 * high - low)
+        width = high - low
+        low = high
+        high = Millis(low + width)
     if replica.damaged:
-        low, high = Millis(3 * high), Millis(4 * high)
+        low = Millis(3 * high)
+        high = Millis(4 * high)
+
+    following = replica.follower_state
     following.election_timeout_ms = Millis(0 if replica.is_only_voter else replica.rng.randint(low, high))
     following.deadline = Millis(now + following.election_timeout_ms)
-    if replica.recovery is None:
+    if replica.recovery is None:  # otherwise the timer repeats the queries of the recovery
         replica.wake_at = following.deadline
 
 

@@ -108,9 +108,11 @@ class LeaderState:
                 self.progress[peer] = Progress(peer, next_index, now)
                 self.progress[peer].distrusted_at = Millis(now - 1)  # the node may have had a replica before
         self.progress = {peer: self.progress[peer] for peer in peers}
+
         self.followers = tuple(self.progress.values())
         self.voters = tuple(progress for progress in self.followers if configuration.is_voter(progress.peer))
-        self._configuration, self._counted = configuration, (*(progress.peer for progress in self.voters), me)
+        self._configuration = configuration
+        self._counted = (*(progress.peer for progress in self.voters), me)
         self._is_simple = me in configuration.voters and not configuration.is_joint
 
     def reached_by_quorum(self, values: list[int]) -> int:
@@ -282,7 +284,7 @@ class Progress:
     def reset(self) -> None:
         """Reset what is known of a follower that lost its disk. Its match may go back to what it reports from now on.
 
-        Its beats and contexts count again when it is a voter (`heartbeat.on_heartbeat_reply`).
+        Its heartbeats and read rounds count again when it is a voter (`append.on_heartbeat_reply`).
         """
         self.recovering = True
         self.match = Index(0)

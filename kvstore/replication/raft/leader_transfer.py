@@ -29,7 +29,8 @@ def on_transfer_leadership(replica: "RaftReplica", now: Millis, event: TransferL
 
 def on_preference_changed(replica: "RaftReplica", now: Millis, event: PreferenceChanged, out: Effects) -> None:
     """Take over which nodes are to lead. The leader acts on it from its next tick on."""
-    replica.preferred_leader, replica.drained = event.leader, event.drained
+    replica.preferred_leader = event.leader
+    replica.drained = event.drained
     if replica.is_leader:
         quiesce.wake(replica, now, out)
 
@@ -77,19 +78,23 @@ def send_timeout_now(replica: "RaftReplica", progress: Progress, out: Effects) -
 def tick(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
     """Repeat or give up a transfer, or start one if there is a reason."""
     ongoing = leadership.transfer
-    if ongoing is None and replica.damaged:
-        on_transfer_leadership(replica, now, TransferLeadership(None), out)
-    elif ongoing is None:
-        _transfer_to_preferred(replica, now, leadership, out)
-        _transfer_from_slow_disk(replica, now, leadership, out)
-        _transfer_from_drained(replica, now, leadership, out)
-    elif now >= ongoing.deadline or not can_lead(replica, leadership.progress[ongoing.target]):
-        leadership.transfer = None  # "if leadership transfer does not complete after about an election timeout, …"
+    if ongoing is None:
         if replica.damaged:
-            # any other leader is better than one with a damaged state
-            replica.become_follower(now, out, replica.hard_state.term, None)
-    else:
+            on_transfer_leadership(replica, now, TransferLeadership(None), out)
+        else:
+            _transfer_to_preferred(replica, now, leadership, out)
+            _transfer_from_slow_disk(replica, now, leadership, out)
+            _transfer_from_drained(replica, now, leadership, out)
+        return
+
+    if now < ongoing.deadline and can_lead(replica, leadership.progress[ongoing.target]):
         send_timeout_now(replica, leadership.progress[ongoing.target], out)  # TimeoutNow may have been lost
+        return
+
+    leadership.transfer = None  # "if leadership transfer does not complete after about an election timeout, …"
+    if replica.damaged:
+        # Any other leader is better than one with a damaged state.
+        replica.become_follower(now, out, replica.hard_state.term, None)
 
 
 def is_pending(replica: "RaftReplica", leadership: LeaderState) -> bool:
@@ -118,16 +123,24 @@ def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: Lead
     preferred = replica.preferred_leader
     if preferred not in leadership.progress or leadership.lease_forfeited:
         return
-    progress, settings = leadership.progress[preferred], replica.settings
+    progress = leadership.progress[preferred]
+    settings = replica.settings
+
+    # Each time that it reaches its goal, the present end of the log becomes the next one.
     has_reached = progress.state is ProgressState.STREAM and progress.match >= leadership.preferred_upto
     if has_reached:
-        leadership.preferred_upto, leadership.preferred_upto_at = replica.log.last.index, now
+        leadership.preferred_upto = replica.log.last.index
+        leadership.preferred_upto_at = now
+
     allowed_ms = min(progress.round_trip_ms, settings.election_timeout_ms_min) + settings.heartbeat_ms // 2
     is_late = now - leadership.preferred_upto_at >= allowed_ms
-    sends_snapshot = any(each.transfer is not None and each.peer not in replica.down for each in leadership.followers)
     if is_late or not can_lead(replica, progress):
         leadership.preferred_since = now
-    elif has_reached and not sends_snapshot and now - leadership.preferred_since >= settings.prefer_after_ms:
+        return
+
+    has_kept_up = has_reached and now - leadership.preferred_since >= settings.prefer_after_ms
+    sends_snapshot = any(each.transfer is not None and each.peer not in replica.down for each in leadership.followers)
+    if has_kept_up and not sends_snapshot:
         leadership.preferred_since = now
         begin(replica, now, leadership, preferred, out)
 
@@ -136,7 +149,8 @@ def _transfer_from_slow_disk(replica: "RaftReplica", now: Millis, leadership: Le
     """Transfer to a follower that is ahead of this disk: a leader with a slow disk delays all writes."""
     log = replica.log
     if log.persisted >= leadership.disk_mark:
-        leadership.disk_mark, leadership.disk_mark_at = log.last.index, now
+        leadership.disk_mark = log.last.index
+        leadership.disk_mark_at = now
     elif now - leadership.disk_mark_at >= replica.settings.slow_disk_ms and leadership.transfer is None:
         leadership.disk_mark_at = now
         best = best_follower(replica, leadership)

@@ -13,13 +13,14 @@ if TYPE_CHECKING:
 
 def broadcast_heartbeat(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
     """Send a heartbeat to every follower. It carries the latest read round and the commit index."""
-    term, commit, context = replica.hard_state.term, replica.commit, leadership.round
+    term = replica.hard_state.term
     quiesce = leadership.quiescing_since is not None
-    fresh = replica.has_lease(now)
+    has_lease = replica.has_lease(now)
+
     for progress in leadership.followers:
         sent = progress.next - 1 if progress.state is ProgressState.STREAM else progress.match
-        echo = progress.follower_clock if fresh else None
-        message = Heartbeat(term, commit, Index(sent), now, context, quiesce, echo)
+        echo = progress.follower_clock if has_lease else None
+        message = Heartbeat(term, replica.commit, Index(sent), now, leadership.round, quiesce, echo)
         out.send.append((progress.peer, message))
 
 
@@ -39,6 +40,7 @@ def on_reply(
     elif progress.recovering:
         progress.recovering = False
         progress.match = Index(0)  # it reports its position anew as a voter
+
     progress.replied_at = now
     if reply.sent_at > progress.follower_clock_sent_at:
         progress.follower_clock_sent_at = reply.sent_at
@@ -70,6 +72,7 @@ def renew_lease(replica: "RaftReplica", now: Millis, leadership: LeaderState) ->
     if not leadership.voters:
         leadership.lease_until = FOREVER
         return
+
     own_ms = replica.settings.lease_ms
     # `heartbeat_sent_at` is 0 after a lost disk, see `Progress.reset`
     ends: list[int] = [p.heartbeat_sent_at + min(own_ms, p.lease_ms or own_ms) for p in leadership.voters]

@@ -59,7 +59,8 @@ class Log:
     def __init__(self, start: LogPosition, entries: Iterable[Entry], read: ReadEntries | None = None) -> None:
         """Entries come from the disk, so all of them are persisted. Without `read`, none is evicted."""
         self.start = self.last = start
-        self.evicted, self._read = start.index, read
+        self.evicted = start.index
+        self._read = read
         self.are_loaded: AreEntriesLoaded = lambda *_: True
         self._evicted: list[tuple[Term, int]] = []
         """Term and payload size of the entries between `start` and `evicted`."""
@@ -70,6 +71,7 @@ class Log:
         self.landmarks: deque[Landmark] = deque(maxlen=LANDMARKS_MAX)
         """The entries of each term up to the first one with a payload. Compaction keeps them, a restart does not."""
         self._pending_writes: deque[_Write] = deque()  # pending writes, in their order
+
         self.extend(list(entries))
         self._pending_writes.clear()
         self.persisted = self.last.index
@@ -111,11 +113,10 @@ class Log:
 
     def sizes(self, after: Index, upto: Index) -> Iterator[int]:
         """Yield the payload sizes of the entries of `between`, without reading any."""
-        start, evicted = self.start.index, self.evicted
-        in_memory = self.entries[max(0, after - evicted) : max(0, upto - evicted)]
-        return chain(
-            (size for _, size in self._evicted[after - start : upto - start]), (len(each.payload) for each in in_memory)
-        )
+        start = self.start.index
+        on_disk = self._evicted[after - start : upto - start]
+        in_memory = self.entries[max(0, after - self.evicted) : max(0, upto - self.evicted)]
+        return chain((size for _, size in on_disk), (len(each.payload) for each in in_memory))
 
     def batch_after(
         self, after: Index, bytes_max: int, entries_max: int = BATCH_ENTRIES_MAX
@@ -124,13 +125,16 @@ class Log:
 
         Raises Corruption, as `between` does.
         """
-        if after == self.last.index - 1 and self.entries:
+        if after == self.last.index - 1 and self.entries:  # the usual case: a follower lacks only the newest entry
             return (self.entries[-1],), len(self.entries[-1].payload)
-        count = total = 0
+
+        count = 0
+        total = 0
         for size in self.sizes(after, Index(after + entries_max)):
             if count and total + size > bytes_max:
                 break
-            count, total = count + 1, total + size
+            count += 1
+            total += size
         return tuple(self.between(after, Index(after + count))), total
 
     def last_possible_match(self, other: LogPosition) -> LogPosition:
@@ -140,8 +144,10 @@ class Log:
         Both sides use it to find where two logs match with one round trip per term, not per entry (the end of §5.3, in
         the form of etcd: terms never fall, so what lies above is certainly different).
         """
-        start, upper = self.start.index, min(other.index, self.last.index)
+        start = self.start.index
+        upper = min(other.index, self.last.index)
         assert upper >= start, f"whether we have {other} was forgotten: the log starts at {self.start}"
+
         found = bisect_right(range(start + 1, upper + 1), other.term, key=self._term_of)
         if found == 0:  # at the start, or before it, where the entries are compacted
             return self.start if self.start.term <= other.term else LogPosition(other.term, Index(start - 1))
@@ -162,13 +168,16 @@ class Log:
         """Append entries."""
         if not entries:
             return
-        first, last = entries[0], entries[-1]
+        first = entries[0]
+        last = entries[-1]
         assert first.index == self.last.index + 1, f"entry {first.index} would leave a gap after {self.last}"
         assert last.index - first.index == len(entries) - 1, "the new entries are not consecutive"
         assert self.last.term <= first.term <= last.term, "a log's terms never fall"
+
         self.entries += entries
         self.last = end = LogPosition(last.term, last.index)
         self._pending_writes.append((end, first.index, end.index))
+
         if self._is_landmark(last):
             for entry in filter(self._is_landmark, entries):
                 self.landmarks.append(Landmark(LogPosition(entry.term, entry.index), checksum_of(entry)))
@@ -199,13 +208,16 @@ class Log:
         pending = self._pending_writes
         if not pending or (pending[0][0] != end and not self.is_pending(end)):
             return False
+
         done = pending.popleft()
         while done[0] != end:
             done = pending.popleft()  # written before it, hence done as well
-        safe = done[2]
+
+        _, _, safe = done
         for _, first, _ in pending:
             if first <= safe:
                 safe = Index(first - 1)
+
         if safe <= self.persisted:
             return False
         self.persisted = safe
@@ -221,21 +233,26 @@ class Log:
         if drop <= 0:
             return
         self.start = self.position_at(upto)
-        del self._evicted[:drop], self.entries[: max(0, upto - self.evicted)]
+        del self._evicted[:drop]
+        del self.entries[: max(0, upto - self.evicted)]
         self.evicted = max(self.evicted, upto)
 
     def evict(self, upto: Index, entries_kept: int, bytes_kept: int) -> None:
         """Drop payloads from memory, except the last ones within both limits, and those that cannot be read from the
         disk yet. The entries up to `upto` must be committed and persisted.
         """
+        # Count the entries to evict, by leaving out from the newest on those that stay.
         count = len(self.entries)
         for entry in reversed(self.entries):
-            entries_kept, bytes_kept = entries_kept - 1, bytes_kept - len(entry.payload)
+            entries_kept -= 1
+            bytes_kept -= len(entry.payload)
             if entry.index <= upto and (entries_kept < 0 or bytes_kept < 0):
                 break
             count -= 1
+
         if count and not self._is_readable_upto(count - 1):
             count = bisect_left(self.entries, True, hi=count - 1, key=self._is_unreadable)
+
         self._evicted += [(entry.term, len(entry.payload)) for entry in self.entries[:count]]
         del self.entries[:count]
         self.evicted = Index(self.evicted + count)
@@ -270,6 +287,8 @@ class Log:
         """Replace all entries by a snapshot."""
         self.start = self.last = mark
         self.landmarks.clear()
-        self.evicted, self._evicted, self.entries = mark.index, [], []
+        self.evicted = mark.index
+        self._evicted = []
+        self.entries = []
         self.persisted = Index(0)
         self._pending_writes.append((mark, Index(1), mark.index))

@@ -31,14 +31,17 @@ TERMS_SKIPPED = 1 << 32
 
 def on_change_requested(replica: "RaftReplica", now: Millis, request: ChangeRequested, out: Effects) -> None:
     """Log a new configuration, or refuse it for now. Raises RefusedChangeError if the rules never allow it."""
-    leadership, present = replica.leader_state, replica.configuration
+    leadership = replica.leader_state
+    present = replica.configuration
     if leadership is None or not may_change(replica, leadership) or present.is_joint or is_outdated(replica, request):
         out.refused = True
         return
+
     changed = present.enter_joint(request.changes) if request.joint else present.simple(request.changes)
     if changed.voters != present.voters and not keeps_quorum(replica, changed):
         out.refused = True
         return
+
     _log(replica, now, leadership, changed, request.version, out)
 
 
@@ -85,12 +88,17 @@ def has_caught_up(replica: "RaftReplica", node: NodeId) -> bool:
 
 def tick(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
     """Leave a committed joint configuration, or the leadership after a committed removal."""
+    # The index for `has_caught_up` follows the commit index at a distance, or no follower would reach it under load.
     if now - leadership.commit_sampled_at >= replica.settings.election_timeout_ms_min:
         leadership.caught_up_index = max(leadership.caught_up_index, leadership.commit_sample)
-        leadership.commit_sample, leadership.commit_sampled_at = replica.commit, now
-    present = replica.configuration
+        leadership.commit_sample = replica.commit
+        leadership.commit_sampled_at = now
+
     if not is_changing(replica) or not may_change(replica, leadership):
         return
+
+    # A leader that is being removed first tries a transfer. If it still leads, it completes the change and steps down.
+    present = replica.configuration
     if replica.me not in present.voters and not leadership.has_tried_to_leave:
         leadership.has_tried_to_leave = True
         leader_transfer.on_transfer_leadership(replica, now, TransferLeadership(None), out)
@@ -111,9 +119,12 @@ def _log(
 ) -> None:
     if leadership.quiescing_since is not None:
         quiesce.wake(replica, now, out)
+
     entry = Entry(replica.hard_state.term, Index(replica.log.last.index + 1), encode_configuration(changed, version))
     leadership.uncommitted_bytes += len(entry.payload)
     out.accepted = (entry.term, entry.index)
+
+    # A configuration is in force as soon as it is in the log (§4.1), so its entry goes to the new members, too.
     replica.configurations.extend([entry])
     adopt(replica, now, out)
     append.append_and_send(replica, now, leadership, [entry], out)
@@ -129,11 +140,13 @@ def force_voter(replica: "RaftReplica", now: Millis, request: VoterForced, out: 
     is_done = replica.is_only_voter and replica.voter_status is VoterStatus.VOTER
     if replica.configurations.latest.version > request.version or (is_done and replica.is_leader):
         return
+
     term = Term(max(replica.term, request.term) + TERMS_SKIPPED)
     replica.become_follower(now, out, term, None)
     if replica.voter_status is not VoterStatus.VOTER:
-        replica.recovery, replica.voter_status = None, VoterStatus.VOTER
-        out.voter_status = VoterStatus.VOTER
+        replica.recovery = None
+        replica.voter_status = out.voter_status = VoterStatus.VOTER
+
     payload = encode_configuration(Configuration((replica.me,)), request.version)
     out.append = [Entry(term, Index(replica.log.last.index + 1), payload)]
     replica.log.extend(out.append)

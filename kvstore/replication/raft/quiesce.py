@@ -25,20 +25,25 @@ if TYPE_CHECKING:
 
 def is_idle(replica: "RaftReplica", now: Millis, leadership: LeaderState) -> bool:
     """Return whether the group is idle: every reachable replica has the whole log and knows that it is committed."""
+    if now - leadership.idle_since < replica.settings.quiesce_after_ms:
+        return False
+
     last = replica.log.last.index
-    return (
-        now - leadership.idle_since >= replica.settings.quiesce_after_ms
-        and replica.commit == replica.log.persisted == last
-        and not leader_transfer.is_pending(replica, leadership)
-        and not membership.is_changing(replica)
-        and _is_majority_up(replica)
-        and not leadership.round_requesters
-        and not leadership.next_requesters
-        and all(
-            progress.peer in replica.down
-            or (progress.match == progress.commit == last and not progress.recovering and progress.transfer is None)
-            for progress in leadership.followers
-        )
+    is_committed = replica.commit == replica.log.persisted == last
+    has_reads = leadership.round_requesters or leadership.next_requesters
+    if not is_committed or has_reads:
+        return False
+
+    # Transfers, changes of members and check-quorum advance only with the leader's ticks.
+    if leader_transfer.is_pending(replica, leadership) or membership.is_changing(replica):
+        return False
+    if not _is_majority_up(replica):
+        return False
+
+    reachable = (progress for progress in leadership.followers if progress.peer not in replica.down)
+    return all(
+        progress.match == progress.commit == last and not progress.recovering and progress.transfer is None
+        for progress in reachable
     )
 
 
@@ -123,15 +128,20 @@ def wake(replica: "RaftReplica", now: Millis, out: Effects) -> None:
             replica.quiesced = False
             follower.reset_election_timer(replica, now)
         return
+
     leadership.idle_since = now
     leadership.quiescing_since = None
     if not replica.quiesced:
-        return
+        return  # quiescence was at most proposed, so the clock still runs
+
     replica.quiesced = False
     replica.wake_at = replica.next_tick(now)
-    leadership.preferred_since = leadership.disk_mark_at = now
+
+    # The silence was agreed. It must count neither for a transfer nor for check-quorum.
+    leadership.preferred_since = now
+    leadership.disk_mark_at = now
     for progress in leadership.followers:
-        progress.replied_at = now  # the silence was agreed: check-quorum starts again
+        progress.replied_at = now
     lease.broadcast_heartbeat(replica, now, leadership, out)
 
 

@@ -48,9 +48,12 @@ def begin_round(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     assert leadership is not None, "only a leader has read rounds"
     if replica.commit < leadership.first_index:
         return  # `commitment.advance` will start it
+
     leadership.round += 1
     leadership.round_index = replica.commit
-    leadership.round_requesters, leadership.next_requesters = leadership.next_requesters, []
+    leadership.round_requesters = leadership.next_requesters
+    leadership.next_requesters = []
+
     lease.broadcast_heartbeat(replica, now, leadership, out)
     conclude_round(replica, now, leadership, out)  # a single replica is the majority
 
@@ -59,17 +62,21 @@ def conclude_round(replica: "RaftReplica", now: Millis, leadership: LeaderState,
     """Answer the requesters if a majority has confirmed the round. Recovering replicas are not counted."""
     if not leadership.round_requesters:
         return
+
     # 0 for followers that lost their disks, see `Progress.reset`
     confirmed = [p.context for p in leadership.voters]
     confirmed.append(leadership.round)
     if leadership.reached_by_quorum(confirmed) < leadership.round:
         return
+
+    # A requester is a read of a client, or a replica that recovers.
     index = leadership.round_index
     for requester in leadership.round_requesters:
         if requester.peer is None:
             out.reads_ready.append((requester.context, index))
         else:
             out.send.append((requester.peer, RecoveryReply(replica.hard_state.term, requester.context, index)))
+
     leadership.round_requesters = []
     if leadership.next_requesters:
         begin_round(replica, now, out)

@@ -82,13 +82,18 @@ def tick(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     recovery = replica.recovery
     assert recovery is not None, "only a recovering replica asks"
     recovery.retry_at = replica.wake_at = Millis(now + replica.settings.recovery_retry_ms)
+
+    # (a)
     if not recovery.has_terms:
         missing = missing_terms(replica, recovery)
         out.send.extend((peer, TermQuery(recovery.nonce)) for peer in missing)
         if missing:
             return
         _adopt_terms(replica, now, recovery, out)
-    if replica.leader is not None and (recovery.target is None or recovery.target.term != replica.hard_state.term):
+
+    # (b) The answer of an earlier leader does not count.
+    has_target = recovery.target is not None and recovery.target.term == replica.hard_state.term
+    if replica.leader is not None and not has_target:
         out.send_after_fsync.append((replica.leader, RecoveryQuery(replica.hard_state.term, recovery.nonce)))
     finish_if_caught_up(replica, now, out)
 
@@ -133,8 +138,10 @@ def finish_if_caught_up(replica: "RaftReplica", now: Millis, out: Effects) -> No
     recovery = replica.recovery
     if recovery is None or recovery.target is None or recovery.target.term != replica.hard_state.term:
         return
-    if not recovery.has_terms or min(replica.log.persisted, replica.follower_state.verified) < recovery.target.index:
+    stored = min(replica.log.persisted, replica.follower_state.verified)
+    if not recovery.has_terms or stored < recovery.target.index:
         return
+
     replica.recovery = None
     replica.voter_status = out.voter_status = VoterStatus.VOTER
     replica.follower_state.leader_message_at = now  # as after a restart: no vote for an election timeout

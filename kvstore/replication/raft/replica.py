@@ -244,7 +244,8 @@ class RaftReplica:
         follower.reset_election_timer(self, now)
 
     def set_configuration(self, configuration: Configuration) -> None:
-        self.configuration, self.voters = configuration, configuration.all_voters
+        self.configuration = configuration
+        self.voters = configuration.all_voters
         self.peers = tuple(node for node in configuration.members if node != self.me)
 
     # --- status -------------------------------------------------------------------------------------------------------
@@ -390,14 +391,18 @@ class RaftReplica:
                 self._on_damaged(now, event, out)
             case _:
                 assert_never(event)
+
         out.wake_at = self.next_wake_at
         return out
 
     def _on_message(self, now: Millis, sender: NodeId, message: Message, out: Effects) -> None:
         """Handle messages with their own rules about terms first; for all others the term is checked here."""
+        # Nearly all messages take this shortcut.
         if type(message) in _LEADER_TRAFFIC and message.term == self.hard_state.term:  # type: ignore[union-attr]
             self._on_message_of_this_term(now, sender, message, out)
             return
+
+        # A vote request does not always raise the term, and a replica that lost its disk does not know its own.
         match message:
             case VoteRequest():
                 election.on_vote_request(self, now, sender, message, out)
@@ -411,12 +416,13 @@ class RaftReplica:
             case TermReply():
                 recovery.on_term_reply(self, now, sender, message, out)
                 return
-        if message.term != self.hard_state.term:
-            if message.term < self.hard_state.term:
-                # §5.1: "if a server receives a request with a stale term number, it rejects the request".
-                if isinstance(message, (AppendRequest, Heartbeat, SnapshotChunk)):
-                    out.send.append((sender, self._rejection_of_stale_term()))
-                return
+
+        if message.term < self.hard_state.term:
+            # §5.1: "if a server receives a request with a stale term number, it rejects the request".
+            if isinstance(message, (AppendRequest, Heartbeat, SnapshotChunk)):
+                out.send.append((sender, self._rejection_of_stale_term()))
+            return
+        if message.term > self.hard_state.term:
             # §5.1: "if one server's current term is smaller than the other's, then it updates its current term".
             self.become_follower(now, out, message.term, None)
         self._on_message_of_this_term(now, sender, message, out)
@@ -459,6 +465,7 @@ class RaftReplica:
             append.send_deferred(self, now, leadership, out)
         if self.wake_at is None or now < self.wake_at:
             return
+
         if leadership is not None:
             append.tick(self, now, out)
         elif self.recovery is not None:
@@ -469,9 +476,11 @@ class RaftReplica:
     def _on_persisted(self, now: Millis, end: LogPosition, out: Effects) -> None:
         has_advanced = self.log.on_persisted(end)
         if self.installing is not None and not self.log.is_pending(self.installing):
-            self.installing, has_advanced = None, True
+            self.installing = None
+            has_advanced = True  # commits have waited for the snapshot
         if not has_advanced:
             return
+
         if self.leader_state is not None:
             commitment.advance(self, now, out)
             if out.committed:
@@ -494,13 +503,15 @@ class RaftReplica:
             return
         self.damaged = True
         self.damaged_up_to = self.log.last.index if event.needs_whole_log else Index(0)
+
         if self.leader_state is None:
             quiesce.wake(self, now, out)
             follower.reset_election_timer(self, now)
             snapshot.report_damage(self, now, out)
             return
+
         leader_transfer.on_transfer_leadership(self, now, TransferLeadership(None), out)
-        if self.leader_state.transfer is None:
+        if self.leader_state.transfer is None:  # no follower can take over
             self.become_follower(now, out, self.hard_state.term, None)
 
     # --- the only places where the role changes -----------------------------------------------------------------------
@@ -512,11 +523,14 @@ class RaftReplica:
             self.hard_state = out.hard_state = HardState(term, None)
             if self.contradiction is None:
                 self.follower_state.verified = self.commit  # what is committed is in every later leader's log
+
         if self.leader_state is not None:
             read_index.fail_all(self.leader_state, out)
             out.snapshots_done += [p.peer for p in self.leader_state.followers if p.transfer is not None]
             self.leader_state = None
         self.campaign = None
+
+        # A follower keeps its running timeout, or a candidate that cannot win could delay its campaign for ever.
         if self.role is not Role.FOLLOWER or self.quiesced:
             self.quiesced = False
             follower.reset_election_timer(self, now)
@@ -539,12 +553,14 @@ class RaftReplica:
         self.campaign = None
         first = Index(self.log.last.index + 1)
         self.wake_at = self.next_tick(now)
+
         # An only voter leads before its vote is on disk, and after a crash it may lead the same term again. So it sends
         # nothing to learners until its first entry is committed.
         peers = () if self.is_only_voter else self.peers
         self.leader_state = leadership = LeaderState(self.me, self.configuration, peers, first, now)
         leadership.uncommitted_bytes = sum(self.log.sizes(self.commit, self.log.last.index))
         self._enter(Role.LEADER, self.me, out)
+
         append.append_and_send(self, now, leadership, [Entry(self.hard_state.term, first, b"")], out)
 
     def _enter(self, role: Role, leader: NodeId | None, out: Effects) -> None:

@@ -54,8 +54,10 @@ def _open(replica: "RaftReplica", now: Millis, progress: Progress, at_least: Ind
 
 def _request_chunk(replica: "RaftReplica", progress: Progress, transfer: Transfer, out: Effects) -> None:
     at_least = Index(max(replica.log.start.index, progress.needs_snapshot or 0))
-    times = transfer.round_trip_ms, transfer.delay_ms
-    out.chunks_wanted.append(SnapshotChunkRequest(progress.peer, transfer.mark, transfer.cursor, at_least, *times))
+    request = SnapshotChunkRequest(
+        progress.peer, transfer.mark, transfer.cursor, at_least, transfer.round_trip_ms, transfer.delay_ms
+    )
+    out.chunks_wanted.append(request)
 
 
 def on_chunk_read(replica: "RaftReplica", now: Millis, event: ChunkRead, out: Effects) -> None:
@@ -64,21 +66,38 @@ def on_chunk_read(replica: "RaftReplica", now: Millis, event: ChunkRead, out: Ef
     progress = None if leadership is None else leadership.progress.get(event.peer)
     transfer = None if progress is None else progress.transfer
     if transfer is None:
-        out.snapshots_done.append(event.peer)
+        out.snapshots_done.append(event.peer)  # the transfer has ended while the chunk was read
         return
+
+    # The mark of a transfer changes with the first chunk of a snapshot, or with the next chunk of a rolling one.
     if event.mark != transfer.mark or _begins_rolling(event):
-        if (event.cursor and not _rolls_on(event, transfer.cursor)) or event.mark.index < replica.log.start.index:
+        may_change_mark = not event.cursor or _rolls_on(event, transfer.cursor)
+        if not may_change_mark or event.mark.index < replica.log.start.index:
             return  # of a snapshot that is no longer being sent
-        transfer.mark, transfer.cursor, transfer.is_sent = event.mark, event.cursor, False
+        transfer.mark = event.mark
+        transfer.cursor = event.cursor
+        transfer.is_sent = False
         transfer.configuration = replica.configurations.at(event.mark.index).payload
     if event.cursor != transfer.cursor:
         return  # outdated: the follower has that part
+
     transfer.moved_at = now
     if not transfer.is_sent:  # on a slow link, the reply to the first copy may arrive after a repetition
-        transfer.is_sent, transfer.sent_at = True, now
-    part = event.mark, event.cursor, event.data, event.next_cursor, event.done
-    landmarks = [] if event.cursor else list(replica.log.landmarks)
-    chunk = SnapshotChunk(replica.term, *part, now, transfer.configuration, _is_on_quorum(replica, event), landmarks)
+        transfer.is_sent = True
+        transfer.sent_at = now
+
+    chunk = SnapshotChunk(
+        term=replica.term,
+        mark=event.mark,
+        cursor=event.cursor,
+        data=event.data,
+        next_cursor=event.next_cursor,
+        done=event.done,
+        sent_at=now,
+        configuration=transfer.configuration,
+        is_on_quorum=_is_on_quorum(replica, event),
+        landmarks=[] if event.cursor else list(replica.log.landmarks),
+    )
     out.send.append((event.peer, chunk))
 
 
@@ -107,17 +126,22 @@ def on_snapshot_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply
     progress = leadership.progress[sender]
     if not lease.on_reply(replica, now, leadership, progress, reply):
         return
+
     transfer = progress.transfer
     if transfer is None or reply.mark != transfer.mark or reply.sent_at < transfer.sent_at:
-        return
+        return  # it answers another snapshot, or an earlier chunk
     transfer.replied_at = now
+
     if reply.done:
         progress.needs_snapshot = None
         progress.accept(now, Index(max(progress.match, reply.mark.index)))
         close(progress, ProgressEvent.INSTALLED, out)
     elif reply.cursor != transfer.cursor:
-        transfer.cursor, transfer.is_sent = reply.cursor, False
-        transfer.moved_at, transfer.round_trip_ms = now, now - reply.sent_at
+        # The follower decides where to continue, which may be at the beginning.
+        transfer.cursor = reply.cursor
+        transfer.is_sent = False
+        transfer.moved_at = now
+        transfer.round_trip_ms = now - reply.sent_at
         transfer.delay_ms = reply.at - reply.sent_at
         _request_chunk(replica, progress, transfer, out)
 
@@ -148,6 +172,8 @@ def tick(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effe
         transfer = progress.transfer
         if transfer is None:
             continue
+
+        # On a slow link a repetition would only delay the chunk that is still on its way.
         slow_ms = min(2 * transfer.round_trip_ms, settings.snapshot_timeout_ms // 4)
         if now - transfer.replied_at >= settings.snapshot_timeout_ms:
             close(progress, ProgressEvent.GIVEN_UP, out)
@@ -197,19 +223,16 @@ def report_damage(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     """Notify the leader that the state is damaged."""
     if replica.leader is None or replica.is_leader:
         return
-    out.send_after_fsync.append(
-        (
-            replica.leader,
-            AppendReply(
-                replica.hard_state.term,
-                replica.follower_state.verified,
-                Millis(0),
-                follower.clock_for_leader(replica, now),
-                recovering=replica.voter_status is VoterStatus.RECOVERING,
-                needs_snapshot=snapshot_needed(replica),
-            ),
-        )
+
+    report = AppendReply(
+        term=replica.hard_state.term,
+        match=replica.follower_state.verified,
+        sent_at=Millis(0),  # it answers no request
+        at=follower.clock_for_leader(replica, now),
+        recovering=replica.voter_status is VoterStatus.RECOVERING,
+        needs_snapshot=snapshot_needed(replica),
     )
+    out.send_after_fsync.append((replica.leader, report))
 
 
 def on_snapshot_chunk(replica: "RaftReplica", now: Millis, sender: NodeId, chunk: SnapshotChunk, out: Effects) -> None:
@@ -221,10 +244,15 @@ def on_snapshot_chunk(replica: "RaftReplica", now: Millis, sender: NodeId, chunk
     if _reaches_by_log(replica, chunk.mark, out):
         _reply(replica, now, sender, chunk, b"", True, out)
         return
+
     log = replica.log
     at_least = snapshot_needed(replica) or (log.start.index if replica.contradiction is None else 0)
-    if chunk.mark.index < at_least or (log.has(chunk.mark) and log.persisted < chunk.mark.index):
-        return  # too old; or this disk is behind, and its report about the mark could mean this log's own entry there
+    if chunk.mark.index < at_least:
+        return  # too old to replace this state
+    if log.has(chunk.mark) and log.persisted < chunk.mark.index:
+        return  # this disk is behind, and its report about the mark could mean this log's own entry there
+
+    # The chunk belongs to the staged snapshot, begins another one, or is from the middle of another one.
     staging = replica.incoming_snapshot
     if staging is not None and _rolls_on(chunk, staging.cursor):
         staging.mark = chunk.mark
@@ -233,15 +261,18 @@ def on_snapshot_chunk(replica: "RaftReplica", now: Millis, sender: NodeId, chunk
             _reply(replica, now, sender, chunk, b"", False, out)  # the beginning is missing
             return
         staging = replica.incoming_snapshot = IncomingSnapshot(chunk.mark, chunk.term)
-    done = False
-    if chunk.cursor == staging.cursor:
+
+    # A chunk at another cursor is not stored. The reply names the cursor at which the leader must continue.
+    is_next = chunk.cursor == staging.cursor
+    is_complete = is_next and chunk.done
+    if is_next:
         out.store_chunk = chunk
         staging.cursor = chunk.next_cursor
-        if chunk.done:
-            done = True
-            _install(replica, now, chunk.mark, chunk.configuration, out)
-    _reply(replica, now, sender, chunk, staging.cursor, done, out)
-    if done:
+    if is_complete:
+        _install(replica, now, chunk.mark, chunk.configuration, out)
+
+    _reply(replica, now, sender, chunk, staging.cursor, is_complete, out)
+    if is_complete:
         recovery.finish_if_caught_up(replica, now, out)
 
 
@@ -257,21 +288,27 @@ def _reaches_by_log(replica: "RaftReplica", mark: LogPosition, out: Effects) -> 
 
 def _install(replica: "RaftReplica", now: Millis, mark: LogPosition, configuration: bytes, out: Effects) -> None:
     """Replace the state by that of the mark. Later log entries stay if the logs are equal at the mark (thesis §5.3)."""
-    log, configurations = replica.log, replica.configurations
+    log = replica.log
+    configurations = replica.configurations
     before = configurations.latest
+
     if log.has(mark) and replica.contradiction is None:
         log.install(mark)
     else:
+        # The log is shorter than the snapshot, or differs from the leader's. Nothing of it stays.
         configurations.truncate(Index(log.start.index + 1))
         if log.last.index > mark.index:
             out.truncate_from = Index(mark.index + 1)
         replica.follower_state.verified = mark.index
-        replica.follower_state.checksum_differed_in = replica.contradiction = None
+        replica.follower_state.checksum_differed_in = None
+        replica.contradiction = None
         log.restart_at(mark)
     replica.earlier_commit = Index(0)
+
     configurations.start_at(mark.index, configuration)
     if configurations.latest != before:
         membership.adopt(replica, now, out)
+
     out.install = replica.installing = mark
     replica.commit = mark.index  # perhaps lower than before: entries after the mark will be delivered again
     replica.incoming_snapshot = None
