@@ -9,6 +9,7 @@ been compared with those of the peers, and the value must have expired longer ag
 """
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -39,7 +40,7 @@ class ExpiredValues:
         if not is_blocked or not self._clock.is_wall_checked:
             self._expiring = None
         elif self._expiring is None:
-            self._expiring = Tombstones(self._table, self._after_ms, self._due_at)
+            self._expiring = Tombstones(self._table, self._after_ms, partial(reducible_from, self._clock))
             self._next_at = Millis(now.monotonic + max(OUTAGE_MS_MIN, self._after_ms))
 
     def record(self, key: bytes, versions: Versions) -> None:
@@ -60,14 +61,20 @@ class ExpiredValues:
             return
         self._next_at = Millis(now.monotonic + SCAN_INTERVAL_MS)
         self._expiring.scan_some()
-        certain = now.wall - self._clock.ahead_ms_max
         for key in self._expiring.pop_due(now.wall, KEYS_PER_TICK):
-            known = self._table.known(key)
-            siblings = (replace(each, value=None) if 0 < each.expires <= certain else each for each in known.siblings)
-            reduced = Versions(known.context, tuple(siblings))
+            reduced = with_tombstones(self._table.known(key), self._clock, now.wall)
             self._expiring.record(key, reduced)  # another sibling may expire later
             yield key, reduced
 
-    def _due_at(self, versions: Versions) -> Millis | None:
-        expiries = [each.expires for each in versions.siblings if each.expires and each.value is not None]
-        return Millis(min(expiries) + self._clock.ahead_ms_max) if expiries else None
+
+def reducible_from(clock: HybridClock, versions: Versions) -> Millis | None:
+    """Return when the first of these values has expired by all checked clocks; None if none expires."""
+    expiries = [each.expires for each in versions.siblings if each.expires and each.value is not None]
+    return Millis(min(expiries) + clock.ahead_ms_max) if expiries else None
+
+
+def with_tombstones(known: Versions, clock: HybridClock, wall: Millis) -> Versions:
+    """Return the versions with tombstones in place of the values that have expired by all checked clocks."""
+    certain = wall - clock.ahead_ms_max
+    siblings = (replace(each, value=None) if 0 < each.expires <= certain else each for each in known.siblings)
+    return Versions(known.context, tuple(siblings))

@@ -49,15 +49,17 @@ a snapshot from before the expiry.
 """
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, fully_expired_at
+from kvstore.core.causality import EMPTY_VERSIONS, Versions, encode, fully_expired_at
 from kvstore.core.crdt import expiry
 from kvstore.core.errors import Corruption, InvalidRequest
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.core.intents import SETTLING_MS, last_commit_of
 from kvstore.core.transaction_messages import DURATION_MS_MAX
+from kvstore.replication.expired_values import reducible_from, with_tombstones
 from kvstore.replication.leaderless.effects import Effects, Refused, TombstoneKept, WhyNotGcRequested
 from kvstore.replication.leaderless.messages import (
     Collect,
@@ -68,6 +70,7 @@ from kvstore.replication.leaderless.messages import (
     Propose,
     Voted,
 )
+from kvstore.replication.leaderless.writes import WriteGroup
 from kvstore.replication.table_scans import SCAN_INTERVAL_MS, Tombstones
 
 if TYPE_CHECKING:
@@ -77,6 +80,8 @@ CHANGE_ROUND_BITS: Final = 36
 _LOST_ROUNDS_MAX: Final = 1 << 20
 """A collector that lost its disk skips this many rounds: hints may have the tags of rounds that only it voted in."""
 _KEYS_PER_ROUND: Final = 500
+_FREED_BYTES_MAX: Final = 256 << 10
+"""Of the records in one message, after their expired siblings are freed."""
 _RETRY_DELAY_MS: Final = 5_000
 """Delay after a round without agreement."""
 KEPT_RETRY_MS: Final = 30_000
@@ -130,7 +135,7 @@ class TombstoneCollector:
         if not self.is_collector:
             self.tombstones = None
         elif self.tombstones is None:
-            gone_from = expiry.gone_from if replica.settings.merges else _collectable_from
+            gone_from = expiry.gone_from if replica.settings.merges else partial(_due_from, replica.clock)
             self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms, gone_from)
 
     def on_reconfigured(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
@@ -227,20 +232,26 @@ class TombstoneCollector:
         if objections:
             self.objections, self._next_at = objections, Millis(now.monotonic + _RETRY_DELAY_MS)
             return
-        keys = self._pop_collectable(replica, self.tombstones, now.wall)
+        due = self.tombstones.pop_due(now.wall, _KEYS_PER_ROUND)
+        gone = {key: digest for key, digest in due.items() if _tombstone_digest(replica, key, now.wall)}
+        if alive := [key for key in due if key not in gone]:
+            _free_expired_siblings(replica, self.tombstones, now, alive, out)
+        keys = self._collectable_among(replica, self.tombstones, gone, now.wall)
         if keys:
             self._propose(replica, now, keys, None, out)
         elif replica.table.is_cold:
             self._next_at = Millis(now.monotonic + SCAN_INTERVAL_MS)
 
-    def _pop_collectable(self, replica: "LeaderlessReplica", due: Tombstones, wall: Millis) -> dict[bytes, bytes]:
-        """Return some keys that are due, with their digests. Those that transactions still need are tried later."""
+    def _collectable_among(
+        self, replica: "LeaderlessReplica", due: Tombstones, gone: dict[bytes, bytes], wall: Millis
+    ) -> dict[bytes, bytes]:
+        """Return these keys with their digests, except those that transactions still need, which are tried later."""
         if wall >= self._kept_until:  # all that were counted are due again
             self.kept = 0
             self._kept_until = Millis(wall + KEPT_RETRY_MS)
 
         keys = {}
-        for key, digest in due.pop_due(wall, _KEYS_PER_ROUND).items():
+        for key, digest in gone.items():
             if wall < (until := _in_snapshots_until(replica, key)):
                 due.retry_at([key], until)
             elif self._awaits_intent(replica, key):
@@ -441,6 +452,41 @@ class TombstoneCollector:
             self._end_round(replica, now, self._round, out)
         number = replica.gc_epochs.collected if self.is_collector else replica.gc_epochs.voted
         out.send_after_fsync.append((sender, GcFloorReply(message.id, number)))
+
+
+def _due_from(clock: HybridClock, versions: Versions) -> Millis | None:
+    """Return when a record can be collected or, before that, one of its siblings be freed."""
+    whole = _collectable_from(versions)
+    if len(versions.siblings) <= 1:
+        return whole  # the usual case
+    return min((each for each in (whole, reducible_from(clock, versions)) if each is not None), default=None)
+
+
+def _free_expired_siblings(
+    replica: "LeaderlessReplica", due: Tombstones, now: Instant, keys: list[bytes], out: Effects
+) -> None:
+    """Replace expired values beside live ones by tombstones, on all replicas. Their records may never be collected."""
+    if not replica.clock.is_wall_checked:
+        due.retry_at(keys, Millis(now.wall + _RETRY_DELAY_MS))
+        return
+
+    records = []
+    size = 0
+    for key in keys:
+        if size >= _FREED_BYTES_MAX:
+            due.retry_at([key], Millis(now.wall + SCAN_INTERVAL_MS))
+            continue
+        known = replica.known_or_unknown(key)
+        reduced = with_tombstones(known, replica.clock, now.wall)
+        if reduced != known:
+            record = encode(reduced)
+            replica.store(key, record, reduced, [])
+            records.append((key, record))
+            size += len(record)
+
+    if records:
+        replica.step_log.log(records)
+        replica.write_replicator.begin(replica, now, records, replica.written_peers, WriteGroup([]), out)
 
 
 def _collectable_from(versions: Versions) -> Millis | None:

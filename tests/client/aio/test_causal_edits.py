@@ -1,6 +1,8 @@
 """Expiry and increments in the modes leaderless and multileader, with siblings, concurrent calls and faults."""
 
 import asyncio
+from contextlib import suppress
+from random import Random
 
 import pytest
 
@@ -8,6 +10,7 @@ from kvstore import codecs, errors
 from kvstore.cli.copying.writer import CopyWriter
 from kvstore.core import format_levels
 from kvstore.testing import SimCluster
+from tests.support.seeds import heavy_after
 
 SETTINGS = {"leaderless": {"collect_after_ms": 200}, "limits": {"clock_ahead_ms_max": 500}}
 in_both_modes = pytest.mark.parametrize("mode", ["leaderless", "multileader"])
@@ -48,6 +51,7 @@ def test_an_older_sibling_does_not_return_when_the_newest_expires(mode, tmp_path
         cluster.sleep(3)
         assert db.get("ann", resolver="lww") is None
         assert db.get("ann") == b"admin"
+        assert [record for record in stored_records(cluster, b"ann") if b"guest" in record] == []
 
         db.backup(tmp_path, keyspaces=["default"])
         db.restore(tmp_path, rename="copy")
@@ -183,6 +187,40 @@ def test_an_addition_in_transit_brings_no_expired_sum_back(mode):
         cluster.heal()
         cluster.sleep(2)
         assert apart.increment("hits", ttl=60) == db.counter("hits").value() == 2
+
+
+@in_both_modes
+@pytest.mark.parametrize("seed", heavy_after(1, range(15)))
+def test_replicas_converge_after_concurrent_expiries_and_faults(mode, seed):
+    rng = Random(seed)
+    calls = (
+        lambda db: db.increment("hits", ttl=rng.choice((0.3, 60, None))),
+        lambda db: db.set("cart").add(rng.randrange(5)),
+        lambda db: db.set("cart").remove(rng.randrange(5)),
+        lambda db: db.expire(rng.choice(("cart", "hits")), rng.choice((0.3, 0.3, 60))),
+        lambda db: db.persist(rng.choice(("cart", "hits"))),
+        lambda db: db.delete(rng.choice(("cart", "hits"))),
+    )
+    settings = {**SETTINGS, "leaderless": {"collect_after_ms": 200, "exchange_interval_ms": 1000}}  # a kill loses hints
+    with SimCluster(seed=seed, mode=mode, conflicts="crdt", settings=settings) as cluster:
+        clients = [side_of(cluster, node).with_options(timeout=0.3) for node in cluster.nodes]
+        for _ in range(4):
+            node = rng.choice(cluster.nodes)
+            cluster.partition([node])
+            for call in rng.choices(calls, (3, 3, 1, 3, 1, 1), k=12):
+                with suppress(errors.Unavailable, errors.DeadlineExceeded, errors.OutcomeUnknown):
+                    call(rng.choice(clients))
+                cluster.sleep(rng.choice((0.001, 0.2)))
+            cluster.heal()
+            if rng.random() < 0.3:
+                cluster.kill(node)
+                cluster.start(node)
+            cluster.sleep(rng.choice((0.1, 1.5)))
+
+        cluster.sleep(6)
+        for key in (b"cart", b"hits"):
+            (record,) = set(stored_records(cluster, key))
+            assert bool(record) == cluster.client().exists(key)
 
 
 @in_both_modes

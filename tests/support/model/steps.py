@@ -14,6 +14,9 @@ SET_KEYS = ("k:set", "l:set")
 NUMBER_KEY = "k:number"
 LONG_TTLS_S = (600, 3600)
 SIBLINGS_MAX = 4
+COLLECTION_S = 2.5
+COLLECTION_S_MAX = 15
+"""A keyspace with transactions frees values only from ten seconds after a start."""
 STEPS = {}
 """The weight of each step, and the property of the run that it needs."""
 
@@ -79,10 +82,16 @@ class Run:
         try:
             for function in self.rng.choices(steps, weights, k=count):
                 await self._take(function)
-            await self._take(scan)
+                if function in (wait_for_collection, restart):
+                    await self._take(look_at_all)
+            for function in (wait_for_collection, look_at_all) if self._ends_with_collection() else (look_at_all,):
+                await self._take(function)
         except Exception as error:
             error.add_note("\n".join([f"{self.kind}, default ttl {self.world.default_ttl_s}:", *self.log]))
             raise
+
+    def _ends_with_collection(self):
+        return self.is_simulated and bool(self.model.expired) and self.rng.random() < 0.5
 
     async def _take(self, function):
         await self.pass_near_expiries()
@@ -210,13 +219,19 @@ async def get(run):
 
 
 @step(4, "has_resolvers")
-async def get_with_resolvers(run):
-    key = run.key()
+async def get_with_resolvers(run, key=None):
+    key = key or run.key()
     newest = await run.space.get(key, resolver="lww")
     assert (newest and decode(newest)) in run.model.newest_data(key), newest
 
     union = await run.space.get(key, b"[]", resolver=union_of)
     run.expect(decode(union), frozenset().union(*(value.data for value in run.model.visible(key))))
+
+
+async def look_at_all(run):
+    await scan(run)
+    for key in run.keys if run.has_resolvers else ():
+        await get_with_resolvers(run, key)
 
 
 # ── puts and deletes ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -510,14 +525,21 @@ async def wait_for_an_expiry(run):
 async def wait_for_collection(run):
     """Afterwards no replica stores the values that had expired before."""
     expired, run.model.expired = run.model.expired, []
-    await run.world.wait_for_collection()
-    if run.shortage == "disk":
-        return
-    for key, data in expired:
-        rewritten = [value.data for value in run.model.entries[key].values]
-        if isinstance(data, frozenset) and not any(data & each for each in rewritten):
-            holders = [node for node, record in run.world.records_of(key) if min(data).encode() in record]
-            assert not holders, f"{holders} still store {set(data)} of {key}, which has expired"
+    names = [(key, min(data)) for key, data in expired if isinstance(data, frozenset) and run.shortage != "disk"]
+    alive = {name for entry in run.model.entries.values() for value in entry.values for name in _names_in(value)}
+
+    def stored():
+        records = ((name, *each) for key, name in names if name not in alive for each in run.world.records_of(key))
+        return [(node, name) for name, node, record in records if name.encode() in record]
+
+    await asyncio.sleep(COLLECTION_S)
+    while stored() and run.world.now() < run.began + COLLECTION_S_MAX:  # noqa: ASYNC110 -- nodes signal nothing
+        await asyncio.sleep(1)
+    assert not stored(), f"these nodes still store expired values: {stored()}"
+
+
+def _names_in(value):
+    return value.data if isinstance(value.data, frozenset) else ()
 
 
 @step(0.5, "is_simulated")

@@ -67,9 +67,6 @@ class SimulatedWorld(World):
     def now(self):
         return clocks.get().wall()
 
-    async def wait_for_collection(self):
-        await asyncio.sleep(2.5)
-
     def records_of(self, key):
         """Yield each node with its stored record of a key. A leader keeps expired values as history."""
         if self.kind.mode != "leader":
