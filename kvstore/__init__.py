@@ -70,6 +70,7 @@ if TYPE_CHECKING:
     from kvstore.client.key_replicas import ReplicaCopy as ReplicaCopy
     from kvstore.client.options import Acks as Acks
     from kvstore.client.options import Consistency as Consistency
+    from kvstore.client.options import ReplicationMode as ReplicationMode
     from kvstore.client.recipes.election import AsyncElection as AsyncElection
     from kvstore.client.recipes.election import Leader as Leader
     from kvstore.client.recipes.job import AsyncJob as AsyncJob
@@ -127,6 +128,7 @@ _DEFINED_IN = {
     "Change": "kvstore.client.recipes.mirror_state",
     "Client": "kvstore.client.sync.client",
     "Consistency": "kvstore.client.options",
+    "ReplicationMode": "kvstore.client.options",
     "Election": "kvstore.client.sync.election",
     "Event": "kvstore.client.results",
     "EventKind": "kvstore.client.results",

@@ -16,6 +16,7 @@ from bench.load import exit_on_failure, folder_option, mode_option, nodes_option
 from bench.stores.kvstore_cluster import KvstoreCluster
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.options import ReplicationMode
 
 HEAD = ("call", "calls/s", "node µs/call", "client µs/call", "÷ get or put")
 KEYS = 20_000
@@ -76,7 +77,7 @@ async def repeat(db: AsyncSpace[bytes], call: Call, rng: Random, until: float) -
     return calls
 
 
-async def measure(cluster: KvstoreCluster, mode: str, outstanding: int, seconds: float) -> list[CallCost]:
+async def measure(cluster: KvstoreCluster, mode: ReplicationMode, outstanding: int, seconds: float) -> list[CallCost]:
     costs, rng = [], Random(1)
     async with AsyncClient(cluster.running().url) as client:
         if mode != "leader":
@@ -109,7 +110,9 @@ def cells_of(cost: CallCost) -> list[str]:
 @nodes_option
 @folder_option
 @output_option
-def command(mode: str, outstanding: int, seconds: float, nodes: int, folder: Path | None, output: str) -> None:
+def command(
+    mode: ReplicationMode, outstanding: int, seconds: float, nodes: int, folder: Path | None, output: str
+) -> None:
     """Measure calls with a few keys, short scans, increments and locks, beside single gets and puts.
 
     A keyspace without a leader has last writer wins.

@@ -11,6 +11,7 @@ from bench.compare import CommaList
 from bench.harness.processes import cpu_seconds, memory_of
 from bench.load import exit_on_failure, folder_option, nodes_option, output_option, partitions_option, print_figures
 from bench.stores.kvstore_cluster import KvstoreCluster
+from kvstore.client.options import ReplicationMode
 from kvstore.client.sync.client import Client
 from kvstore.placement.keyspaces import MODES
 
@@ -33,7 +34,7 @@ class Idle:
 
 
 def measure_all(
-    cluster: KvstoreCluster, counts: list[int], mode: str, partitions: int, seconds: float
+    cluster: KvstoreCluster, counts: list[int], mode: ReplicationMode, partitions: int, seconds: float
 ) -> Iterator[Idle]:
     """Create keyspaces up to each count, wait `seconds` for their flushes, and measure for as long. Raises KvError."""
     pids, created = cluster.pids, 0
@@ -78,7 +79,13 @@ def cells_of(idle: Idle) -> list[str]:
 @folder_option
 @output_option
 def command(
-    counts: list[int], mode: str, partitions: int, seconds: float, nodes: int, folder: Path | None, output: str
+    counts: list[int],
+    mode: ReplicationMode,
+    partitions: int,
+    seconds: float,
+    nodes: int,
+    folder: Path | None,
+    output: str,
 ) -> None:
     """Measure memory and CPU of an idle node, with each number of keyspaces that hold one key."""
     with exit_on_failure("idle"), KvstoreCluster(nodes, folder, limits=None if mode == "leader" else LIMITS) as cluster:

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import click
 import uvloop
@@ -30,6 +30,7 @@ from bench.scenarios.fill import LatencyRecorder, wait_for_flushes
 from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.kvstore_load import KEYSPACE, LAST_WRITER_WINS, Call, LoadTarget, drive, preload, put_or_get
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.options import ReplicationMode
 from kvstore.local.cluster import ProcessCluster
 
 HEAD: Final = (
@@ -182,7 +183,9 @@ async def measure(name: str, cluster: KvstoreCluster, options: Options) -> Chang
     pids = cluster.pids
     async with AsyncClient(url) as client, AsyncClient(url) as operator:
         if mode := SPLIT_MODES.get(name):
-            await client.create_keyspace(KEYSPACE, mode=mode, replicas=NODES, partitions=1, conflicts=LAST_WRITER_WINS)
+            await client.create_keyspace(
+                KEYSPACE, mode=cast(ReplicationMode, mode), replicas=NODES, partitions=1, conflicts=LAST_WRITER_WINS
+            )
         else:
             await client.create_keyspace(KEYSPACE, partitions=options.partitions)
         db = client.keyspace(KEYSPACE)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from random import Random
-from typing import Final
+from typing import Final, cast
 
 from chaos.availability import is_acknowledged_write
 from chaos.checkers.verdict import Answer, verdict_of
@@ -33,6 +33,7 @@ from chaos.workloads.crdt import Carts
 from chaos.workloads.register import Registers
 from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, WorkloadConfig, final_reads
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.options import ReplicationMode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
 from kvstore.embedded.database import open_database_async
@@ -129,7 +130,9 @@ class Demo:
 
             for workload in (run.workload for run in self.runs):
                 mode, settings = workload.config.mode, workload.settings
-                await store.create_keyspace(workload.keyspace, mode=mode, if_absent=True, **settings)
+                await store.create_keyspace(
+                    workload.keyspace, mode=cast(ReplicationMode, mode), if_absent=True, **settings
+                )
             played = await run_together(self.runs, disturb)
             report("checking the clients' histories")
             judgements.append(await self.check_laptop(played[-1]))

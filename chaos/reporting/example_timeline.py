@@ -34,8 +34,8 @@ def timeline_of(violation: ViolationContext, nodes: Sequence[str]) -> list[Timel
 
     rows = []
     for operation in operations:
-        clock = str(replace(clocks[operation], names=names)) if operation in clocks else ""
-        rows.append(_operation_row(operation, violation, clock))
+        shown = str(replace(clocks[operation], names=names)) if operation in clocks else ""
+        rows.append(_operation_row(operation, violation, shown))
     until = max((operation.returned_at or operation.invoked_at for operation in operations), default=0)
     for fault in violation.faults:
         rows += _fault_rows(fault, until)

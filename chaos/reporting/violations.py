@@ -245,8 +245,8 @@ def _with_numbered_transactions(sentences: list[str], finding: str, history: Seq
     mentions = _NUMBERED.findall(finding)
     mentioned = {int(number) for number, _ in mentions}
     subjects = {int(number) for number, bracket in mentions if bracket}
-    blamed = []
-    context = []
+    blamed: list[Operation] = []
+    context: list[Operation] = []
     names = {}
     for operation in history:
         match operation.kind, operation.input:

@@ -6,10 +6,11 @@ from the scheduled time. So an outage delays all requests of its duration, not j
 
 import asyncio
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, cast
 
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, WorkloadConfig
+from kvstore.client.options import ReplicationMode
 
 KEYS: Final = 1_000
 """Keys are drawn with a Zipf distribution: the nth key is used 1/n as often as the first."""
@@ -31,7 +32,11 @@ class BackgroundLoad:
         """Create the keyspace of the load. Of two concurrent writes of a key the last one wins."""
         conflicts = "" if config.mode == LEADER else "lww"
         await me.client.create_keyspace(
-            me.keyspace, mode=config.mode, replicas=config.replicas, conflicts=conflicts, if_absent=True
+            me.keyspace,
+            mode=cast(ReplicationMode, config.mode),
+            replicas=config.replicas,
+            conflicts=conflicts,
+            if_absent=True,
         )
 
     async def run(self, me: RecordingClient) -> None:

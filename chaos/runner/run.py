@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from math import log2
 from random import Random
-from typing import Final
+from typing import Final, cast
 
 from chaos.checkers.verdict import Answer, Verdict
 from chaos.history import HistoryRecorder, Operation
@@ -24,6 +24,7 @@ from chaos.runner.synchronous_worker import SynchronousWorker
 from chaos.schedules import ScheduledFault
 from chaos.workloads.workload import LEADER, READER, Workload, check_leaders_agree
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.options import ReplicationMode
 from kvstore.core.errors import KvError, NotReady, RequestFailed
 from kvstore.core.ids import NodeId
 from kvstore.faults import Heal, SplitKeyspace
@@ -107,7 +108,7 @@ class Run:
             clients.push_async_callback(self.observer.close)
             reader, *others = [await caller(READER, number) for number in range(workload.config.readers)]
             await self.observer.create_keyspace(
-                keyspace, mode=mode, if_absent=True, timeout=SETUP_TIMEOUT_S, **workload.settings
+                keyspace, mode=cast(ReplicationMode, mode), if_absent=True, timeout=SETUP_TIMEOUT_S, **workload.settings
             )
             for idle in (reader, *others):  # connect now: the nodes of their URL may all have left at the end
                 await idle.db.info(timeout=SETUP_TIMEOUT_S)

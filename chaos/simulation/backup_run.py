@@ -18,7 +18,7 @@ from math import inf
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
@@ -28,6 +28,7 @@ from kvstore.client.backup.replay import rows_at
 from kvstore.client.backup.results import BackupInfo
 from kvstore.client.backup.targets import open_target
 from kvstore.client.deadlines import clocks
+from kvstore.client.options import ReplicationMode
 from kvstore.core.causality import decode
 from kvstore.core.crdt import state as crdt
 from kvstore.core.errors import KvError, Unavailable
@@ -178,7 +179,9 @@ class BackupSimulation:
             await db.create_keyspace(name, partitions=PARTITIONS, history_versions=rng.choice((0, 2, 16)))
             await db.keyspace(name).put_many({f"blank{n}": 100 * b"0" for n in range(12)})  # several pages
         for chain in self.chains:
-            await db.create_keyspace(chain.mode, mode=chain.mode, partitions=PARTITIONS, **chain.settings)
+            await db.create_keyspace(
+                chain.mode, mode=cast(ReplicationMode, chain.mode), partitions=PARTITIONS, **chain.settings
+            )
         await db.drop_keyspace("default")
         for node in cluster.nodes if self.skew_s else ():
             cluster.inject(ClockJump(NodeId(node), rng.randint(-SKEW_MS, SKEW_MS)))

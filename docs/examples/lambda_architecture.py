@@ -187,7 +187,7 @@ async def correct_counts(demo: Demo, consumer: BaseProcess, offline: list[TagEve
     return windows
 
 
-async def demonstrate(url: str, cluster: LocalCluster | None, photo_count: int, mode: str) -> None:
+async def demonstrate(url: str, cluster: LocalCluster | None, photo_count: int, mode: kvstore.ReplicationMode) -> None:
     events, offline = arrivals(photo_count)
     async with kvstore.AsyncClient(url, timeout=30) as db, AsyncExitStack() as cleanup:
         await db.create_keyspace(TAGS, mode=mode, partitions=4)  # refused if it exists
@@ -207,7 +207,7 @@ async def demonstrate(url: str, cluster: LocalCluster | None, photo_count: int, 
 @click.option("--photos", "photo_count", type=click.IntRange(300, 100_000), default=3000, show_default=True)
 @click.option("--mode", type=click.Choice(MODES), default="leader", help="The mode of the input.")
 @click.option("--url", help=f"Use this cluster, and kill no node. Creates and drops {TAGS} and {SERVING}.")
-def main(photo_count: int, mode: str, url: str | None) -> None:
+def main(photo_count: int, mode: kvstore.ReplicationMode, url: str | None) -> None:
     """Count photo tags with a batch layer and a speed layer, under faults."""
     if not (find_spec("duckdb") and find_spec("pyarrow")):
         raise click.ClickException("DuckDB or pyarrow is missing: install the extra `examples`")

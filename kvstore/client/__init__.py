@@ -59,6 +59,7 @@ edits. `arrow/` reads and writes spaces as tables, for the synchronous client on
 *Both clients share* `config.py` and `discovery.py` (finding a cluster); `options.py`, `keys.py`, `codecs.py`
 and `deadlines.py` (arguments); `records.py`, `results.py` and `key_replicas.py` (results); and `method_hints.py`.
 `crdt_rows.py` decodes and updates stored CRDT states. `round_trip.py` checks that a typed value reads back unchanged.
+`resolvers.py` accepts both forms of a resolver, and `convergence.py` waits until replicas agree.
 `cluster_view.py` combines the status reports of all nodes, and `request_rates.py` their counters, for the command line
 and the page.
 

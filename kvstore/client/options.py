@@ -9,12 +9,13 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from operator import index
-from typing import Any, Final, Literal, NamedTuple, SupportsIndex, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, SupportsIndex, TypeVar
 
 from kvstore.client.deadlines import Duration, clocks, seconds_of
 from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import version_of
 from kvstore.client.records import WRITE_ACKS, KeyspaceInfo, Record, Written
+from kvstore.client.resolvers import Resolver, ValuesResolver, with_key_argument
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest, WrongMode
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, STAMP_MAX, last_stamp_at
@@ -71,7 +72,11 @@ TransactionStrategy = Literal["optimistic", "pessimistic"] | str
 Undecodable = Literal["raise", "skip", "report"]
 """What a watch does with a value that its codec cannot read."""
 TransactionLevel = Literal["serializable", "snapshot", "causal"] | str
-ReplicationMode = Literal["leader", "multileader", "leaderless"] | str
+if TYPE_CHECKING:  # beside `str`, a type checker would accept a misspelt mode
+    ModeAlias = Literal["leader-follower", "single-leader", "multi-leader"]
+else:  # libraries that check annotations at run time let any text pass, as the client does
+    ModeAlias = str
+ReplicationMode = Literal["leader", "multileader", "leaderless"] | ModeAlias
 ConflictHandling = Literal["siblings", "lww", "crdt"] | str
 ReplicationTopology = Literal["all-to-all", "ring", "star"] | str
 Ttl = Duration
@@ -79,11 +84,9 @@ Ttl = Duration
 AsOf = Version | Record[Any] | Written | datetime | timedelta | float | str
 """A time in the past: a version (or its record or text), a datetime, or an age."""
 Level = Quorum | int
-Resolver = Callable[[bytes, list[Any]], Any]
-"""Function that resolves siblings: gets the key and its concurrent values, oldest first, and returns one value."""
 LAST_WRITER_WINS: Final = "lww"
 """Used in place of a resolver function: the newest write wins, even if it is a delete."""
-ConflictResolution = Resolver | Literal["lww", "raise"] | str
+ConflictResolution = Resolver | ValuesResolver | Literal["lww", "raise"] | str
 
 
 class SnapshotTime(NamedTuple):
@@ -187,9 +190,11 @@ def check_limit(limit: int | None) -> None:
         raise InvalidRequest(f"limit must be a whole number that is not negative, got {limit!r}")
 
 
-def resolver_of(resolver: "Resolver | str") -> "Resolver | str | None":
+def resolver_of(resolver: ConflictResolution) -> "Resolver | str | None":
     """Check a resolver: a function, `lww`, or `raise` for none. Raises InvalidRequest."""
-    if callable(resolver) or resolver == LAST_WRITER_WINS:
+    if callable(resolver):
+        return with_key_argument(resolver)
+    if resolver == LAST_WRITER_WINS:
         return resolver
     if resolver == "raise":
         return None
@@ -323,7 +328,7 @@ class Options:
         read: int | str | None = None,
         write: int | str | None = None,
         sloppy: bool | None = None,
-        resolver: Resolver | str | None = None,
+        resolver: ConflictResolution | None = None,
         as_of: AsOf | None = None,
     ) -> "Options":
         """Return a copy with some options changed; None leaves an option as it is. Raises InvalidRequest for invalid

@@ -4,8 +4,9 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from kvstore.client import records
-from kvstore.client.options import LAST_WRITER_WINS, Resolver
+from kvstore.client.options import LAST_WRITER_WINS
 from kvstore.client.records import Receipt, Record
+from kvstore.client.resolvers import Resolver
 from kvstore.client.rpc.routing import Route
 from kvstore.core.causality import (
     Context,

@@ -10,6 +10,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT
 from kvstore.client.convergence import SETTLE_TIMEOUT_S
 from kvstore.client.deadlines import Duration
+from kvstore.client.options import ReplicationMode
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
@@ -84,7 +85,7 @@ class Cluster(ABC):
     def now(self) -> float:
         """Seconds since an arbitrary start."""
 
-    async def _configure_default_keyspace(self, mode: str, settings: dict[str, Any]) -> None:
+    async def _configure_default_keyspace(self, mode: ReplicationMode, settings: dict[str, Any]) -> None:
         """Replace the initial keyspace, which has mode leader and default settings, unless it already fits."""
         if mode != "leader" or settings:
             async with self.async_client() as db:

@@ -6,6 +6,7 @@ import sys
 import zipfile
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 
@@ -165,6 +166,7 @@ error: type[kvstore.KvError] = LockHeld
 def work(db: kvstore.Space, tx: kvstore.Transaction, other: kvstore.AsyncTransaction) -> str | None:
     tx.edit("k", Append(b""), timeout=timedelta(seconds=1))
     db.put("k", b"", ex=60)  # type: ignore[arg-type]
+    kvstore.connect().create_keyspace("k", mode="leaderles")  # type: ignore[arg-type]
     return db.space(codec=text).get("k", timeout=timedelta(seconds=1))
 """
 
@@ -180,3 +182,43 @@ def test_wheels_contain_the_schemas(tmp_path):
     for wheel in (next(tmp_path.glob("*.whl")), BytesIO(pack_wheel().content)):
         with zipfile.ZipFile(wheel) as archive:
             assert archive.read("kvstore/v1/kv.proto") == (ROOT / "proto/kvstore/v1/kv.proto").read_bytes()
+
+
+def test_an_existing_keyspace_leads_to_if_absent(db):
+    with pytest.raises(kvstore.errors.KeyspaceExists, match="if_absent=True"):
+        db.create_keyspace("carts", mode="leaderless", partitions=1)
+    assert db.create_keyspace("carts", mode="leaderless", partitions=1, if_absent=True).name == "carts"
+
+
+@pytest.mark.parametrize(
+    "resolver", [max, partial(max, key=len), lambda values: values[-1], lambda key, values: values[-1]]
+)
+def test_a_resolver_may_leave_out_the_key(db, resolver):
+    carts = db.keyspace("carts")
+    carts.delete("resolved")
+    carts.put("resolved", b"jam")
+    carts.put("resolved", b"milk")
+    assert carts.get("resolved", resolver=resolver) == b"milk"
+    assert carts.update("resolved", lambda cart: cart + b"!", resolver=resolver) == b"milk!"
+
+
+def test_a_resolver_with_other_parameters_is_refused_before_any_conflict(db):
+    with pytest.raises(InvalidRequest, match=r"takes \(values\) or \(key, values\)"):
+        db.keyspace("carts").with_options(resolver=lambda key, values, clocks: None)
+
+
+@pytest.mark.parametrize(("keyspace", "level"), [("default", "serializable"), ("notes", "causal")])
+def test_a_transaction_has_the_operators_of_a_space(db, keyspace, level):
+    accounts = db.keyspace(keyspace).space("operators:", codec=codecs.json)
+    accounts["a"] = 10
+    accounts["old"] = None
+    with accounts.transaction(level=level) as tx:
+        tx["a"] -= 1
+        # The function runs on the caller's thread, so it may use the transaction.
+        assert tx.update("b", lambda balance: (balance or 0) + 10 - tx["a"]) == 1
+        assert "old" in tx and tx["old"] is None
+        del tx["old"]
+        assert "old" not in tx
+        with pytest.raises(KeyError):
+            tx["old"]
+    assert dict(accounts.scan()) == {b"a": 9, b"b": 1}

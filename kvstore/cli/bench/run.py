@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from kvstore.benchmark.pool import WorkerFailed, WorkerPool, signal_handler
 from kvstore.benchmark.tally import Tally
@@ -20,6 +20,7 @@ from kvstore.cli.execute import FAILED, INTERRUPTED
 from kvstore.cli.global_options import GlobalOptions
 from kvstore.cli.plan_view import Bar, Progress, progress_display
 from kvstore.cli.results import CliResult
+from kvstore.client.options import ReplicationMode
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, PermissionDenied
 
@@ -89,7 +90,7 @@ class TemporaryKeyspace:
         self._context.note(f"creating the temporary keyspace {self.name}")
         conflicts = "" if self._mode == "leader" else "lww"  # an update has no context, so it would add a sibling
         try:
-            self._context.client.create_keyspace(self.name, mode=self._mode, conflicts=conflicts)
+            self._context.client.create_keyspace(self.name, mode=cast(ReplicationMode, self._mode), conflicts=conflicts)
         except PermissionDenied:
             raise
         except BaseException:  # it may have been created

@@ -455,8 +455,8 @@ COMMANDS = (
         about=(
             "Prints the new version, for use with --if-version or --context. A value of - is read from standard\n"
             "input.\n"
-            "Without --ttl the key does not expire, even if the replaced value did; get KEY --meta shows the time\n"
-            "left.\n"
+            "Without --ttl the keyspace's default applies, and never the expiry of the replaced value; get KEY --meta\n"
+            "shows the time left.\n"
             "In a leaderless or multileader keyspace, a put without --context creates a sibling of the existing\n"
             "value; in the shell it replaces the value that was displayed last. --write one|quorum|all|N sets how\n"
             "many replicas must have the write on disk; with --sloppy yes, hints stored for replicas that are down\n"

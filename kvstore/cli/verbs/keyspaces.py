@@ -8,7 +8,7 @@ import math
 import textwrap
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, size, span
@@ -33,6 +33,7 @@ from kvstore.core.limits import PARTITIONS_DEFAULT
 from kvstore.core.mode_names import MODE_ALIASES
 
 if TYPE_CHECKING:
+    from kvstore.client.options import ReplicationMode
     from kvstore.client.records import KeyspaceInfo
 
 CONFLICTS = ("siblings", "lww", "crdt", "crdt:TYPE", "merge:FUNCTION")
@@ -72,7 +73,7 @@ def create(context: Context, parsed: Parsed) -> CliResult:
     with reported_to(context.warn):
         made = context.client.create_keyspace(
             name,
-            mode=mode,
+            mode=cast("ReplicationMode", mode),
             replicas=replicas,
             partitions=parsed.number("partitions") or 0,
             hash_tags=parsed.flag("hash_tags"),

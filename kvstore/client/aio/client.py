@@ -43,7 +43,7 @@ from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_rout
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.status_reports import fetch_reports
 from kvstore.client.rpc.transport import NetworkTransport, Transport
-from kvstore.core.errors import InvalidRequest, KvError, UnknownKeyspace
+from kvstore.core.errors import InvalidRequest, KeyspaceExists, KvError, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.intents import SERIALIZABLE
 from kvstore.core.mode_names import MODE_ALIASES
@@ -310,7 +310,12 @@ class AsyncClient(AsyncSpace[bytes]):
             request.history_versions = check_count("history_versions", history_versions)
         if history_seconds is not None:
             request.history_seconds = check_count("history_seconds", history_seconds)
-        made = await self._request(request, timeout, repeatable=if_absent)
+        try:
+            made = await self._request(request, timeout, repeatable=if_absent)
+        except KeyspaceExists as error:
+            # A note stays out of the message, which the command line and the gateways show with their own remedy.
+            error.add_note("create_keyspace(name, if_absent=True) accepts an existing keyspace")
+            raise
         self._runtime.cluster_map.add_keyspace(made)
         info = KeyspaceInfo.of(made)
         if info.has_intents:  # the reply lacks their keyspace

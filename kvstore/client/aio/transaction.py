@@ -1,7 +1,7 @@
 """AsyncTransaction: several reads and writes that succeed or fail together, for asyncio."""
 
 from asyncio import ensure_future, gather
-from collections.abc import AsyncIterator, Awaitable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -154,6 +154,17 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
             raise
         ttl_ms = 0 if ttl is None else ttl_ms_of(ttl)
         await self._write(route, Command(0, _PUT, stored, data, 0, 0, b"", ttl_ms), deadline)
+
+    async def update(
+        self, key: Key, change: Callable[[V | None], V], *, ttl: Ttl | None = None, timeout: Duration | None = None
+    ) -> V:
+        """Read a value with `get_for_update`, change it, and `put` the result. Returns the new value.
+
+        `change` gets None if the key does not exist. As with `put`, the former expiry is replaced.
+        """
+        value = change(await self.get_for_update(key, timeout=timeout))
+        await self.put(key, value, ttl=ttl, timeout=timeout)
+        return value
 
     async def delete(self, key: Key, *, timeout: Duration | None = None) -> None:
         """Delete a key at the commit, if it exists."""

@@ -61,7 +61,11 @@ if {}:
     except KvError:
         pass"""
 """What `Space.get` tries first if it has no options and the node runs in this process."""
-BASES = {"AsyncSpace": ["SpaceHandle[V]"], "AsyncMirror": ["Handle", "Mapping[bytes, V]"]}
+BASES = {
+    "AsyncSpace": ["SpaceHandle[V]"],
+    "AsyncTransactionSpace": ["TransactionItems[V]"],
+    "AsyncMirror": ["Handle", "Mapping[bytes, V]"],
+}
 """Base classes that are written by hand."""
 BLOCKS = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__", "__anext__": "__next__"}
 PROTOCOLS = BLOCKS | {"__getitem__": "__getitem__", "__len__": "__len__", "__iter__": "__iter__"}
@@ -72,6 +76,7 @@ from typing import Generic
 from kvstore.client.sync.loop_thread import Handle, acquire_lock
 from kvstore.client.sync.exclusive_runner import exclusive, inner_of, runner_of
 from kvstore.client.sync.space_handle import SpaceHandle
+from kvstore.client.sync.transaction_items import TransactionItems
 from kvstore.core.errors import ClientClosed, KvError
 """
 """What generated code may need besides the imports of its source; ruff removes the rest."""

@@ -1,6 +1,6 @@
 """Generated from kvstore/client/aio/transaction.py by tests/conventions/regenerate.py: do not edit."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, overload
@@ -19,6 +19,7 @@ from kvstore.client.records import Record
 from kvstore.client.sync.crdt_values import Flag, Map, Maximum, Minimum, MultiRegister, Register, Set
 from kvstore.client.sync.edits import EditableSpace
 from kvstore.client.sync.loop_thread import Handle
+from kvstore.client.sync.transaction_items import TransactionItems
 from kvstore.client.transactions.attempt import Precedence
 from kvstore.client.transactions.read_write_set import Remaining
 from kvstore.core.errors import ClientClosed
@@ -30,7 +31,7 @@ K = TypeVar("K", str, bytes)
 
 
 @with_method_hints
-class TransactionSpace(EditableSpace[V]):
+class TransactionSpace(EditableSpace[V], TransactionItems[V]):
     """The keys of a keyspace, or those with a common prefix, as seen by a transaction.
 
     Its reads include its own writes, which other clients do not see before the commit. Every call can raise
@@ -83,6 +84,17 @@ class TransactionSpace(EditableSpace[V]):
     def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: Duration | None = None) -> None:
         """Write a value at the commit. Its `ttl` starts then."""
         self._thread.run_direct(self._inner.put(key, value, ttl=ttl, timeout=timeout))
+
+    def update(
+        self, key: Key, change: Callable[[V | None], V], *, ttl: Ttl | None = None, timeout: Duration | None = None
+    ) -> V:
+        """Read a value with `get_for_update`, change it, and `put` the result. Returns the new value.
+
+        `change` gets None if the key does not exist. As with `put`, the former expiry is replaced.
+        """
+        value = change(self.get_for_update(key, timeout=timeout))
+        self.put(key, value, ttl=ttl, timeout=timeout)
+        return value
 
     def delete(self, key: Key, *, timeout: Duration | None = None) -> None:
         """Delete a key at the commit, if it exists."""

@@ -1,0 +1,53 @@
+"""Accepts a resolver of the values alone, such as `max`, beside one of the key and the values."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from inspect import Signature, isbuiltin, signature
+from types import FunctionType
+from typing import Any
+
+from kvstore.core.errors import InvalidRequest
+
+Resolver = Callable[[bytes, list[Any]], Any]
+"""Function that resolves siblings: gets the key and its concurrent values, oldest first, and returns one value."""
+ValuesResolver = Callable[[list[Any]], Any]
+"""The same without the key."""
+
+
+@dataclass(frozen=True, slots=True)
+class _WithoutKey:
+    function: ValuesResolver
+
+    def __call__(self, key: bytes, values: list[Any]) -> Any:
+        return self.function(values)
+
+
+def with_key_argument(function: Callable[..., Any]) -> Resolver:
+    """Return a resolver that takes the key and the values. Raises InvalidRequest if the function fits neither form.
+
+    Without this check, a wrong function would fail only at the first conflict.
+    """
+    if isinstance(function, FunctionType) and function.__code__.co_argcount == 2:
+        return function  # the usual case, and `signature` is slow
+
+    # `max` and `sum` accept two arguments, but not a key and a list.
+    if isbuiltin(function):
+        return _WithoutKey(function)
+    try:
+        parameters = signature(function)
+    except ValueError:  # a builtin in a wrapper, such as `partial(max, key=len)`
+        return _WithoutKey(function)
+
+    if _accepts(parameters, 2):
+        return function
+    if _accepts(parameters, 1):
+        return _WithoutKey(function)
+    raise InvalidRequest(f"a resolver takes (values) or (key, values), but this one takes {parameters}")
+
+
+def _accepts(parameters: Signature, count: int) -> bool:
+    try:
+        parameters.bind(*range(count))
+    except TypeError:
+        return False
+    return True
