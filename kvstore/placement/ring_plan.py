@@ -149,7 +149,7 @@ def _replicas_by_zone(nodes: Sequence[NodeInfo], replicas: int, home: str | None
     zone_of_machine = {machine_of(node): node.zone for node in nodes}
     has_enough_machines = len(zone_of_machine) >= replicas
     sizes = Counter(zone_of_machine.values() if has_enough_machines else (node.zone for node in nodes))
-    if home not in sizes or len(sizes) == 1:
+    if home is None or home not in sizes or len(sizes) == 1:
         return None
 
     counts = counts_with_home(spread_over(list(sizes.values()), replicas), list(sizes).index(home))

@@ -30,7 +30,7 @@ NAMES_MAX: Final = 5
 
 def groupings_of(ring: Ring, goal: Goal) -> dict[KeyspaceId, Grouping]:
     """Return the choices of operators, and the keyspaces that stay whole because of their present load."""
-    groupings = {}
+    groupings: dict[KeyspaceId, Grouping] = {}
     for number in sorted({*goal.groupings, *goal.calls}):
         keyspace = ring.keyspace_by_id(number)
         if keyspace is None:
