@@ -209,7 +209,7 @@ def conflict_error(record: Record[Any]) -> ConflictError:
     return ConflictError(
         f"{record.key!r} has {len(record.concurrent)} siblings (concurrent values): read(key).siblings "
         "returns them, resolve(record, value) replaces them, and a resolver combines them for get and update. "
-        "A put adds a sibling unless it has context=record",
+        "To overwrite them, put with context=record; any other put adds a sibling",
         key=record.key,
         record=record,
     )

@@ -61,7 +61,7 @@ class SyncReplicas(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SyncHello(_message.Message):
-    __slots__ = ("cluster", "timeline", "keyspace", "name", "prefix", "session", "before", "stamp", "keyspace_id", "hash_tags", "can_pause", "waiting_writes", "maybe_copied_at", "vectors")
+    __slots__ = ("cluster", "timeline", "keyspace", "name", "prefix", "session", "before", "stamp", "keyspace_id", "hash_tags", "can_pause", "waiting_writes", "maybe_copied_at", "vectors", "level")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
@@ -76,6 +76,7 @@ class SyncHello(_message.Message):
     WAITING_WRITES_FIELD_NUMBER: _ClassVar[int]
     MAYBE_COPIED_AT_FIELD_NUMBER: _ClassVar[int]
     VECTORS_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     timeline: int
     keyspace: str
@@ -90,4 +91,5 @@ class SyncHello(_message.Message):
     waiting_writes: int
     maybe_copied_at: int
     vectors: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., keyspace: _Optional[str] = ..., name: _Optional[str] = ..., prefix: _Optional[bytes] = ..., session: _Optional[int] = ..., before: _Optional[_Iterable[int]] = ..., stamp: _Optional[int] = ..., keyspace_id: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., can_pause: _Optional[bool] = ..., waiting_writes: _Optional[int] = ..., maybe_copied_at: _Optional[int] = ..., vectors: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    level: int
+    def __init__(self, cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., keyspace: _Optional[str] = ..., name: _Optional[str] = ..., prefix: _Optional[bytes] = ..., session: _Optional[int] = ..., before: _Optional[_Iterable[int]] = ..., stamp: _Optional[int] = ..., keyspace_id: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., can_pause: _Optional[bool] = ..., waiting_writes: _Optional[int] = ..., maybe_copied_at: _Optional[int] = ..., vectors: _Optional[_Iterable[bytes]] = ..., level: _Optional[int] = ...) -> None: ...

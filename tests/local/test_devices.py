@@ -10,6 +10,7 @@ from kvstore.client.cluster_view import combine_reports
 from kvstore.core.errors import ClockTooFarAhead, ClonedLeader, InvalidRequest, NotConnected
 from kvstore.server.offline import early_writes
 from kvstore.server.process.clock import Clock
+from kvstore.v1 import sync_pb2
 from tests.support.server.real_nodes import running_cluster
 
 TIMEOUT_S = 60.0
@@ -167,3 +168,23 @@ async def test_writes_of_a_fast_clock_wait_while_those_of_the_cluster_arrive(sho
         await eventually(till.sync_status, lambda status: status.error is None)
     assert await shop.get("early") == b"1"
     assert not (await cluster_view(shop)).offline_leaders[0].problem
+
+
+async def test_a_leader_of_level_4_is_refused_when_a_crdt_gets_an_expiry(cluster, tmp_path, monkeypatch):
+    url = f"kv://{cluster.members[0].client}"
+    hello = sync_pb2.SyncHello
+    async with kvstore.AsyncClient(url, keyspace="shop", timeout=TIMEOUT_S) as shop:
+        await shop.create_keyspace("shop", mode="multileader", conflicts="crdt", partitions=1)
+        with monkeypatch.context() as patch:
+            patch.setattr(sync_pb2, "SyncHello", lambda level, **fields: hello(**fields))
+            async with await kvstore.open_async(tmp_path / "till", join=url, keyspace="shop", name="till") as till:
+                await shop.increment("hits")
+                await eventually(till.counter("hits").value, bool)
+                await shop.expire("hits", "1h")
+                await eventually(till.sync_status, lambda status: "Upgrade the kvstore" in str(status.error))
+                await till.counter("hits").add()
+
+        async with await open_till(tmp_path) as till:
+            await till.sync()
+            assert await shop.counter("hits").value() == 2
+            assert (await till.read("hits")).expires == (await shop.read("hits")).expires

@@ -8,13 +8,18 @@ older clients use, and a split does not go on while there are any. One that firs
 except in a consumer group: it would not find the positions from before the split.
 
 Sessions and backups count. For single gRPC calls, HTTP and Redis, the node itself finds the partitions.
+
+Offline leaders of earlier releases are checked here, too.
 """
 
 from collections.abc import Callable
 from math import ceil
 from typing import Final, NamedTuple
 
+from kvstore.core.causality import may_expire
 from kvstore.core.commands import CommandBatch
+from kvstore.core.crdt import deltas
+from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import InvalidRequest, VersionSkew
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import GroupId, KeyspaceId, Millis
@@ -24,6 +29,8 @@ from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
 from kvstore.node.requests.messages import DataRequest, WriteRequest
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace
+from kvstore.replication.multileader.change_sets import decode_commit
+from kvstore.replication.multileader.messages import Commits, StateFetched
 
 REMEMBERED_MINUTES: Final = 15
 """For this long after the end of its connection, a client may be about to connect again."""
@@ -52,6 +59,28 @@ def check_offline_copy(keyspace: Keyspace, *, knows_id: bool, has_hash_tags: boo
         f"keyspace {quoted(keyspace.name)} {reason}, and this folder was made by a version that cannot follow that; "
         "its data is kept. Upgrade the kvstore package, and join from an empty folder"
     )
+
+
+def check_offline_message(keyspace: Keyspace, message: object, level: int) -> None:
+    """Keep the expiry of a CRDT from an offline leader that reads only this level, and would end at it.
+
+    Raises InvalidRequest, as `check_offline_copy` does.
+    """
+    if Feature.CRDT_EDITS.is_at(level) or not keyspace.settings.merges:
+        return
+
+    has_expiry = False
+    if isinstance(message, Commits):
+        changes = (change for commit in message.commits for change in decode_commit(commit).changes)
+        parts = (part for change in changes for part in deltas.decode(change.sibling.value or b""))
+        has_expiry = any(Type.EXPIRY in fields for fields in parts)
+    elif isinstance(message, StateFetched):
+        has_expiry = any(may_expire(record) for _, record in message.records)
+    if has_expiry:
+        raise InvalidRequest(
+            f"keyspace {quoted(keyspace.name)} has CRDTs that expire, which this version cannot read; the data of this "
+            "folder is kept. Upgrade the kvstore package, and open it again"
+        )
 
 
 def _refusal(keyspace: Keyspace, reason: str) -> VersionSkew:

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 import grpc
 import msgspec
 
+from kvstore.core import format_levels
 from kvstore.core.causality import encode_context
 from kvstore.core.errors import (
     ClockTooFarAhead,
@@ -380,6 +381,7 @@ class HomeClusterClient:
             session=home.session,
             before=home.before,
             can_pause=True,
+            level=format_levels.NEWEST_LEVEL,
             waiting_writes=sum(each.count_waiting_writes() for each in partitions),
         )
         if home.maybe_copied_at and keyspace.settings.conflicts == "lww":

@@ -139,7 +139,7 @@ class SyncService(sync_pb2_grpc.SyncServicer):
                     raise
             return await admit_sync_messages(caller, self._runtime, self._drop_early(stream, messages))
 
-        stream = SyncStream(self._runtime, NodeId(hello.name), hello.keyspace, admit)
+        stream = SyncStream(self._runtime, NodeId(hello.name), hello.keyspace, admit, hello.level)
 
         def check_session() -> None:
             nonlocal sent

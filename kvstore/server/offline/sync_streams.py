@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import grpc
 
-from kvstore.core.errors import MalformedFrame
+from kvstore.core import format_levels
+from kvstore.core.errors import KvError, MalformedFrame
 from kvstore.core.ids import NodeId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.node.effects import Addressed, OfflineLeaderConnected, OfflineLeaderDisconnected, OfflineLeaderMessages
+from kvstore.node.requests.older_clients import check_offline_message
 from kvstore.placement.nodes import HomeTable
 from kvstore.server.access.sync_rules import Messages
 from kvstore.server.offline.early_writes import CommitPauses
@@ -50,12 +52,17 @@ class SyncStream:
         peer: NodeId,
         keyspace: str,
         admit: Callable[[Messages], Awaitable[Messages]] | None = None,
+        level: int = format_levels.NEWEST_LEVEL,
     ) -> None:
-        """`admit` returns received messages as the replicas get them, or raises KvError if they are not allowed."""
+        """`admit` returns received messages as the replicas get them, or raises KvError if they are not allowed.
+        `level` is the format level that an offline leader has announced.
+        """
         self.peer = peer
         self._keyspace = keyspace
         self._runtime = runtime
         self._admit = admit
+        self._level = level
+        self._refusal: KvError | None = None
         self.pauses = CommitPauses()
         self._waiting: deque[pb.SyncMessage] = deque()
         self._waiting_bytes = 0
@@ -82,6 +89,14 @@ class SyncStream:
         to_send = [
             (group, each) for group, each in messages if group in groups and self.pauses.admits(now, group, each)
         ]
+        try:
+            for _, each in to_send:
+                check_offline_message(keyspace, each, self._level)
+        except KvError as error:
+            self._refusal = error
+            self.end()
+            return
+
         for message in encode_sync(keyspace, to_send):
             self._queue(message)
 
@@ -105,8 +120,8 @@ class SyncStream:
         self._has_output.set()
 
     async def run(self, read: Callable[[], Awaitable[Any]], write: Callable[[pb.SyncMessage], Awaitable[Any]]) -> None:
-        """Exchange messages until one side ends the stream. Raises what `read` and `write` raise, and
-        MalformedFrame.
+        """Exchange messages until one side ends the stream. Raises what `read` and `write` raise,
+        MalformedFrame, and the refusal of a leader that is too old for a message.
         """
         self._runtime.sync_streams.begin(self)
         tasks = [asyncio.ensure_future(task) for task in (self._read(read), self._write(write), self._has_ended.wait())]
@@ -114,6 +129,8 @@ class SyncStream:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 task.result()
+            if self._refusal is not None:
+                raise self._refusal
         finally:
             self._runtime.sync_streams.remove(self)
             self.end()

@@ -31,6 +31,16 @@ def test_numbers_appends_and_expiry(line, db):
     assert line("pop", "n").text == "-1.5x\n" and line("pop", "n").code == 3
 
 
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_expiry_and_increments_in_the_other_modes(line, db, mode):
+    db.create_keyspace(mode, mode=mode, conflicts="crdt", partitions=1)
+    counters = db.keyspace(mode)
+    assert [line("increment", "n", "2", "--ttl", "1h", "-k", mode).text for _ in range(2)] == ["2\n", "4\n"]
+    assert line("expire", "n", "2h", "--only", "earlier", "-k", mode).code == 4
+    assert line("persist", "n", "-k", mode).code == 0 and counters.read("n").expires is None
+    assert line("expire", "n", "1h", "-k", mode).code == 0 and counters.read("n").expires is not None
+
+
 def test_hashes_and_sets_also_in_a_transaction(line):
     assert line("hash", "user", "set", "name", "Ada", "city", "London").text == "2\n"
     assert line("hash", "user", "set", "name").code == line("members", "user", "add", "x").code == 2

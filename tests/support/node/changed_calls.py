@@ -51,6 +51,8 @@ def _change(message, field, rng):
         change_field(value if isinstance(value, Message) else rng.choice(value or [value.add()]), rng)
     elif field.type == field.TYPE_STRING:
         value[:1] = rng.choice([[], [*value, *value], [""], ["n9"]])
+    elif field.type == field.TYPE_UINT32:
+        value[:1] = rng.choice([[], [*value, *value], [0], [rng.randrange(64)], [2**32 - 1]])
     else:
         value[:1] = rng.choice([[], [*value, *value], [b""], [b"k" * 481], [b"other"]])
 
