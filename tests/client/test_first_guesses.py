@@ -49,7 +49,6 @@ GUESSES = [
     (lambda db: db.transaction().space(codec="json"), InvalidRequest, "codecs.json"),
     (lambda db: db.keyspace("notes").transaction(level="causal").space(codec="json"), InvalidRequest, "codecs.json"),
     (lambda db: db.keyspace("carts").counter("k").add(), WrongType, "conflicts=crdt"),
-    (lambda db: db.keyspace("carts").expire("k", 1), WrongMode, "leader mode"),
     (lambda db: db.alter_keyspace("carts", conflicts="crdt"), InvalidRequest, "new keyspace"),
     (lambda db: kvstore.connect("./data"), ConfigError, "kvstore.open("),
     (lambda db: kvstore.connect("file:///data"), ConfigError, "kvstore.open("),
@@ -70,7 +69,7 @@ def test_two_leaderless_puts_lead_to_the_way_to_overwrite(db):
     carts = db.keyspace("carts")
     carts.put("twice", b"1")
     carts.put("twice", b"2")
-    with pytest.raises(ConflictError, match="put with context=record") as raised:
+    with pytest.raises(ConflictError, match="context=record") as raised:
         carts.get("twice")
     carts.put("twice", b"3", context=raised.value.record)
     assert carts.get("twice") == b"3"

@@ -19,6 +19,7 @@ from kvstore.client.options import (
     ConsistencyLevel,
     Options,
     Quorum,
+    ReadMode,
     ReplicaCount,
     acks_of,
     consistency_of,
@@ -84,7 +85,7 @@ def test_options_change_one_by_one() -> None:
     options = Options().changed(consistency="follower", max_staleness="2s", acks="leader", timeout=1)
     assert options == Options(Consistency.FOLLOWER, Acks.LEADER, 1.0, 2000)
     assert options.changed(timeout=9).timeout_s == 9
-    assert options.read_mode(LEADER, TIMELINE) == (pb.READ_LEVEL_FOLLOWER, 2000, 0, None, 0)
+    assert options.read_mode(LEADER, TIMELINE) == ReadMode(pb.READ_LEVEL_FOLLOWER, 2000, 0, None, 0)
 
 
 NOON = datetime(2023, 12, 17, 12, tzinfo=UTC)
@@ -152,7 +153,7 @@ def test_invalid_instants(wrong: object, words: str) -> None:
 
 def test_a_snapshot_view_reads_at_its_instant_and_refuses_writes() -> None:
     past = Options().changed(consistency="follower", max_staleness=1).changed(as_of=VERSION)
-    assert past.read_mode(LEADER, TIMELINE) == (pb.READ_LEVEL_SNAPSHOT, 0, 0, None, VERSION.stamp)
+    assert past.read_mode(LEADER, TIMELINE) == ReadMode(pb.READ_LEVEL_SNAPSHOT, 0, 0, None, VERSION.stamp)
     with pytest.raises(InvalidRequest, match="is read-only"):
         past.write_mode(LEADER)
     with pytest.raises(InvalidRequest, match="leave one of them out"):
@@ -171,7 +172,9 @@ def test_staleness_belongs_to_follower_reads() -> None:
     with pytest.raises(InvalidRequest, match="follower"):
         Options().changed(max_staleness=1)
     stale = Options().changed(consistency="follower", max_staleness=1)
-    assert stale.changed(consistency="leader").read_mode(LEADER, TIMELINE) == (pb.READ_LEVEL_LEADER, 0, 0, None, 0)
+    assert stale.changed(consistency="leader").read_mode(LEADER, TIMELINE) == ReadMode(
+        pb.READ_LEVEL_LEADER, 0, 0, None, 0
+    )
     assert stale.changed(max_staleness=0.0001).max_staleness_ms == 1  # never 0, which means no bound
 
 
