@@ -254,6 +254,8 @@ def _with_numbered_transactions(sentences: list[str], finding: str, history: Seq
                 names[operation] = f"T{number}"
                 is_blamed = number in subjects and (operation.kind == "read") == (len(subjects) == 1)
                 (blamed if is_blamed else context).append(operation)
+    if names:
+        sentences = [*sentences, "Each transaction writes its own number as the value."]
     return Example(sentences, blamed, context, names=names)
 
 

@@ -552,8 +552,8 @@ COMMANDS = (
                 choices=FORMATS,
                 help="how to read the file (default: by its content)",
             ),
-            Option("key_column", metavar="NAME|N", help="the column or field with the keys (default: key)"),
-            Option("value_column", metavar="NAME|N", help="the column or field with the values (default: value)"),
+            Option("key_column", metavar="NAME", help="the keys' column or field, or its position (default: key)"),
+            Option("value_column", metavar="NAME", help="the same for the values (default: value)"),
             Option("whole_rows", kind=ArgumentType.FLAG, help="the value is the whole row or document, as JSON"),
             Option("no_expiry", kind=ArgumentType.FLAG, help="ignore expiry times: a column such as ttl is data"),
             Option(
