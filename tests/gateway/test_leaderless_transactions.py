@@ -46,8 +46,9 @@ async def test_grpc(api):
 
     deleted = (await kv.Get(pb.GetRequest(**ann))).record.version
     assert not (await kv.Delete(pb.DeleteRequest(**ann, if_version=deleted))).found
-    await kv.Put(pb.PutRequest(**ann, value=b"again", if_version=deleted))
+    lease = await kv.Put(pb.PutRequest(**ann, value=b"again", if_version=deleted, ttl_ms=600_000, acks=pb.ACKS_ALL))
     assert (await checkout(deleted)).otherwise.record.value == b"again"
+    assert (await checkout(lease.version)).committed
 
 
 async def test_http(api):

@@ -124,12 +124,29 @@ def test_a_renewal_passes_beside_the_refused_puts_of_its_batch(cluster):
     assert [isinstance(each, errors.StorageFull) for each in results] == [True, True, False, True, True, True]
 
 
+def test_a_leader_keeps_its_election_at_the_quota(cluster):
+    async def lead(db):
+        await db.create_keyspace("elections", partitions=1)
+        election = db.keyspace("elections").election("scheduler", ttl=1)
+        await election.campaign(b"first")
+        await db.keyspace("elections").put("data", VALUE)
+        await db.alter_keyspace("elections", quota_bytes=1)
+        await asyncio.sleep(8)
+        with pytest.raises(errors.StorageFull):
+            await db.keyspace("elections").put("more", b"")
+        return election.is_leader
+
+    assert cluster.run(lead(cluster.async_client()))
+
+
 def test_edits_and_removals_pass_unless_they_add(db):
     space = db.keyspace("one-log")
     assert space.expire("k40", 3600) and space.increment("number") == 6
     tags = db.keyspace("crdts").set("tags")
     tags.remove(f"{0:0100}")
     assert len(tags.value()) == 49
+    assert db.keyspace("crdts").expire("tags", 3600) and db.keyspace("leaderless").expire("k40", 3600)
+    assert db.keyspace("multileader").expire("k40", 3600) and db.keyspace("lww").expire("k40", 3600)
     for write in (lambda: space.append("k40", b"x"), lambda: space.increment("other"), lambda: tags.add("new")):
         with pytest.raises(errors.StorageFull):
             write()
