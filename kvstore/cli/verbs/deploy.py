@@ -30,7 +30,7 @@ SECTION = "deployment"
 PORTS = range(1024, 65_001)
 UNSUPERVISED = "systemd does not manage this node: after a reboot or a crash, run `kvstore node start`"
 MEMBERS_WAIT_S = 5
-"""The time for the question who the members are. It is short, because a new cluster cannot answer."""
+"""The timeout of the request for the members. It is short, because a new cluster cannot answer."""
 
 
 @contextmanager
