@@ -72,7 +72,8 @@ class Campaign:
         self.runs_without_verdict = 0
         corpus = read_corpus(plan.corpus) if plan.include_seeds else []
         self._urgent: deque[Job] = deque(Seed(known.mode, known.seed, known.seconds, is_new=False) for known in corpus)
-        self._turns = cycle([LIVE] * plan.include_live + 2 * [*DRAW_FUNCTIONS] * plan.include_seeds)
+        cheap_modes = [mode for mode in DRAW_FUNCTIONS if not mode.startswith("large-")]
+        self._turns = cycle([LIVE] * plan.include_live + [*DRAW_FUNCTIONS, *cheap_modes] * plan.include_seeds)
         self._ends_at = time.monotonic() + plan.seconds
 
     def run(self) -> None:

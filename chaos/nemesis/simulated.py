@@ -326,7 +326,8 @@ class SimNemesis(Nemesis):
             ring = self._placement.ring
             if ring is None or not Feature.SHARED_GROUPS.is_at(ring.level) or not self._traffic.is_set_up:
                 continue
-            fault = draw_member_fault(rng, members_of(self._cluster, ring), config.keyspace.replicas)
+            nodes_min = config.members_min or config.keyspace.replicas
+            fault = draw_member_fault(rng, members_of(self._cluster, ring), nodes_min)
             if isinstance(fault, LoseNode) and not (self.may_inject() and self._limits.may_lose(fault.node)):
                 continue
             if fault is not None and (isinstance(fault, ReplaceNode) or not self.is_held):

@@ -23,6 +23,7 @@ from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.checks.multileader_invariants import MultileaderInvariants
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.write_invariants import checked_decisions
+from chaos.simulation.config.large_config import with_many_nodes
 from chaos.simulation.config.leaderless_config import draw_crdt_config, draw_leaderless_config
 from chaos.simulation.config.membership_config import with_moves
 from chaos.simulation.config.merge_function_config import draw_merge_function_config
@@ -214,10 +215,14 @@ DRAW_FUNCTIONS = {
     "split-multileader": draw_multileader_config,
     "split-crdt": draw_crdt_config,
     "split-merge": draw_merge_function_config,
+    "large-leader": draw_config,
+    "large-leaderless": draw_leaderless_config,
+    "large-multileader": draw_multileader_config,
+    "large-transactions": draw_transaction_config,
 }
 """By the values of `--mode`: the function that draws a seed's configuration. `crdt` and `merge` are keyspaces of
 merged values, by type or by a function; `transactions` is mode leader with transactions only, and `tags` with hash
-tags. With `split-`, the keyspace is split in every run.
+tags. With `split-`, the keyspace is split in every run. With `large-`, the cluster has 9 to 12 nodes.
 """
 
 
@@ -229,6 +234,8 @@ def config_of(seed: int, mode: str) -> RunConfig:
         config = replace(config, load=replace(config.load, behavior=behavior))
     config = with_level(with_rollbacks(with_suspensions(with_deferred_appends(config))))
     config = with_alterations(with_moves(with_slowness(with_pair_writers(config))))
+    if mode.startswith("large-"):
+        return with_many_nodes(config)
     if mode.startswith("split-"):
         return with_splits(config)
     return with_hash_tags(config) if mode == "tags" else config

@@ -187,6 +187,8 @@ class RunConfig:
     """Mean time between two requests to change the replicas of a group; 0: none."""
     member_pause_ms: int = 0
     """Mean time between two requests that a node join, leave, be replaced or drained; 0: none."""
+    members_min: int = 0
+    """The fewest nodes that these requests leave; 0: as many as a partition has replicas."""
     alter_pause_ms: int = 0
     """Mean time between two changes of the keyspace's settings; 0: none."""
     alters_quorums: bool = False

@@ -8,9 +8,11 @@ from pathlib import Path
 from chaos.simulation.run import DRAW_FUNCTIONS
 
 ROOT = Path(__file__).parents[3]
-SCRIPT = """
-from chaos.simulation.run import DRAW_FUNCTIONS, run_seed
-for mode in DRAW_FUNCTIONS:
+MODES = [mode for mode in DRAW_FUNCTIONS if not mode.startswith("large-")]
+"""The others run the same code on more nodes, for ten times the CPU time."""
+SCRIPT = f"""
+from chaos.simulation.run import run_seed
+for mode in {MODES}:
     print(mode, run_seed(1000, 1, mode=mode).digest)
 """
 
@@ -23,5 +25,5 @@ def test_traces_are_equal_in_interpreters_with_different_hash_seeds() -> None:
         return subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stdout.splitlines()
 
     first = digests("1")
-    assert len({line.split()[-1] for line in first}) == len(DRAW_FUNCTIONS)
+    assert len({line.split()[-1] for line in first}) == len(MODES)
     assert first == digests("2")
