@@ -728,7 +728,7 @@ class Commits(_message.Message):
     def __init__(self, id: _Optional[int] = ..., commits: _Optional[_Iterable[bytes]] = ..., proof: _Optional[int] = ...) -> None: ...
 
 class Applied(_message.Message):
-    __slots__ = ("id", "vector", "wants_reply", "catching_up", "actor", "stable", "offline_digest")
+    __slots__ = ("id", "vector", "wants_reply", "catching_up", "actor", "stable", "offline_digest", "progress")
     ID_FIELD_NUMBER: _ClassVar[int]
     VECTOR_FIELD_NUMBER: _ClassVar[int]
     WANTS_REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -736,6 +736,7 @@ class Applied(_message.Message):
     ACTOR_FIELD_NUMBER: _ClassVar[int]
     STABLE_FIELD_NUMBER: _ClassVar[int]
     OFFLINE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
     id: int
     vector: bytes
     wants_reply: bool
@@ -743,7 +744,8 @@ class Applied(_message.Message):
     actor: int
     stable: bytes
     offline_digest: int
-    def __init__(self, id: _Optional[int] = ..., vector: _Optional[bytes] = ..., wants_reply: _Optional[bool] = ..., catching_up: _Optional[bool] = ..., actor: _Optional[int] = ..., stable: _Optional[bytes] = ..., offline_digest: _Optional[int] = ...) -> None: ...
+    progress: int
+    def __init__(self, id: _Optional[int] = ..., vector: _Optional[bytes] = ..., wants_reply: _Optional[bool] = ..., catching_up: _Optional[bool] = ..., actor: _Optional[int] = ..., stable: _Optional[bytes] = ..., offline_digest: _Optional[int] = ..., progress: _Optional[int] = ...) -> None: ...
 
 class Truncated(_message.Message):
     __slots__ = ("vector",)

@@ -47,10 +47,13 @@ def _put_applied(addressed: pb.Addressed, message: Applied) -> None:
     to.id, to.vector = message.id, message.vector
     to.wants_reply, to.catching_up, to.actor = message.wants_reply, message.catching_up, message.actor
     to.stable, to.offline_digest = message.stable, message.offline_digest
+    to.progress = message.progress
 
 
 def _applied_of(it: pb.Applied) -> Applied:
-    return Applied(it.id, it.vector, it.wants_reply, it.catching_up, it.actor, it.stable, it.offline_digest)
+    return Applied(
+        it.id, it.vector, it.wants_reply, it.catching_up, it.actor, it.stable, it.offline_digest, it.progress
+    )
 
 
 def _put_truncated(addressed: pb.Addressed, message: Truncated) -> None:

@@ -18,6 +18,7 @@ from kvstore.core.causality import Context, Sibling, Versions, descends
 from kvstore.core.ids import Millis
 from kvstore.core.ranges import is_within
 from kvstore.node.feeds.multileader_feed import VectorFeed
+from kvstore.node.multileader.delayed_answers import DelayedAnswers
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.multileader import (
@@ -34,6 +35,7 @@ from kvstore.replication.multileader import (
 )
 from kvstore.replication.multileader.change_sets import Commit, decode_commit
 from kvstore.replication.multileader.effects import Answer, Effects
+from kvstore.replication.multileader.lagging_peers import LaggingPeers
 from kvstore.replication.multileader.local_reads import LocalReads
 from kvstore.replication.multileader.log import Log
 from kvstore.replication.multileader.log_shipping import Link
@@ -345,5 +347,17 @@ RULES = (
             wrap_with(MultileaderReplica, "applied", _ignore_kept_log),
             replace_with(kept_log, "_may_undo_delete", return_false),  # a second guard
         ),
+    ),
+    Rule(
+        "lagging-leaders-slow-writers",
+        "Bulk writers are slowed down while another leader is far behind and makes progress.",
+        replace_with(DelayedAnswers, "add_write", do_nothing),
+        mode="multileader",
+    ),
+    Rule(
+        "logs-wait-for-lagging-leaders",
+        "A log exceeds its limit for a leader that gains on it, so that one state transfer is enough.",
+        replace_with(LaggingPeers, "log_needed_from", lambda self, replica, upto: upto),
+        mode="multileader",
     ),
 )

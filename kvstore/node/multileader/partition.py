@@ -35,7 +35,7 @@ from kvstore.core.change_feed import ACTOR_KEY
 from kvstore.core.commands import PutBatch, WriteBatch
 from kvstore.core.errors import Corruption, KvError
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId, Index, Instant, Millis, NodeId
+from kvstore.core.ids import NEVER, GroupId, Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.session_token import BRIEF_WAIT, decode_position
 from kvstore.core.voter_status import VoterStatus
@@ -45,6 +45,7 @@ from kvstore.node.feeds.reader_hold import HELD_FACTOR, ReaderHold
 from kvstore.node.leader.serving.read_results import PlainRead
 from kvstore.node.multileader import late_joiners, offline_leaders
 from kvstore.node.multileader.consistency import check_read_level, required_disks
+from kvstore.node.multileader.delayed_answers import DelayedAnswers
 from kvstore.node.multileader.home_clock import HomeClock
 from kvstore.node.multileader.kept_log import KeptLogReader
 from kvstore.node.multileader.replica_change import observe_clocks, progress_of
@@ -85,6 +86,7 @@ from kvstore.replication.multileader.effects import (
     WriteRequested,
     WritesRequested,
 )
+from kvstore.replication.multileader.lagging_peers import LaggingPeers
 from kvstore.replication.multileader.log_retention import log_needed_from
 from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.messages import Commits
@@ -96,6 +98,7 @@ from kvstore.storage.group_metadata import GroupMetadata
 
 FEED_LOG_DIVISOR = 4
 """One part in this many of the largest log size is kept before the first watch, and on a full disk."""
+LAG_CHECK_INTERVAL_MS = 20
 
 
 class _VectorAt(NamedTuple):
@@ -157,6 +160,9 @@ class MultileaderPartition(CausalPartition):
         self._on_opened(now, self._load_summary())
         self._kept_log = KeptLogReader(self._engine, partition_id, self.replica)
         self.session_waits = SessionWaits()
+        self.lagging_peers = LaggingPeers()
+        self._checks_lags_at = now
+        self._delayed_answers = DelayedAnswers()
         self._persisted_vector = self.replica.vector
         """The vector of the log on disk. It is the one in receipts, since a crash could undo the rest."""
         self._pending_vectors: deque[_VectorAt] = deque()
@@ -249,6 +255,27 @@ class MultileaderPartition(CausalPartition):
             times_out_at = self.session_waits.wake_at
             if times_out_at is not None and (self.wake_at is None or times_out_at < self.wake_at):
                 self.wake_at = times_out_at
+        if self._delayed_answers.due_at or out.now.monotonic >= self._checks_lags_at:
+            self._pace_writers(out)
+
+    def _pace_writers(self, out: StepOutput) -> None:
+        """Measure the lags of the other leaders, and send the delayed answers that need not wait any longer."""
+        now = out.now.monotonic
+        self._checks_lags_at = Millis(now + LAG_CHECK_INTERVAL_MS)
+        self.lagging_peers.update(self.replica, now)
+
+        self._release_answers(out, until=now if self.lagging_peers.slows_writers else NEVER)
+        if self._delayed_answers.due_at:
+            self.wake_at = min(self._delayed_answers.wake_at, NEVER if self.wake_at is None else self.wake_at)
+
+    def _release_answers(self, out: StepOutput, *, until: Millis) -> None:
+        if answers := self._delayed_answers.release(until):
+            super()._send_replies(out, answers)
+
+    def _send_replies(self, out: StepOutput, replies: list[tuple[int, Answer]]) -> None:
+        if self._delayed_answers.due_at:
+            self._delayed_answers.hold(replies)
+        super()._send_replies(out, replies)
 
     def _persist(self, out: StepOutput, effects: Effects) -> None:
         if effects.append:
@@ -282,6 +309,7 @@ class MultileaderPartition(CausalPartition):
         peer is down.
         """
         self.replica.deferred_commits.disable()
+        self._release_answers(out, until=NEVER)
         self.step_replica(out, TimePassed())
         self._store_confirmed_writes(out)
         super().on_stopping(out)
@@ -367,6 +395,8 @@ class MultileaderPartition(CausalPartition):
             batch.transactions if isinstance(batch, CausalCommits) else (),
         )
         self._collected_writes.add(event, len(request.commands))
+        if self.lagging_peers.slows_writers:
+            self._delayed_answers.add_write(handle, len(request.commands), out.now.monotonic, deadline)
 
     @property
     def has_proposed(self) -> bool:
@@ -494,7 +524,8 @@ class MultileaderPartition(CausalPartition):
 
     def reclaim_log(self, out: StepOutput, *, full: bool) -> bool:
         """Delete the entries that readers no longer hold. Return False, because one call deletes all of them."""
-        if self._is_log_held or (full and self.group_metadata.is_watched):
+        is_kept_for_peer = self.replica.log.bytes_kept > self.replica.settings.log_bytes_max
+        if self._is_log_held or (full and (self.group_metadata.is_watched or is_kept_for_peer)):
             self._shorten_log(out, full=full)
         return False
 
@@ -507,6 +538,8 @@ class MultileaderPartition(CausalPartition):
         self.reader_hold.advance(out.now.monotonic, replica.log.last)
         try:
             first_kept = min(log_needed_from(replica, flushed), self._feed_log_start(flushed, full=full))
+            if not full:
+                first_kept = self.lagging_peers.log_needed_from(replica, first_kept)
         except Corruption as error:
             out.damaged.append((self.group, str(error)))
             return
@@ -545,6 +578,7 @@ class MultileaderPartition(CausalPartition):
 
     def fail_open_requests(self, out: StepOutput, error: KvError) -> None:
         """Answer all open requests, because the partition was dropped."""
+        self._release_answers(out, until=NEVER)
         for handle in self.session_waits.pop_handles():
             out.reply(handle, Failure.of(error))
         super().fail_open_requests(out, error)

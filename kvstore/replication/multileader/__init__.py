@@ -27,6 +27,7 @@ Read `change_sets.py` first: it explains the idea in one page.
     log_retention.py      entries that the log keeps             kept_log.py         unsent writes of an older disk
     divergence.py         writes that an offline leader cannot send
     deferred_commits.py   a busy leader ships its log in batches
+    lagging_peers.py      slows writers and keeps the log, so that a leader that is far behind catches up
 
 Sources: Petersen et al., "Flexible Update Propagation for Weakly Consistent Replication" (Bayou), SOSP 1997; Lloyd et
 al., "Don't Settle for Eventual" (COPS), SOSP 2011; Akkoorath et al., "Cure", ICDCS 2016.

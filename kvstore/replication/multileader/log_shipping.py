@@ -121,6 +121,7 @@ class Link:
         self.vector: Context = {}
         """The vector on its disk, according to its last message."""
         self.catching_up = False
+        self.progress = 0
         self._offline_digest = 0
         self.stable: tuple[Context, Context] | None = None
         """If it belongs to the home cluster: the vector that all leaders have applied, and the vector that this
@@ -234,6 +235,7 @@ class Link:
         was_copying, self.is_vector_outdated = self._copies_first_state, False
         self.vector, self.catching_up = decode_context(message.vector), message.catching_up
         self._answered_id, self._offline_digest = max(self._answered_id, message.id), message.offline_digest
+        self.progress = message.progress
         if message.stable:
             self.stable = (decode_context(message.stable), self.vector)
         if self._state_fetch is not None and not self.catching_up and descends(self.vector, self._state_fetch[1]):

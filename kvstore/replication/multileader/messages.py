@@ -46,6 +46,8 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
     stable: bytes = b""
     offline_digest: int = 0
     """A digest of the names of the offline leaders that the sender knows; 0: none."""
+    progress: int = 0
+    """Bytes that the sender's process has applied or fetched (`lagging_peers.py`); 0 from older versions."""
 
 
 class Truncated(msgspec.Struct, frozen=True, gc=False):

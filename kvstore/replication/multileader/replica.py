@@ -263,7 +263,10 @@ class MultileaderReplica:
         """Return a message with this leader's vector. It must be sent after fsync, never at once."""
         vector = encode_context(self.vector)
         digest = UNANNOUNCED_WRITES if self.has_kept_log else self.offline_digest
-        return Applied(number, vector, wants_reply, self.is_recovering, self.actor, offline_digest=digest)
+        progress = self.step_log.applied_bytes + self.fetched_bytes
+        return Applied(
+            number, vector, wants_reply, self.is_recovering, self.actor, offline_digest=digest, progress=progress
+        )
 
     def must_serve_first(self) -> bool:
         """Return whether all leaders are up, all are catching up, and this one must be the first to serve again."""

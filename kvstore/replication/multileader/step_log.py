@@ -46,6 +46,8 @@ class StepLog:
         self._is_log_incomplete = False
         """Whether these records contain writes that are not in this leader's log."""
         self._keys: list[bytes] = []
+        self.applied_bytes = 0
+        """The size of all commits of other leaders that were applied since the start."""
         self.lost: list[DroppedValue] = []
         """Values that were dropped in favour of concurrent ones, or refused."""
 
@@ -104,6 +106,7 @@ class StepLog:
         if len(replica.row_repair):
             replica.row_repair.on_changed([change.key for change in commit.changes], replica.vector)
         self._commits.append(LoggedCommit(commit.origin, commit.last, data))
+        self.applied_bytes += len(data)
 
     def _put(self, replica: "MultileaderReplica", key: bytes, versions: Versions) -> None:
         replica.table.put(key, encode_record(versions))
