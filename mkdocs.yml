@@ -39,8 +39,6 @@ nav:
   - Guides:
       - guides/python.md
       - guides/transactions.md
-      - guides/causal-transactions.md
-      - guides/leaderless-transactions.md
       - guides/hash-tags.md
       - guides/coordination.md
       - guides/edits.md

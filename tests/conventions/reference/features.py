@@ -5,7 +5,7 @@ from tests.support.grid.rows import FEATURES
 
 INTRODUCTION = """\
 This table says which calls each [mode](../concepts/modes.md) serves. Where the answer depends on a keyspace's setting
-[`conflicts`](../concepts/conflicts.md) or [`transactions`](../guides/leaderless-transactions.md),
+[`conflicts`](../concepts/conflicts.md) or [`transactions`](../guides/transactions.md#leaderless-transactions),
 the cell names the setting. Any other call raises an error that names an
 alternative, and writes nothing. The modes differ in what a call [guarantees](../concepts/guarantees.md)."""
 METHOD = """\
