@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.testing import LocalCluster
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
@@ -23,18 +24,22 @@ def require(*programs):
             pytest.skip(f"{program} is not installed")
 
 
-def build_node(folder):
+def build_node(folder, program=None):
     require("node", "npm")
     shutil.copytree(CLIENTS / "node", folder)
+    if program is not None:
+        (folder / "example.js").write_text(program)
     subprocess.run(["npm", "install", "--silent", "--no-audit", "--no-fund"], cwd=folder, check=True)
     return ["node", folder / "example.js", ROOT / "proto"]
 
 
-def build_go(folder):
+def build_go(folder, program=None):
     require("go", "protoc-gen-go", "protoc-gen-go-grpc")
     if not (DEBIAN_GOPATH / "src/google.golang.org/grpc").is_dir():
         pytest.skip("Debian's golang-google-grpc-dev is not installed")
     source = shutil.copytree(CLIENTS / "go", folder / "src" / "example")
+    if program is not None:
+        (source / "example.go").write_text(program)
     packages = ",".join(f"M{proto}=example/kvstorev1" for proto in PROTOS)
     outputs = [f"--{plugin}_out={packages}:{source.parent}" for plugin in ("go", "go-grpc")]
     subprocess.run([sys.executable, "-m", "grpc_tools.protoc", f"-I{ROOT / 'proto'}", *outputs, *PROTOS], check=True)
@@ -58,3 +63,45 @@ def test_the_example(tmp_path, build):
             cluster.kill(record.receipt.node)
             assert example.stdout.read() == "visits: 500\n"
         assert example.returncode == 0
+
+
+ADDING_NODE = """
+import { Client } from "./client.js";
+const db = await new Client([process.argv[3]], { proto: process.argv[2] }).connect();
+const one = { key: Buffer.from("n"), type: "VALUE_TYPE_COUNTER", verb: "VERB_ADD", arguments: [{ whole: 1 }] };
+for (let count = 0; count < 40; count++) {
+  console.log(await db.write("Update", { keyspace: "counts", ...one }).then(() => 0, (error) => error.code));
+}
+db.close();
+"""
+ADDING_GO = """
+package main
+import ("context"; "fmt"; "os"; "google.golang.org/grpc"; "google.golang.org/grpc/status"; pb "example/kvstorev1")
+func main() {
+    db, _ := Connect(context.Background(), os.Args[1], grpc.WithInsecure())
+    for count := 0; count < 40; count++ {
+        _, err := db.Update(context.Background(), &pb.UpdateRequest{
+            Keyspace: "counts", Key: []byte("n"), Type: pb.ValueType_VALUE_TYPE_COUNTER, Verb: pb.Verb_VERB_ADD,
+            Arguments: []*pb.Scalar{{Kind: &pb.Scalar_Whole{Whole: 1}}},
+        })
+        fmt.Println(int(status.Code(err)))
+    }
+}
+"""
+
+
+@pytest.mark.parametrize(("build", "program"), [(build_node, ADDING_NODE), (build_go, ADDING_GO)], ids=["node", "go"])
+def test_an_addition_without_a_leader_is_not_repeated_after_a_broken_connection(tmp_path, build, program):
+    command = build(tmp_path / "client", program)
+    with LocalCluster(3) as cluster:
+        db = cluster.client(timeout=30)
+        db.create_keyspace("counts", mode="leaderless", conflicts="crdt")
+        addresses = cluster.url.removeprefix("kv://").split(",")
+        cluster.kill(1)  # the first choice of both clients: a call that was never sent may go to another node
+        cluster.inject(ClientWeather(NetworkFaults(reset_per_mille=250)))
+        codes = subprocess.run([*command, addresses[1]], capture_output=True, text=True, check=True).stdout.split()
+        cluster.heal()
+
+        ok, unknown = "0", "2"
+        assert set(codes) == {ok, unknown}
+        assert codes.count(ok) <= db.keyspace("counts").counter("n").value() <= len(codes)
