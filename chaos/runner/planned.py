@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 NO_CALL_FAILS: Final = "no call fails or is in doubt"
 NOTHING_IS_LOST: Final = "no lease, leadership or lock is lost"
 OPERATIONS_END: Final = "every planned operation ends"
-RESULTS: Final = (NotFound, PreconditionFailed, TransactionConflict)
+RESULTS: Final[tuple[type[KvError], ...]] = (NotFound, PreconditionFailed, TransactionConflict)
 """Errors that are answers: the key is missing, or another client was faster."""
 DOWNTIME_S_MAX: Final = 1.0
 OPERATION_S_MAX: Final = 180.0

@@ -145,6 +145,12 @@ def test_hash_tags(kvstore):
     assert "one partition, and default has 2" in kvstore("keyspace", "alter", "default", "--hash-tags").err
 
 
+def test_a_quorum_of_zero_returns_to_a_majority(kvstore):
+    kvstore("keyspace", "create", "carts", "--mode", "leaderless", "--read-quorum", "1", "--write-quorum", "3")
+    changed = document(kvstore, "keyspace", "alter", "carts", "--read-quorum", "0", "--write-quorum", "0")
+    assert (changed["read_quorum"], changed["write_quorum"]) == (2, 2)
+
+
 def test_alter(cluster, kvstore):
     run = kvstore("keyspace", "alter", "default", "--history", "1h", "--ttl", "10min", "--quota", "100", "-o", "table")
     assert "history 1 min → 1 h, ttl none → 10 min, quota none → 100 B" in run.text
