@@ -3,7 +3,6 @@
 import asyncio
 import socket
 import threading
-from contextlib import suppress
 
 import pytest
 
@@ -45,7 +44,8 @@ def dismiss_sessions(cluster):
 
 
 @pytest.mark.parametrize("kind", [RawSession, RawFramedSession])
-async def test_a_stopping_node_names_its_last_call_and_answers_no_later_one(tmp_path, kind):
+async def test_a_stopping_node_names_its_last_call_and_answers_no_later_one(tmp_path, monkeypatch, kind):
+    monkeypatch.setattr("kvstore.server.main.LEAVE_S_MAX", 60)
     async with running_cluster(tmp_path, 1) as cluster:
         group = cluster.group_of(b"k")
         session = kind(cluster.kv())
@@ -56,10 +56,8 @@ async def test_a_stopping_node_names_its_last_call_and_answers_no_later_one(tmp_
             assert await session.receive()
         assert type(session.refused) is NotReady and session.refused.facts["last_call"] == 7
 
-        with suppress(Exception):  # on a slow machine the node has closed the connection already
-            await session.send(calls=[get(8, group, b"k")])
-            while await session.receive():
-                pass
+        await session.send(calls=[get(8, group, b"k")])
+        await session.end()
         await stopping
         assert list(session.replies) == [7]
 
