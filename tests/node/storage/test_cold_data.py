@@ -70,7 +70,8 @@ def scene(mode, monkeypatch):
 def test_reads_writes_and_flushes(scene):
     with scene.cold():
         assert scene.space.get_many(DATA) == DATA
-    with scene.cold():
+    # The client repeats a slow page at another node. The attempt that lost must end before its rows are evicted again.
+    with scene.cold(settle_s=1):
         assert dict(scene.space.scan()) == DATA
     with scene.cold(settle_s=3):
         scene.space.put_many(dict.fromkeys(DATA, b"new"))
