@@ -125,7 +125,7 @@ def sync_imports(node: ast.ImportFrom) -> Iterator[str]:
             yield f"from kvstore.client.sync.{str(node.module).rpartition('.')[2]} import {NAMES[each.name]}"
 
 
-def expression(code: str) -> Any:
+def expression(code: str) -> ast.expr:
     return ast.parse(code, mode="eval").body
 
 
@@ -159,7 +159,7 @@ class BodyTranslator(ast.NodeTransformer):
     def visit_Await(self, node: ast.Await) -> ast.AST:
         assert isinstance(node.value, ast.Call), f"only calls can be awaited here: {ast.unparse(node)}"
         called = ast.unparse(node.value.func)
-        call = self.visit(node.value)
+        call: ast.expr = self.visit(node.value)
         if called in self._parameters or called.removeprefix("self.") in self._owner.methods:
             return call
         return expression(self._owner.run(called.removeprefix("self."), ast.unparse(call)))
@@ -171,9 +171,13 @@ class BodyTranslator(ast.NodeTransformer):
             return expression(self._owner.call(self._owner.methods[name], ast.unparse(node).partition("(")[2][:-1]))
         if target != "self" and name == "close":
             return expression(f"self._thread.post({target}.close)")
+        if name not in NAMES:
+            return node
+
+        inner = ast.unparse(node)
         if name in BEGUN_EARLY:
-            node = expression(f"self._thread.run({ast.unparse(node)}.begin_early())")
-        return expression(f"{NAMES[name]}({ast.unparse(node)}, self._thread)") if name in NAMES else node
+            inner = f"self._thread.run({inner}.begin_early())"
+        return expression(f"{NAMES[name]}({inner}, self._thread)")
 
     def visit_Attribute(self, node: ast.Attribute) -> ast.AST:
         is_own = ast.unparse(node.value) == "self" and self._owner.has(node.attr)
@@ -188,7 +192,8 @@ class BodyTranslator(ast.NodeTransformer):
         return node if ast.unparse(node) == "return self" else self.generic_visit(node)
 
     def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.AST:
-        return ast.AnnAssign(node.target, sync_type(node.annotation), self.visit(node.value), node.simple)
+        value = None if node.value is None else self.visit(node.value)
+        return ast.AnnAssign(node.target, sync_type(node.annotation), value, node.simple)
 
     def visit_ImportFrom(self, node: ast.ImportFrom) -> list[ast.stmt]:
         return ast.parse("\n".join(sync_imports(node))).body
@@ -283,7 +288,8 @@ class ClassTranslator:
     def _copied(self, method: Function) -> list[ast.stmt]:
         has_docstring = ast.get_docstring(method) is not None
         body = ast.Module(deepcopy(method.body[has_docstring:]), [])
-        return BodyTranslator(self, method).visit(body).body
+        translated: ast.Module = BodyTranslator(self, method).visit(body)
+        return translated.body
 
     def _forwarding(self, method: Function) -> str:
         function = FUNCTIONS.get((self._node.name, method.name))
@@ -319,6 +325,7 @@ def direct_conditions(arguments: ast.arguments) -> Iterator[str]:
     """The conditions for a call that needs no request: the node runs in this process, and no option is given."""
     yield "self._inner._runtime.direct_node is not None"
     for each, default in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True):
+        assert default is not None, f"the option {each.arg} has a default"
         yield f"{each.arg} is {ast.unparse(default)}"
 
 
@@ -328,6 +335,7 @@ def properties(constructor: Function) -> Iterator[ast.stmt]:
         if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Attribute) and node.target.attr[0] != "_":
             name, kind = node.target.attr, ast.unparse(sync_type(node.annotation))
             (method,) = ast.parse(f"@property\ndef {name}(self) -> {kind}:\n    return self._inner.{name}").body
+            assert isinstance(method, ast.FunctionDef), "the text above is a function"
             method.body[:0] = [below] if isinstance(below, ast.Expr) else []
             yield method
 
@@ -340,12 +348,15 @@ def module_source(name: str, module: ast.Module) -> str:
         if isinstance(node, ast.ImportFrom):
             head += sync_imports(node)
         elif isinstance(node, ast.If):  # TYPE_CHECKING
-            lazy_imports = {line.split()[-1]: line for each in node.body for line in sync_imports(each)}
+            imports = [each for each in node.body if isinstance(each, ast.ImportFrom)]
+            lazy_imports = {line.split()[-1]: line for each in imports for line in sync_imports(each)}
         elif isinstance(node, ast.Assign) and re.match(r"TypeVar|ParamSpec", ast.unparse(node.value)):
             variables.append(node)
-        elif isinstance(node, ast.Assign | ast.AnnAssign | ast.ClassDef | Function):
-            target = node.targets[0] if isinstance(node, ast.Assign) else getattr(node, "target", None)
-            head.append(f"from {source} import {ast.unparse(target) if target else node.name}")
+        elif isinstance(node, ast.Assign | ast.AnnAssign):
+            target = node.targets[0] if isinstance(node, ast.Assign) else node.target
+            head.append(f"from {source} import {ast.unparse(target)}")
+        elif isinstance(node, ast.ClassDef | Function):
+            head.append(f"from {source} import {node.name}")
     classes = "\n".join(ClassTranslator(node, lazy_imports, name).source() for node in classes_of(module))
     lazy_imports = {name: line for name, line in lazy_imports.items() if line in classes or f"-> '{name}" in classes}
     if lazy_imports:
