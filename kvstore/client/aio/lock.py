@@ -246,6 +246,8 @@ class AsyncLock:
         bound_s = POLL_DELAY_S_FIRST
         while (holder := await self._try_acquire(own, deadline, value_for)) is not None:
             bound_s = await self._wait_until_free(holder, own.turn, waits_until, bound_s)
+            # The lock may have become free at the last moment. A write without time would end in doubt.
+            deadline = max(deadline, self._clock() + REQUEST_S_MIN)
 
     async def _wait_for_other_callers(self, own: Acquisition, deadline: float) -> None:
         """Wait until no other thread or task uses this object. Raises InvalidRequest or LockHeld."""
