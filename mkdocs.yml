@@ -96,7 +96,6 @@ nav:
       - examples/erasure.md
       - examples/lambda_architecture.md
       - examples/parameter_server.md
-      - examples/planning.md
   - Internals:
       - internals/architecture.md
       - internals/groups.md
@@ -104,5 +103,6 @@ nav:
       - internals/moves.md
       - internals/splits.md
       - internals/formats.md
+      - internals/planning.md
       - internals/contributing.md
       - internals/testing.md
