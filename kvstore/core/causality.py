@@ -215,8 +215,11 @@ def after_write(known: Versions, sibling: Sibling, context: Context) -> Versions
     fetch it first (`replication/leaderless/early_writes.py`).
     """
     assert known.context.get(sibling.actor, 0) < sibling.counter, f"{sibling.dot} is used already"
+
+    # This is `covers` without a Dot object for each sibling.
     get = context.get
     left = [each for each in known.siblings if get(each.actor, 0) < each.counter and get(-each.actor) != each.counter]
+
     seen = dict(known.context) if context == known.context else joined(known.context, context)
     seen[sibling.actor] = max(sibling.counter, seen.get(sibling.actor, 0))
     return Versions(seen, _sorted_by_dot([*left, sibling]))
@@ -234,12 +237,18 @@ def context_for_writer(after: Versions, dot: Dot) -> Context:
     """
     if len(after.siblings) == 1 and after.siblings[0].dot == dot:
         return after.context  # the usual case
+
+    # Twins are one write to the client, so its next write must replace them all.
     twins = {sibling.identity for sibling in after.siblings if sibling.dot == dot and sibling.client}
     mine = [sibling for sibling in after.siblings if sibling.dot == dot or sibling.identity in twins]
+
+    # A counter covers all earlier writes of its actor, so it has to stop before the first sibling of another client.
     seen = dict(after.context)
     for sibling in after.siblings:
         if sibling not in mine and sibling.counter <= seen[sibling.actor]:
             seen[sibling.actor] = sibling.counter - 1
+
+    # Beyond such a sibling, the client's own write can only be named singly.
     for sibling in mine:
         if sibling.counter > seen[sibling.actor]:
             seen[-sibling.actor] = sibling.counter
@@ -250,35 +259,43 @@ def merged(one: Versions, other: Versions) -> Versions:
     """Merge two states of a key. Commutative, associative, idempotent; returns `one` itself if `other` adds nothing."""
     if not one.context:
         return other
+
     seen = one.context  # no Dot objects are created here: this is the hot path of every replica
     if len(one.siblings) == 1 and descends(seen, other.context):
         only = one.siblings[0]
         if other.context.get(only.actor, 0) < only.counter:
             return one  # the usual case: a write that replaced everything
-    stay = [left for sibling in one.siblings if (left := _survivor(sibling, other)) is not None]
-    come = [sibling for sibling in other.siblings if seen.get(sibling.actor, 0) < sibling.counter]
+
+    surviving = [left for sibling in one.siblings if (left := _survivor(sibling, other)) is not None]
+    # A sibling that `one` covers is either among its own, or was replaced there.
+    arriving = [sibling for sibling in other.siblings if seen.get(sibling.actor, 0) < sibling.counter]
+
     if descends(seen, other.context):
-        if tuple(stay) == one.siblings:
+        # `other` has no new write, but it may have replaced a sibling, or stored the tombstone of an expired one.
+        if tuple(surviving) == one.siblings:
             return one
-        return Versions(one.context, tuple(stay))
-    return Versions(joined(one.context, other.context), _sorted_by_dot(stay + come))
+        return Versions(one.context, tuple(surviving))
+    return Versions(joined(one.context, other.context), _sorted_by_dot(surviving + arriving))
 
 
 def _survivor(sibling: Sibling, other: Versions) -> Sibling | None:
     """Return what a merge with `other` leaves of a sibling; None if it was replaced there."""
-    actor, counter = sibling.actor, sibling.counter
+    actor = sibling.actor
+    counter = sibling.counter
     if other.context.get(actor, 0) < counter:
-        return sibling
+        return sibling  # `other` has not seen it
+
     for each in other.siblings:
         if each.counter == counter and each.actor == actor:
-            return each if each.value is None and each.expires else sibling
+            is_tombstone_of_expiry = each.value is None and each.expires
+            return each if is_tombstone_of_expiry else sibling
     return None
 
 
 def _sorted_by_dot(siblings: list[Sibling]) -> tuple[Sibling, ...]:
-    return (
-        tuple(siblings) if len(siblings) <= 1 else tuple(sorted(siblings, key=lambda each: (each.actor, each.counter)))
-    )
+    if len(siblings) <= 1:
+        return tuple(siblings)
+    return tuple(sorted(siblings, key=lambda each: (each.actor, each.counter)))
 
 
 def write_order(sibling: Sibling) -> tuple[int, int, int]:
@@ -317,14 +334,18 @@ def encode(versions: Versions) -> bytes:
     If any sibling expires, there is a third element, the earliest expiry time, so that one byte shows whether any does.
     Only then do all siblings have `expires`. One with a fingerprint always has all its fields.
     """
-    context, siblings = sorted(versions.context.items()), versions.siblings
+    context = sorted(versions.context.items())
+    siblings = versions.siblings
     if len(siblings) == 1 and not (siblings[0].expires or siblings[0].fingerprint):  # the usual case
         one = siblings[0]
         return _ENCODER.encode((context, ((one.actor, one.counter, one.stamp, one.value, one.client, one.sequence),)))
+
     expiries = [each.expires for each in siblings if each.expires]
-    fields = 7 if expiries else 6
+    fields = 7 if expiries else 6  # the seventh is `expires`
     rows = [each if each.fingerprint else msgspec.structs.astuple(each)[:fields] for each in siblings]
-    return _ENCODER.encode((context, rows, min(expiries)) if expiries else (context, rows))
+    if expiries:
+        return _ENCODER.encode((context, rows, min(expiries)))
+    return _ENCODER.encode((context, rows))
 
 
 def encode_single(one: Sibling) -> bytes:
@@ -334,7 +355,8 @@ def encode_single(one: Sibling) -> bytes:
     >>> encode_single(one) == encode(Versions({2: 4}, (one,)))
     True
     """
-    actor, counter = one.actor, one.counter
+    actor = one.actor
+    counter = one.counter
     row = (actor, counter, one.stamp, one.value, one.client, one.sequence)
     return _ENCODER.encode((((actor, counter),), (one if one.fingerprint else row,)))
 
@@ -434,11 +456,15 @@ def encode_replacing_all(contexts: Iterable[bytes], writes: Iterable[Sibling]) -
     ...     [encode(after_write(Versions({1: 7}), mine, {1: 7}))], [encode_context({1: 7, 2: 4})])
     True
     """
-    to_bytes, read = _ENCODER.encode, _CONTEXT.decode
-    records, after = [], []
+    to_bytes = _ENCODER.encode
+    read = _CONTEXT.decode
+    records = []
+    after = []
     try:
         for context, write in zip(contexts, writes, strict=True):
-            actor, counter = write.actor, write.counter
+            actor = write.actor
+            counter = write.counter
+
             seen = read(context) if context else []
             if not seen or (len(seen) == 1 and seen[0][0] == actor and seen[0][1] < counter):
                 seen = [(actor, counter)]  # the usual case: clients return to the same node
@@ -448,6 +474,7 @@ def encode_replacing_all(contexts: Iterable[bytes], writes: Iterable[Sibling]) -
                     raise Corruption(f"{write.dot} is used already")
                 vector[actor] = counter
                 seen = sorted(vector.items())
+
             row = (actor, counter, write.stamp, write.value, write.client, write.sequence)
             records.append(to_bytes((seen, (row,))))
             after.append(to_bytes(seen))

@@ -100,9 +100,10 @@ class Tombstones:
     def __init__(
         self, table: ScannedTable, after_ms: Millis, gone_from: Callable[[Versions], Millis | None] = fully_expired_at
     ) -> None:
-        """`fully_expired_at` returns the wall-clock time from which a record may be collected; None: never."""
+        """`gone_from` returns the wall-clock time from which a record may be collected; None: never."""
         self._gone_from = gone_from
-        self._table, self._after_ms = table, after_ms
+        self._table = table
+        self._after_ms = after_ms
         self._due: list[tuple[Millis, bytes]] = []
         """A heap. Entries may be outdated (the key was written again); they are checked when they are due."""
         self._first_due: dict[bytes, Millis] = {}
@@ -187,9 +188,12 @@ class Tombstones:
         records, upto, _ = readable_page(self._table, self._cursor, b"", count, SCAN_BYTES)
         for key, record in records:
             self.record(key, decode(record))
-        self._cursor, self._since_scan = upto or None, 0
+
+        self._cursor = upto or None
+        self._since_scan = 0
         if self._cursor is None and self._scans_again:
-            self._cursor, self._scans_again = b"", False
+            self._cursor = b""
+            self._scans_again = False
 
     def _first_due_keys(self, wall: Millis, count: int) -> list[bytes]:
         first: list[tuple[Millis, bytes]] = []
@@ -209,13 +213,16 @@ class Tombstones:
         if not self._table.are_loaded(self._due_reader, self._first_due_keys(wall, most)):
             return found
         self._since_pop = 0
+
         for _ in range(max(most, EXAMINED_MAX)):
             if not self._due or self._due[0][0] > wall or len(found) == most:
                 break
             queued, key = heappop(self._due)
             if self._first_due.get(key) != queued:
-                continue
+                continue  # an earlier entry of the key has replaced this one
             del self._first_due[key]
+
+            # The key may have been written since it was queued, so its present record decides.
             try:
                 due = self._due_at(self._table.known(key))
                 if due is not None and due > wall:
@@ -224,6 +231,10 @@ class Tombstones:
                     found[key] = digest
             except Corruption:
                 continue
+
+        # Tombstones that did not fit into the heap are due now, and only a scan of all records finds them.
         if self._all_before <= wall and (not self._due or self._due[0][0] > wall):
-            self._cursor, self._scans_again, self._all_before = self._cursor or b"", bool(self._cursor), NEVER
+            self._scans_again = bool(self._cursor)
+            self._cursor = self._cursor or b""
+            self._all_before = NEVER
         return found

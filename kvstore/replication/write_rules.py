@@ -1,4 +1,4 @@
-"""The rules that decide the writes of a client, in both modes without a single leader.
+"""The rules that decide the writes of a client, in the leaderless and multi-leader modes.
 
 * A context may name only writes that can exist.
 * A retry of a remembered operation writes nothing, and gets the result of the first attempt. A write that has
@@ -162,9 +162,10 @@ def decide_batch(
     if was_accepted and writer.settings.lww and not all(outcomes):
         stamps = [max(stamp_min, *(outcome[1] for outcome in outcomes if outcome))] * len(proposals)
         outcomes = [None] * len(proposals)
+
     wall = writer.clock.expiry_time(now.wall)
     counter = writer.counter
-    latest: dict[bytes, Versions] = {}
+    latest: dict[bytes, Versions] = {}  # nothing is stored yet, so a later command of a key finds its versions here
     decisions: list[Decision] = []
     for (command, context, stored), outcome, stamp in zip(proposals, outcomes, stamps, strict=True):
         known = latest.get(command.key, stored)
@@ -172,24 +173,20 @@ def decide_batch(
             _check_not_reused(writer, request, command)
             decisions.append(_repeated(known, (request.client, command.sequence), outcome[1]))
             continue
+
         if command.kind == _DELETE:
-            sibling = Sibling(
-                writer.actor, counter + 1, stamp, None, request.client, command.sequence, 0, request.fingerprint
-            )
+            value = None
+            expires = 0
             if not command.context:  # it deletes what is there, which at a retry may be newer than the first attempt
                 context = context or known.context
         else:
+            value = command.value
             expires = command.expiry(min(wall, wall_of(Stamp(stamp))))  # the stamp of a retry may be earlier
-            sibling = Sibling(
-                writer.actor,
-                counter + 1,
-                stamp,
-                command.value,
-                request.client,
-                command.sequence,
-                expires,
-                request.fingerprint,
-            )
+        sibling = Sibling(
+            writer.actor, counter + 1, stamp, value, request.client, command.sequence, expires, request.fingerprint
+        )
+
+        # The conflict policy may refuse the write, or the limits may. Only an accepted write uses up counters.
         write = resolve(Proposal(command, context, known), sibling, wall)
         if isinstance(write, Refusal):
             decisions.append(Decision((write.status, write.detail, stamp, _NOTHING_SEEN), known))
@@ -200,6 +197,7 @@ def decide_batch(
             latest[command.key] = write.after
             result = (_WRITTEN, stamp, stamp, encode_context(write.seen_by_client))
             decisions.append(Decision(result, write.after, write, write.lost))
+
     if request.atomic and not was_accepted and not all(each.is_accepted for each in decisions):
         return list(map(_withdrawn, decisions, proposals))
     return decisions
@@ -216,7 +214,9 @@ def _stamps(
         for position, (command, context, known) in enumerate(proposals):
             operation = (request.client, command.sequence)
             stamp = request.attempt.lww_stamp(now, Stamp(stamps[position]), known, context, operation)
-            stamps[position] = latest[command.key] = max(stamp, stamp_min, latest.get(command.key, 0) + 1)
+            # Writes of one key keep their order in the batch, however far each is backdated.
+            after_previous = latest.get(command.key, 0) + 1
+            stamps[position] = latest[command.key] = max(stamp, stamp_min, after_previous)
     return _one_stamp(stamps) if request.atomic else stamps
 
 

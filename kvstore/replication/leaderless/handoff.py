@@ -146,13 +146,18 @@ class Hints:
                 continue  # the tombstone was removed by all replicas
             records.append((key, record))
             size += len(key) + len(record)
+
         for key in keys:
             del missed[key]
-        if records:
-            number = earlier.number if earlier is not None and earlier.keys == keys else replica.next_number()
-            sent_at = Millis(now.monotonic + size // BYTES_PER_MS_MIN)
-            self._unacknowledged[peer] = KeysInFlight(number, keys, sent_at, earlier.repeats + 1 if earlier else 0)
-            out.send.append((peer, Store(number, records, tag=replica.gc_epochs.tag)))
+        if not records:
+            return
+
+        # A repetition keeps its number, so that a late acknowledgement of the earlier message still counts.
+        number = earlier.number if earlier is not None and earlier.keys == keys else replica.next_number()
+        repeats = earlier.repeats + 1 if earlier else 0
+        sent_at = Millis(now.monotonic + size // BYTES_PER_MS_MIN)
+        self._unacknowledged[peer] = KeysInFlight(number, keys, sent_at, repeats)
+        out.send.append((peer, Store(number, records, tag=replica.gc_epochs.tag)))
 
     def on_stored(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, reply: Stored, out: Effects) -> None:
         """Handle that a replica has its hints on disk."""

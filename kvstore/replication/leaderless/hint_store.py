@@ -231,6 +231,7 @@ class HintStore:
             case Received(sender=sender, message=Stored() as message):
                 self._on_stored(sender, message)
             case Received(sender=sender, message=Propose() as message):
+                # A hint may be older than a tombstone, so any hint is an objection to the round (`tombstone_gc.py`).
                 why = "keeps hints for " + ", ".join(sorted(self._hints)) if self._hints else ""
                 out.send_after_fsync.append((sender, Voted(message.id, message.round, [], why)))
             case Received():
@@ -244,6 +245,7 @@ class HintStore:
                 self._unacknowledged.pop(peer, None)
             case TimePassed():
                 pass
+
         self._pass_on_orphans(out)
         self._return_hints(now, out)
         self._move_oldest_hints(out)
@@ -256,12 +258,15 @@ class HintStore:
     def _on_store(self, sender: NodeId, message: Store, out: HintStoreEffects) -> None:
         owner = message.owner
         if owner not in self.replicas:
-            problem = (
-                f"{owner} is not a replica of these keys" if owner else f"{self.me} is not a replica of these keys"
-            )
-            why = f"{problem}: their replicas are {', '.join(self.replicas)}"
-            self._refuse(sender, message, why if self.replicas else f"{self.me} is becoming a replica", out)
+            if self.replicas:
+                replicas = ", ".join(self.replicas)
+                why = f"{owner or self.me} is not a replica of these keys: their replicas are {replicas}"
+            else:
+                why = f"{self.me} is becoming a replica"
+            self._refuse(sender, message, why, out)
             return
+
+        # The merge comes first, because the budget applies to the merged records.
         try:
             changed = self._merge(owner, message.records)
         except Corruption as error:
@@ -272,6 +277,7 @@ class HintStore:
             why = "its disk is full" if self._budget.disk_full else f"it has {self._budget.records[owner]} already"
             self._refuse(sender, message, f"{self.me} cannot store more hints for {owner}: {why}", out)
             return
+
         self._budget.accepted += len(changed)
         self._store(owner, changed, message.tag, out)
         out.send_after_fsync.append((sender, Stored(message.id)))

@@ -218,6 +218,7 @@ class Pages:
         if answered < page.needed:
             return
         del self._open[number]
+
         parts = [(reply.records, reply.upto) for reply in page.responses.values()]
         try:
             with before_any_change:
@@ -225,6 +226,9 @@ class Pages:
                     parts.append(replica.table.page(request.start, request.end, request.limit, request.bytes_max))
                 records, upto = merged_pages(parts, lww=replica.settings.lww)
             answer = PageDone(records, upto, answered)
+
+            # A page of one replica is answered as it is. Any other must be on disk first, so it is refused if the
+            # coordinator lacks some of its records and has no room for them.
             stores_twice = bool(replica.second_set) and (request.needed != 1 or not replica.peers)
             if page.needed == 1 and not stores_twice:
                 out.replies.append((request.handle, answer))

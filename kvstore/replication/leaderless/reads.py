@@ -64,17 +64,23 @@ class Read:
     is_write = False
 
     def __init__(self, number: int, handle: int, keys: list[bytes], needed: int, deadline: Millis) -> None:
-        self.number, self.handle, self.keys, self.needed, self.deadline = number, handle, keys, needed, deadline
+        self.number = number
+        self.handle = handle
+        self.keys = keys
+        self.needed = needed
+        self.deadline = deadline
         self.request: ReadRequested | None = None
         """The request of a client; None for the repair of a row."""
         self.counts_self = True
         """Whether the coordinator's own records count."""
+
         self.requested: dict[NodeId, bool] = {}
         """The replicas that were queried, and whether the last request to each was for digests only."""
         self.digests: dict[NodeId, list[bytes]] = {}
         self.full_records: dict[NodeId, list[bytes]] = {}
         self.records: list[bytes] = []
         """The result."""
+
         self.sent_at = Millis(0)
         self.hedge_at = NEVER
         """When to query one more replica if the others have not responded."""
@@ -85,6 +91,7 @@ class Read:
         """Whether requests were repeated. Then a response cannot be matched to one of them, so latencies are not
         measured.
         """
+
         self.answered_by = 0
         """The number of replicas that the result is from; 0 until enough have responded."""
         self.repaired: tuple[NodeId, ...] = ()
@@ -125,9 +132,12 @@ class Read:
                 self.answered_by = copies_in_both(replica.configuration, self.answered_by, holders)
             replica.reads.finish(self, out)
             return True
-        if not self.is_stored_on(replica, replicated.stored | replicated.unacknowledged):
+
+        may_still_store = replicated.stored | replicated.unacknowledged
+        if not self.is_stored_on(replica, may_still_store):
             replica.reads.fail(self, len(replicated.stored), sorted(replicated.stored), out)
             return True
+
         if now.monotonic >= self.deadline:
             replica.reads.drop(self)
             return True
@@ -135,10 +145,11 @@ class Read:
 
     def is_stored_on(self, replica: "LeaderlessReplica", stored: set[NodeId]) -> bool:
         """Return whether the read may be answered if these replicas have acknowledged the result."""
-        return self.must_store <= stored and (
-            not self.second_quorum
-            or count_among(self._holders_with(replica, stored), replica.second_set) >= self.second_quorum
-        )
+        if not self.must_store <= stored:
+            return False
+        if not self.second_quorum:
+            return True
+        return count_among(self._holders_with(replica, stored), replica.second_set) >= self.second_quorum
 
     def _holders_with(self, replica: "LeaderlessReplica", stored: set[NodeId]) -> set[NodeId]:
         """Return all replicas with the result. The coordinator does not store it unless its own records count."""
@@ -170,7 +181,8 @@ class QuorumReads:
 
     def take_requests(self) -> list[ReadRequested]:
         """End all reads without an answer, and return the requests of clients. Repairs of rows begin again later."""
-        reads, self._open = self._open.values(), {}
+        reads = self._open.values()
+        self._open = {}
         return [read.request for read in reads if read.request is not None]
 
     # ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -180,9 +192,12 @@ class QuorumReads:
     ) -> None:
         """Answer from the coordinator's own records if that is enough; otherwise query other replicas."""
         needed = replica.quorum(request.needed)
+        # While the replicas change, the second set must store the result, too. A read of one among several replicas
+        # is exempt, because it gives no guarantee.
         stores_twice = bool(replica.second_set) and (request.needed != 1 or not replica.peers)
         if needed == 1 and not stores_twice and _answer_locally(replica, request, out):
             return
+
         read = Read(replica.next_number(), request.handle, request.keys, needed, request.deadline)
         try:
             replica.check_reachable(needed, counts_self=not replica.is_recovering)
@@ -193,12 +208,16 @@ class QuorumReads:
         except KvError as error:
             out.replies.append((request.handle, Refused(error)))
             return
-        read.request, read.counts_self = request, ours is not None
+
+        read.request = request
+        read.counts_self = ours is not None
         self._open[read.number] = read
         replica.hedging.begin()
         self._send_requests(replica, now, read, out)
+
         if stores_twice:
             read.second_quorum = second_quorum(replica.configuration, request.needed)
+            # If the coordinator alone is the quorum, no response will arrive to continue the read.
             self._finish_if_complete(replica, now, read, out)
 
     def repair_row(self, replica: "LeaderlessReplica", now: Instant, key: bytes, needed: int, out: Effects) -> None:
@@ -230,24 +249,29 @@ class QuorumReads:
         missing = read.needed - read.counts_self - len(read.responders)
         waiting = [peer for peer in read.unresponsive if peer not in replica.down]
         fresh = replica.available_peers(now, read.requested)
+
+        # Digests are of use only to a coordinator that has records of its own to compare them with.
         read.sent_at = now.monotonic
         for peer in fresh[: max(0, missing - len(waiting))]:
             self._fetch(read, peer, read.counts_self, out)
-        if len(waiting) + len(fresh) < missing:
-            got = read.counts_self + len(read.responders)
-            self.fail(read, got, [*([replica.me] if read.counts_self else []), *read.responders], out)
-        elif len(waiting) + len(fresh) > missing:
+
+        available = len(waiting) + len(fresh)
+        if available < missing:
+            self._fail_without_quorum(replica, read, out)
+        elif available > missing:
             self._schedule_hedge(replica, now, read)
 
     def _schedule_hedge(self, replica: "LeaderlessReplica", now: Instant, read: Read) -> None:
         """Set the time at which to hedge: another replica is available if one of these is late."""
-        hedging, at = replica.hedging, now.monotonic
-        if hedging.is_enabled:
-            read.hedge_at = hedge_at = Millis(
-                at + max([hedging.delay_ms(peer, at) for peer in read.requested], default=0)
-            )
-            if hedge_at < self.wake_at:
-                self.wake_at = hedge_at
+        hedging = replica.hedging
+        if not hedging.is_enabled:
+            return
+
+        at = now.monotonic
+        delay_ms = max([hedging.delay_ms(peer, at) for peer in read.requested], default=0)
+        read.hedge_at = hedge_at = Millis(at + delay_ms)
+        if hedge_at < self.wake_at:
+            self.wake_at = hedge_at
 
     @staticmethod
     def _fetch(read: Read, peer: NodeId, digests: bool, out: Effects) -> None:
@@ -275,20 +299,25 @@ class QuorumReads:
         read = self._open.get(reply.id)
         if read is None or peer not in read.requested or read.answered_by:
             return
-        # the damaged row may have held a tombstone that this replica voted for
+
+        # The damaged row may have held a tombstone that this replica voted for.
         if not read.counts_self and reply.tag < replica.gc_epochs.voted:
             replica.tombstone_collector.on_old_records(replica, peer, replica.gc_epochs.voted, out)
             return
-        if reply.recovering or not _is_valid_response(reply.answers, len(read.keys), digests=read.requested[peer]):
-            if 0 < len(reply.answers) < len(read.keys):
+
+        has_digests = read.requested[peer]
+        if reply.recovering or not _is_valid_response(reply.answers, len(read.keys), digests=has_digests):
+            if 0 < len(reply.answers) < len(read.keys):  # cut by `limit_to_message_size`
                 self._refuse(read, RequestTooLarge(TOO_LARGE), out)
                 return
             del read.requested[peer]
             self._request_from_another(replica, now, read, peer, out)
             return
+
         if not read.is_retried:
             replica.hedging.on_response(peer, now.monotonic, read.waited(peer, now))
-        (read.digests if read.requested[peer] else read.full_records)[peer] = reply.answers
+        responses = read.digests if has_digests else read.full_records
+        responses[peer] = reply.answers
         self._finish_if_complete(replica, now, read, out)
 
     def _request_from_another(
@@ -298,17 +327,19 @@ class QuorumReads:
         if others:
             self._fetch(read, others[0], read.counts_self, out)
         else:
-            got = read.counts_self + len(read.responders)
-            self.fail(read, got, [*([replica.me] if read.counts_self else []), *read.responders], out)
+            self._fail_without_quorum(replica, read, out)
 
     def _finish_if_complete(self, replica: "LeaderlessReplica", now: Instant, read: Read, out: Effects) -> None:
         """Compare the responses when there are enough."""
         if read.counts_self + len(read.responders) < read.needed:
             return
+
         try:
             ours = [replica.table.digest(key) for key in read.keys] if read.counts_self else []
         except Corruption:
             return  # damaged in the meantime; this read ends at its deadline, and the next one queries other replicas
+
+        # A digest that differs does not show which side is newer, so the read waits for those records.
         differing = [peer for peer, digests in read.digests.items() if digests != ours]
         for peer in differing:
             del read.digests[peer]
@@ -318,14 +349,20 @@ class QuorumReads:
             if replica.available_peers(now, read.requested):
                 self._schedule_hedge(replica, now, read)
             return
-        read.answered_by, read.hedge_at = read.counts_self + len(read.responders), NEVER
+
+        # From here on, further responses are ignored.
+        read.answered_by = read.counts_self + len(read.responders)
+        read.hedge_at = NEVER
         if read.hedge_peer is not None:
             self._record_latencies(replica, now, read)
         if read.answered_by > 1 and read.handle != REPAIR_HANDLE:
             self.staleness.read(now.monotonic, len(read.keys))
+
         if read.full_records or read.second_quorum:
             self._merge(replica, now, read, out)
             return
+
+        # All digests match. A crash could still undo the coordinator's copy, so the answer waits for its disk.
         read.records = [replica.table.record(key) for key in read.keys]
         if replica.persisted < replica.last.index:
             self._awaiting_disk.append((replica.last.index, read))
@@ -366,19 +403,24 @@ class QuorumReads:
             answers = {peer: answers[position] for peer, answers in read.full_records.items()}
             record, versions = self._merge_answers(replica, key, known, before, list(answers.values()))
             read.records.append(record)
+
             was_damaged = is_row_repair and replica.row_repair.on_repaired(key)
             if was_damaged and not record:
                 record = encode(EMPTY_VERSIONS)  # the damaged row must be replaced by something
             if was_damaged or (record != before and (read.counts_self or is_row_repair)):
                 ours.append((key, record))
                 replica.store(key, record, versions, new_writes_in(versions, known))
+
+            # The digests that are left match the coordinator's, so their replicas have what it had before the merge.
             answers.update(dict.fromkeys(read.digests, before))
             for peer, answer in answers.items():
                 if answer != record:
                     lacking.setdefault(peer, []).append((key, record))
-            if read.answered_by > 1 and read.handle != REPAIR_HANDLE:
+
+            if read.answered_by > 1 and not is_row_repair:
                 compared = [before, *answers.values()] if read.counts_self else list(answers.values())
                 self._record_staleness(now, versions, [answer for answer in compared if answer != record])
+
         replica.step_log.log(ours)
         self._repair(replica, now, read, ours, lacking, out)
 
@@ -414,21 +456,27 @@ class QuorumReads:
         lacking: dict[NodeId, list[Record]],
         out: Effects,
     ) -> None:
+        """Replicate the merged records. `Read.on_progress` answers when they are on the disks that need them."""
         read.repaired = tuple(sorted([*lacking, replica.me] if ours else lacking))
         self.repairs += sum(map(len, lacking.values())) + len(ours)
+
+        # One message serves all targets, so it has every record that any of them lacks.
         records = dict(ours)
         for missed in lacking.values():
             records.update(missed)
         read.must_store = {replica.me, *lacking}
         targets = tuple(lacking)
+
         if read.second_quorum:
             read.holders = [peer for peer in read.responders if peer not in lacking]
             found = {key: record for key, record in zip(read.keys, read.records, strict=True) if record}
             if not found:
-                read.second_quorum = 0
+                read.second_quorum = 0  # there is nothing to store
             elif not read.is_stored_on(replica, read.must_store):
+                # The rest of the second set has not responded, so it may lack any of the records.
                 records = found
                 targets += tuple(node for node in replica.second_set if node not in (replica.me, *read.responders))
+
         replica.write_replicator.begin(replica, now, list(records.items()), targets, read, out)
 
     # ── completion ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -443,6 +491,10 @@ class QuorumReads:
     def fail(self, read: Read, got: int, names: list[NodeId], out: Effects) -> None:
         """Refuse the read because too few replicas responded."""
         self._refuse(read, QuorumNotMet(needed=read.needed, got=got, replicas=" ".join(names)), out)
+
+    def _fail_without_quorum(self, replica: "LeaderlessReplica", read: Read, out: Effects) -> None:
+        answered = [replica.me, *read.responders] if read.counts_self else read.responders
+        self.fail(read, len(answered), answered, out)
 
     def _refuse(self, read: Read, error: KvError, out: Effects) -> None:
         if self._open.pop(read.number, None) is not None and read.handle != REPAIR_HANDLE:
@@ -471,7 +523,9 @@ class QuorumReads:
 
     def _retry(self, replica: "LeaderlessReplica", now: Instant, read: Read, out: Effects) -> None:
         """Repeat requests that may be lost, to other replicas if there are any."""
-        read.sent_at, read.is_retried = now.monotonic, True
+        read.sent_at = now.monotonic
+        read.is_retried = True
+
         silent = [peer for peer in read.unresponsive if peer not in replica.down]
         others = replica.available_peers(now, read.requested)[: max(1, len(silent))]
         for peer in silent[len(others) :]:
@@ -486,7 +540,8 @@ class QuorumReads:
             read.hedge_at = NEVER
             others = replica.available_peers(now, read.requested)
             if others and replica.hedging.acquire():
-                read.hedge_peer, read.hedge_sent_at = others[0], now.monotonic
+                read.hedge_peer = others[0]
+                read.hedge_sent_at = now.monotonic
                 self._fetch(read, others[0], read.counts_self, out)
         self.wake_at = min((read.hedge_at for read in self._open.values()), default=NEVER)
 

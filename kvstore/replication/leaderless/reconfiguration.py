@@ -20,17 +20,25 @@ if TYPE_CHECKING:
 
 def reconfigure(replica: "LeaderlessReplica", now: Instant, event: Reconfigured, out: Effects) -> None:
     """Adopt another configuration, or other fallback nodes."""
-    old, new = replica.configuration, event.configuration
+    old = replica.configuration
+    new = event.configuration
     related = {*new.nodes, *event.fallback_nodes} - {replica.me}
-    for node in sorted(({*old.nodes, *replica.fallback_nodes} - related - {replica.me}) | (new.dead - old.dead)):
+
+    departed = {*old.nodes, *replica.fallback_nodes} - related - {replica.me}
+    newly_dead = new.dead - old.dead
+    for node in sorted(departed | newly_dead):
         replica.hints.discard(node)
+
     replica.set_configuration(new, event.fallback_nodes)
     replica.settings = replica.settings._replace(write_quorum=event.write_quorum)
     replica.down = (event.down | new.dead) & related
+
     replica.tombstone_collector.on_reconfigured(replica, now, out)
     if replica.anti_entropy is not None:
         replica.anti_entropy.on_reconfigured(replica, now, out)
     plan_recovery(replica, old if old.is_current else None)
+
+    # Open reads have chosen their replicas for the old quorums, so they begin again. Open writes continue.
     has_other_quorums = (old.replicas, old.second_set, old.dead) != (new.replicas, new.second_set, new.dead)
     reads: list[ReadRequested | PageRequested] = []
     if has_other_quorums:

@@ -105,35 +105,50 @@ class LeaderlessReplica:
         how far it is from that. `hedging` (latencies of the other replicas) and `throttle` are shared by all replicas
         of a node. `copy_from`: the key at which a new replica continues its copy.
         """
-        self.me, self.settings, self.table, self.clock, self._slowness = me, settings, table, clock, slowness
+        self.me = me
+        self.settings = settings
+        self.table = table
+        self.clock = clock
+        self._slowness = slowness
         self.set_configuration(configuration, fallback_nodes)
-        self.throttle, self.copy_from = throttle or Throttle(ExchangeSettings()), copy_from
+        self.throttle = throttle or Throttle(ExchangeSettings())
+        self.copy_from = copy_from
         self.hedging = Hedging(delay_ms_max=settings.retry_ms) if hedging is None else hedging
-        self.last, self.persisted = LogPosition(LOG_TERM, last), last
-        self.actor, self.counter = actor, 0
+
+        self.last = LogPosition(LOG_TERM, last)
+        self.persisted = last
+        self.actor = actor
+        self.counter = 0
         self.log_id = actor
         """Names the log in the positions of feeds and backups. Unlike the actor, it never outlasts the process."""
+
         self.down: set[NodeId] = set(configuration.dead)
         """Replicas and fallback nodes that are unreachable."""
         self.hints = Hints(settings.hints_max)
-        self.write_replicator, self.reads, self.pages = WriteReplicator(), QuorumReads(), Pages()
+        self.write_replicator = WriteReplicator()
+        self.reads = QuorumReads()
+        self.pages = Pages()
         self.early_writes = EarlyWrites()
         self.is_splitting = False
         """Whether tombstones are kept for a split. Replicas differ while some have removed one, and others not yet."""
+
         self.lacks_records = recovering
         self.rebuild: ReplicaRebuild | None = None
         self.catch_up: CatchUp | None = None
         self.copied_bytes = 0
+        """Bytes that the latest catch-up has received since the start."""
         self.compared_source: tuple[NodeId, Index] | None = None
         """A new replica's source, and the log entry after which their comparison began (`catch_up.py`)."""
-        """Bytes that the latest catch-up has received since the start."""
         self.awaited_flush = Index(0)
         """A new replica waits until the rows of this one include this log entry."""
+
         self.anti_entropy = anti_entropy
         self.wake_at: Millis | None = None
         self._rng = rng
         self._number = rng.getrandbits(60)
-        self.step_log, self.row_repair, self.sibling_counter = StepLog(), RowRepair(), SiblingCounter()
+        self.step_log = StepLog()
+        self.row_repair = RowRepair()
+        self.sibling_counter = SiblingCounter()
         self.gc_epochs = GcEpochs(*table.gc_rounds, needs_floor=self.is_recovering)
         self.tombstone_collector = TombstoneCollector(self)
         self._expired_values = ExpiredValues(table, clock, settings.collect_after_ms)
@@ -143,12 +158,14 @@ class LeaderlessReplica:
         """Set the configuration and what follows from it. `reconfiguration.py` adapts the work in progress."""
         me = self.me
         assert me in configuration.nodes, f"{me} is not one of the replicas"
-        self.configuration, self.fallback_nodes = configuration, fallback_nodes
-        self.replicas, self.second_set = configuration.replicas, configuration.second_set
-        self.is_changing, self.is_coordinator = (
-            configuration.is_changing,
-            configuration.is_current and me in self.replicas,
-        )
+
+        self.configuration = configuration
+        self.fallback_nodes = fallback_nodes
+        self.replicas = configuration.replicas
+        self.second_set = configuration.second_set
+        self.is_changing = configuration.is_changing
+        self.is_coordinator = configuration.is_current and me in self.replicas
+
         self.peers = tuple(node for node in self.replicas if node != me)
         """The other replicas that reads query."""
         self.written_peers = tuple(node for node in configuration.written if node != me)
@@ -269,18 +286,26 @@ class LeaderlessReplica:
                 reconfigure(self, now, event, out)
             case _:
                 assert_never(event)
+
+        # Any event may have brought the records that a write or a catch-up waits for.
         if self.early_writes:
             on_writes_requested(self, now, self.early_writes.pop_ready(self, now, out), out)
         if self.catch_up is not None:
             self.catch_up.advance(self, now, out)
         self.row_repair.end_step(self, now, out)
         self.step_log.end_step(self, out)
+
         if self.rebuild is not None and self.rebuild.is_complete(self.persisted):
-            self.rebuild, self.lacks_records = None, False
+            self.rebuild = None
+            self.lacks_records = False
         if self.catch_up is not None and self.catch_up.is_complete(self):
-            self.catch_up, self.lacks_records = None, self.rebuild is not None
+            self.catch_up = None
+            self.lacks_records = self.rebuild is not None
+
+        # A hedge stays out of `wake_at`, so that it wakes the replica without moving the regular alarm.
         self._set_alarm(now)
-        out.wake_at, hedge_at = self.wake_at, self.reads.wake_at
+        out.wake_at = self.wake_at
+        hedge_at = self.reads.wake_at
         if hedge_at != NEVER and (self.wake_at is None or hedge_at < self.wake_at):
             out.wake_at = hedge_at
         return out
@@ -392,16 +417,20 @@ class LeaderlessReplica:
         retry_at = Millis(now.monotonic + self.pages.tick_ms(self.settings.retry_ms))
         if (busy or not self.hints.is_empty) and (self.wake_at is None or self.wake_at > retry_at):
             self.wake_at = retry_at
+
         copy_at = self.catch_up.wake_at(self) if self.catch_up is not None else None
         if copy_at is not None and (self.wake_at is None or copy_at < self.wake_at):
             self.wake_at = copy_at
+
         compares = self.anti_entropy if self.senders else None
         exchange_at = compares.wake_at(now.monotonic) if compares is not None else None
         if exchange_at is not None and (self.wake_at is None or exchange_at < self.wake_at):
             self.wake_at = exchange_at
+
         collect_at = self.tombstone_collector.wake_at(self, now)
         if collect_at is not None and (self.wake_at is None or collect_at < self.wake_at):
             self.wake_at = collect_at
+
         # An empty CRDT counts as expired, but its value is needed. A split needs replicas that are equal.
         is_delayed = bool(self.down) or self.settings.has_intents
         is_blocked = is_delayed and not self.settings.merges and not self.is_splitting
@@ -583,4 +612,5 @@ class LeaderlessReplica:
 
     def write_as_another(self) -> None:
         """Give further writes the dots of a new actor."""
-        self.actor, self.counter = draw_node_actor(self._rng, self.me), 0
+        self.actor = draw_node_actor(self._rng, self.me)
+        self.counter = 0

@@ -208,39 +208,57 @@ class TombstoneCollector:
     def _begin_round(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         if self._round is not None or self._decision is not None:
             return
+
+        # A client that asks `why-not-gc` waits for its answer, so it comes before the regular rounds.
         self._client_requests = [request for request in self._client_requests if now.monotonic < request.deadline]
         if self._client_requests:
-            request = self._client_requests.pop(0)
-            digest = _tombstone_digest(replica, request.key, now.wall)
-            if digest and self._awaits_intent(replica, request.key):
-                out.replies.append((request.handle, TombstoneKept(True, True, {replica.me: _OF_TRANSACTION})))
-            elif digest and now.wall < _in_snapshots_until(replica, request.key):
-                out.replies.append((request.handle, TombstoneKept(True, True, {replica.me: _JUST_EXPIRED})))
-            elif digest and replica.is_changing:
-                out.replies.append((request.handle, TombstoneKept(True, True, {replica.me: _CHANGING})))
-            elif digest:
-                self._propose(replica, now, {request.key: digest}, request, out)
-            else:
-                is_known = replica.known_or_unknown(request.key) is not EMPTY_VERSIONS
-                out.replies.append((request.handle, TombstoneKept(is_deleted=False, is_known=is_known, objections={})))
+            self._begin_round_for_client(replica, now, self._client_requests.pop(0), out)
             return
+
         if now.monotonic < self._next_at or self.tombstones is None or self.tombstones.next_at is None:
             return
         if self.tombstones.next_at > now.wall:
             return
+
+        # A round needs every vote, so one that is known to fail is not proposed.
         objections = dict(self._known_blockers(replica))
         if objections:
-            self.objections, self._next_at = objections, Millis(now.monotonic + _RETRY_DELAY_MS)
+            self.objections = objections
+            self._next_at = Millis(now.monotonic + _RETRY_DELAY_MS)
             return
+
         due = self.tombstones.pop_due(now.wall, _KEYS_PER_ROUND)
         gone = {key: digest for key, digest in due.items() if _tombstone_digest(replica, key, now.wall)}
         if alive := [key for key in due if key not in gone]:
             _free_expired_siblings(replica, self.tombstones, now, alive, out)
+
         keys = self._collectable_among(replica, self.tombstones, gone, now.wall)
         if keys:
             self._propose(replica, now, keys, None, out)
         elif replica.table.is_cold:
             self._next_at = Millis(now.monotonic + SCAN_INTERVAL_MS)
+
+    def _begin_round_for_client(
+        self, replica: "LeaderlessReplica", now: Instant, request: WhyNotGcRequested, out: Effects
+    ) -> None:
+        """Propose the key of a `why-not-gc` request, unless this replica has the answer without a vote."""
+        digest = _tombstone_digest(replica, request.key, now.wall)
+        if not digest:
+            is_known = replica.known_or_unknown(request.key) is not EMPTY_VERSIONS
+            out.replies.append((request.handle, TombstoneKept(is_deleted=False, is_known=is_known, objections={})))
+            return
+
+        if self._awaits_intent(replica, request.key):
+            objection = _OF_TRANSACTION
+        elif now.wall < _in_snapshots_until(replica, request.key):
+            objection = _JUST_EXPIRED
+        elif replica.is_changing:
+            objection = _CHANGING
+        else:
+            self._propose(replica, now, {request.key: digest}, request, out)
+            return
+        answer = TombstoneKept(is_deleted=True, is_known=True, objections={replica.me: objection})
+        out.replies.append((request.handle, answer))
 
     def _collectable_among(
         self, replica: "LeaderlessReplica", due: Tombstones, gone: dict[bytes, bytes], wall: Millis
@@ -323,6 +341,8 @@ class TombstoneCollector:
         self._round = None
         gc_round.objections.update(dict.fromkeys(gc_round.missing_votes, "did not answer"))
         self.objections = gc_round.objections
+
+        # A key may have been written here since the proposal, and then the votes are for another record.
         agreed = {
             key: digest
             for key, digest in gc_round.keys.items()
@@ -332,25 +352,24 @@ class TombstoneCollector:
             gc_round.objections = gc_round.objections or {
                 replica.me: "has received another write of the key in the meantime"
             }
+
         if gc_round.objections:
             agreed = {}
         elif agreed:
             self._remove_tombstones(replica, now, gc_round.number, agreed, out)
             self._unconfirmed = set(replica.peers)
             self._send_decision(replica, now, Collect(gc_round.number, list(agreed), list(agreed.values())), out)
+
+        # `pop_due` has removed the proposed keys from the queue, so those that are kept have to return to it.
         if self.tombstones is not None:
-            self.tombstones.retry_at(
-                (key for key in gc_round.keys if key not in agreed), Millis(now.wall + _RETRY_DELAY_MS)
-            )
+            kept = (key for key in gc_round.keys if key not in agreed)
+            self.tombstones.retry_at(kept, Millis(now.wall + _RETRY_DELAY_MS))
         if not agreed:
             self._next_at = Millis(now.monotonic + _RETRY_DELAY_MS)
+
         if gc_round.client_request is not None:
-            out.replies.append(
-                (
-                    gc_round.client_request.handle,
-                    TombstoneKept(is_deleted=True, is_known=True, objections=gc_round.objections),
-                )
-            )
+            answer = TombstoneKept(is_deleted=True, is_known=True, objections=gc_round.objections)
+            out.replies.append((gc_round.client_request.handle, answer))
 
     def _send_decision(self, replica: "LeaderlessReplica", now: Instant, decision: Collect, out: Effects) -> None:
         """Send the decision. A replica that is down does not get it: it keeps its tombstone, and another round is

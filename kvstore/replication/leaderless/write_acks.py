@@ -280,22 +280,29 @@ class WriteReplicator:
         due = [each for each in self._open.values() if now.monotonic - each.checked_at >= settings.retry_ms]
         due_bytes = sum([len(record) for each in due for _, record in each.records])
         repeat_ms = settings.retry_ms + min(due_bytes // SLOW_BYTES_PER_MS, REPEAT_DELAY_MS_MAX)
+
         for replicated in due:
             replicated.checked_at = now.monotonic
             replicated.renew(replica)
-            self._notify_waiter(replica, now, replicated, out)
-            late = now.monotonic - replicated.begun_at >= settings.store_timeout_ms
-            repeats = replicated.waiter is not None and now.monotonic - replicated.sent_at >= repeat_ms
+            self._notify_waiter(replica, now, replicated, out)  # this ends a wait that is past its deadline
+
+            # While a request waits, the records are sent again. Without one, late replicas are left to hints.
+            is_awaited = replicated.waiter is not None
+            repeats = is_awaited and now.monotonic - replicated.sent_at >= repeat_ms
+            gives_up = not is_awaited and now.monotonic - replicated.begun_at >= settings.store_timeout_ms
             if repeats:
                 replicated.sent_at = now.monotonic
+
             for peer in sorted(replicated.unacknowledged - {replica.me}):
-                if late and replicated.waiter is None:
+                if gives_up:
                     replicated.unacknowledged.discard(peer)
                     replica.hints.add(peer, replicated.records)
                 elif repeats:
                     out.send.append((peer, Store(replicated.number, replicated.records, tag=replicated.tag)))
-            if replicated.fallback_nodes is not None and repeats:
-                replicated.fallback_nodes.repeat_requests(replica, replicated, out)
-            elif replicated.fallback_nodes is not None and replicated.waiter is None and late:
-                replicated.fallback_nodes.requested.clear()
+
+            if replicated.fallback_nodes is not None:
+                if repeats:
+                    replicated.fallback_nodes.repeat_requests(replica, replicated, out)
+                elif gives_up:
+                    replicated.fallback_nodes.requested.clear()
             self._close(replicated)

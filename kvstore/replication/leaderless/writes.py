@@ -83,17 +83,24 @@ def put_all(
     are not of that kind or one of them is refused. The new records are added to `records`, and what they replace to
     `replaced`.
     """
-    puts, table = request.commands, replica.table
+    puts = request.commands
+    table = replica.table
     if not isinstance(puts, PutBatch) or replica.row_repair or not table.is_new(request.client, puts.first):
         return None
     if request.has_waited or is_backdated(replica.settings, request):
         return None
-    keys, most, client, sequence = puts.keys, 1, request.client, puts.first
+
+    # First compute all new records. Nothing is stored yet, because any put may still need the slow path.
+    keys = puts.keys
+    client = request.client
+    sequence = puts.first
+    most_siblings = 1
     latest: dict[bytes, bytes] = {}
     rewritten: list[tuple[bytes, bytes]] = []
     try:
         replica.check_writable(request.needed, sloppy=request.sloppy)
         request.attempt.check_not_expired(now)
+
         before = table.records(keys)
         may_merge = replica.settings.merger is not None
         if may_merge and (len(set(keys)) < len(keys) or not have_single_sibling(filter(None, before))):
@@ -101,40 +108,51 @@ def put_all(
         seen = _contexts_of(replica, puts, before)
         if puts.contexts and any(map(_is_early, before, seen)):
             return None
+
         replica.clock.observe(Stamp(table.stamp))  # stamps must be larger than those of all replaced values
         first = replica.clock.reserve(now.wall, len(keys))
         writes = [
             Sibling(replica.actor, replica.counter + number, first - 1 + number, value, client, sequence - 1 + number)
             for number, value in enumerate(puts.values, 1)
         ]
+
+        # Assume that each put replaces its whole record, and then correct the few that do not.
         after, contexts = encode_replacing_all(seen, writes)
         for at, (key, stored, context) in enumerate(zip(keys, before, seen, strict=True)):
+            # Where the last writer wins, the context was taken from the stored record, also for a repeated key.
             record = stored if replica.settings.lww else latest.get(key, stored)
             if not has_context(record, context):
-                one = _put_beside_siblings(replica, now, key, record, context, writes[at])
-                if one is None:
+                beside = _put_beside_siblings(replica, now, key, record, context, writes[at])
+                if beside is None:
                     return None
-                after[at], contexts[at], siblings = one
-                most = max(most, siblings)
+                after[at], contexts[at], siblings = beside
+                most_siblings = max(most_siblings, siblings)
             if key in latest or key in records:
                 rewritten.append((latest.get(key, stored), after[at]))
             latest[key] = after[at]
     except KvError:
         return None  # the slow path reports the error
+
+    # All puts are accepted. Their operations are remembered, so that a retry writes nothing.
     replica.counter += len(writes)
     table.remember_all(client, sequence, len(writes), first)
     replaced.runs.append((client, sequence, len(writes), first))
     for earlier, later in rewritten:
         _log_replaced(replica, decode(earlier), decode(later))
-    if len(latest) < len(keys):
-        keys, before, after = list(latest), table.records(list(latest)), list(latest.values())
+
+    if len(latest) < len(keys):  # of a repeated key, only the last record is stored
+        keys = list(latest)
+        before = table.records(keys)
+        after = list(latest.values())
     hashes, old, new = digests_of_change(keys, before, after)
     table.put_all(keys, after, hashes, old, new)
+
+    # The other replicas get one record for each key, so they compare with what was there before its first write.
     replaced.digests.extend(digest for key, digest in zip(keys, old, strict=True) if key not in records)
     records.update(latest)
-    if most > 1:
+    if most_siblings > 1:
         count_siblings(replica, list(latest.items()))
-    return StampRun(first, len(writes), contexts), most
+    return StampRun(first, len(writes), contexts), most_siblings
 
 
 def _contexts_of(replica: "LeaderlessReplica", puts: PutBatch, before: list[bytes]) -> list[bytes]:
@@ -155,12 +173,15 @@ def try_store_unmerged(replica: "LeaderlessReplica", message: Store) -> bool:
     """Store these records if this replica had the same ones as their coordinator; otherwise change nothing and
     return False.
     """
-    replaced, table = message.replaced, replica.table
+    replaced = message.replaced
+    table = replica.table
     if replaced is None or replica.row_repair:
         return False
     if not all(table.is_new(client, sequence) for client, sequence, _, _ in replaced.runs):
         return False
-    keys, after = [key for key, _ in message.records], [record for _, record in message.records]
+
+    keys = [key for key, _ in message.records]
+    after = [record for _, record in message.records]
     try:
         before = table.records(keys)
     except Corruption:
@@ -200,8 +221,12 @@ class Write:
         *,
         sloppy: bool,
     ) -> None:
-        self.handle, self.needed, self.results, self.siblings = handle, needed, results, siblings
-        self.deadline, self.sloppy = deadline, sloppy
+        self.handle = handle
+        self.needed = needed
+        self.results = results
+        self.siblings = siblings
+        self.deadline = deadline
+        self.sloppy = sloppy
 
     def is_complete(
         self, replica: "LeaderlessReplica", now: Instant, replicated: ReplicatedRecords, out: Effects
@@ -209,11 +234,15 @@ class Write:
         """Answer the client if possible. Return whether the request is complete, by an answer or its deadline."""
         if replica.is_changing:
             return self._is_complete_during_change(replica, replicated, out) or now.monotonic >= self.deadline
-        on_disk, needed = replicated.count(sloppy=self.sloppy), replica.quorum(self.needed)
+
+        on_disk = replicated.count(sloppy=self.sloppy)
+        needed = replica.quorum(self.needed)
         if on_disk >= needed:
-            sloppy = len(replicated.stored) < needed
-            out.replies.append((self.handle, WriteDone(self.results, on_disk, self.siblings, sloppy)))
+            relies_on_hints = len(replicated.stored) < needed
+            out.replies.append((self.handle, WriteDone(self.results, on_disk, self.siblings, relies_on_hints)))
             return True
+
+        # A quorum that is out of reach is reported at once, so that the client does not wait for its deadline.
         if replicated.count_possible(replica.down, sloppy=self.sloppy) < needed:
             names = ", ".join(replicated.names(sloppy=self.sloppy))
             out.replies.append((self.handle, Refused(QuorumNotMet(needed=needed, got=on_disk, replicas=names))))
@@ -224,14 +253,17 @@ class Write:
         self, replica: "LeaderlessReplica", replicated: ReplicatedRecords, out: Effects
     ) -> bool:
         """Answer the client if the old and the new replicas each have their quorum, or one of them cannot get it."""
-        configuration, holders = replica.configuration, replicated.holders(sloppy=self.sloppy)
+        configuration = replica.configuration
+        holders = replicated.holders(sloppy=self.sloppy)
         second = second_quorum(configuration, self.needed)
         quorums = ((replica.replicas, replica.quorum(self.needed)), (replica.second_set, second))
+
         if all(count_among(holders, nodes) >= needed for nodes, needed in quorums):
             sloppy = any(count_among(replicated.stored, nodes) < needed for nodes, needed in quorums)
             on_disk = copies_in_both(configuration, count_among(holders, replica.replicas), holders)
             out.replies.append((self.handle, WriteDone(self.results, on_disk, self.siblings, sloppy)))
             return True
+
         possible = replicated.possible_holders(replica.down, sloppy=self.sloppy)
         for nodes, needed in quorums:
             if count_among(possible, nodes) < needed:
@@ -269,25 +301,31 @@ def on_writes_requested(
     """Execute write requests of clients, with one log entry and one message to each other replica for all of them."""
     records: dict[bytes, bytes] = {}
     waiting: list[Write] = []
-    replaced, all_batched, most = Superseded([], []), True, 1
+    replaced = Superseded([], [])
+    all_took_fast_path = True
+    most_siblings = 1
     for request in requests:
-        done = put_all(replica, now, request, records, replaced) if not replica.settings.merges else None
+        done = None if replica.settings.merges else put_all(replica, now, request, records, replaced)
         if done is not None:
             run, siblings = done
-            most = max(most, siblings)
+            most_siblings = max(most_siblings, siblings)
             waiting.append(
                 Write(request.handle, request.needed, run, siblings, request.deadline, sloppy=request.sloppy)
             )
             continue
-        all_batched = False
+
+        all_took_fast_path = False
         write = _execute(replica, now, request, records, out)
         if write is not None:
             waiting.append(write)
+
     if waiting:
         changed = list(records.items())
         replica.step_log.log(changed)
+
+        # The slow path does not record what it replaces, so after it the other replicas have to merge.
+        superseded = Superseded(replaced.digests, replaced.runs, most_siblings > 1) if all_took_fast_path else None
         sloppy = any(write.sloppy for write in waiting)
-        superseded = Superseded(replaced.digests, replaced.runs, most > 1) if all_batched else None
         writes = WriteGroup(waiting)
         replica.write_replicator.begin(
             replica, now, changed, replica.written_peers, writes, out, sloppy=sloppy, replaced=superseded
@@ -306,9 +344,11 @@ def _execute(
     try:
         replica.check_writable(request.needed, sloppy=request.sloppy)
         request.attempt.check_not_expired(now)
+
         known = _known_before(replica, commands)
         if any(_has_unused_dots(replica, versions) for versions in known):
             replica.write_as_another()
+
         contexts = [
             _checked_context(replica, now, command.key, command.context, versions)
             for command, versions in zip(commands, known, strict=True)
@@ -316,27 +356,33 @@ def _execute(
         proposals = list(map(Proposal, commands, contexts, known))
         if replica.settings.merges:
             check_contexts(commands, contexts, known, (replica.actor, replica.counter))
-        if not (replica.settings.lww or request.has_waited) and (missing := _missing(replica, now, proposals)):
+
+        # A request waits for missing records only once. Where the last writer wins, the stamps decide without them.
+        may_wait = not (replica.settings.lww or request.has_waited)
+        if may_wait and (missing := _missing(replica, now, proposals)):
             replica.early_writes.add(replica, request, missing, out)
             return None
+
         _advance_clock(replica, known)
         with before_any_change:
             decisions = decide_batch(replica, now, request, proposals, partial(_resolve, replica.settings))
     except Corruption as error:
         for command in commands:
-            replica.known_or_unknown(command.key)
+            replica.known_or_unknown(command.key)  # reports each damaged row, which starts its repair
         out.replies.append((request.handle, Refused(error)))
         return None
     except KvError as error:
         out.replies.append((request.handle, Refused(error)))
         return None
+
     results: list[Result] = []
     siblings = 0
     for command, decision in zip(commands, decisions, strict=True):
         _apply(replica, command.key, decision, records)
         results.append(decision.result)
         siblings = max(siblings, decision.after.sibling_count)
-    if not any(decision.is_accepted for decision in decisions):
+
+    if not any(decision.is_accepted for decision in decisions):  # there is nothing to replicate
         out.replies.append((request.handle, WriteDone(results, 0, siblings)))
         return None
     return Write(request.handle, request.needed, results, siblings, request.deadline, sloppy=request.sloppy)
@@ -373,6 +419,7 @@ def _known_before(replica: "LeaderlessReplica", commands: Sequence[Command]) -> 
         lost_keys = sorted({command.key for command in commands if repair.is_lost(replica, command.key)})
         if not lost_keys:
             raise
+
     repair.check_not_lost(replica, (each.key for each in commands if each.kind != _DELETE or each.context))
     empty = encode(EMPTY_VERSIONS)
     for key in lost_keys:
@@ -425,16 +472,20 @@ def _resolve(settings: LeaderlessSettings, proposal: Proposal, sibling: Sibling,
             return replacement
         sibling = replace(sibling, value=replacement.value, expires=replacement.expires)
         context = replacement.context
+
     if settings.lww:  # the stamps alone decide, and only a retry may be older
         is_newest = all(write_order(each) < write_order(sibling) for each in known.siblings)
         context = known.context if is_newest else {}
         written = keep_newest(command.key, after_write(known, sibling, context), lost)
     else:
         written = after_write(without_expired(known, wall), sibling, context)
+
     after = written
     if settings.merger is not None:
         after = settings.merger.merge_surplus(written, sibling.dot, wall)
         lost += dropped_by_merge(command.key, known, written) + dropped_by_merge(command.key, written, after)
+
+    # The client has not seen the result of a merge of surplus siblings, so its context is from before that.
     seen = context_for_writer(written, sibling.dot)
     return Resolution(sibling, context, after, seen, after.context[sibling.actor], lost)
 

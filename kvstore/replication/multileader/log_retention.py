@@ -19,14 +19,23 @@ def log_needed_from(replica: "MultileaderReplica", flushed: Index) -> Index:
     keep = min(flushed, replica.persisted)
     if not replica.links:
         return keep
+
+    log = replica.log
+    bytes_max = replica.settings.log_bytes_max
     needed = min(link.needs_from(replica, keep) for link in replica.links.values())
-    begins, log = replica.log.start_index, replica.log
-    if log.step.position - log.head(needed).position > replica.settings.log_bytes_max:
-        needed = min(_unreplicated_from(replica, keep), log.position_of_last(replica.settings.log_bytes_max, keep))
-        needed = min(needed, *(link.log_needed_after_fetch(keep) for link in replica.links.values()))
-    elif replica.is_offline_leader:  # a node that is behind the log needs none of it, but cannot fetch the state here
+    needed_bytes = log.step.position - log.head(needed).position
+
+    if needed_bytes > bytes_max:
+        # A leader that is further behind than the limit has to fetch the state.
+        unreplicated = _unreplicated_from(replica, keep)
+        within_limit = log.position_of_last(bytes_max, keep)
+        after_fetches = [link.log_needed_after_fetch(keep) for link in replica.links.values()]
+        needed = min(unreplicated, within_limit, *after_fetches)
+    elif replica.is_offline_leader:
+        # A node that is behind the log needs none of it, but cannot fetch the state here.
         needed = min(needed, _unreplicated_from(replica, keep))
-    return max(begins, needed)
+
+    return max(log.start_index, needed)
 
 
 def _unreplicated_from(replica: "MultileaderReplica", upto: Index) -> Index:
@@ -39,8 +48,11 @@ def _unreplicated_from(replica: "MultileaderReplica", upto: Index) -> Index:
 
 
 def count_replicated_writes(replica: "MultileaderReplica", actor: int) -> int:
-    """Return how many writes of an own actor another replica has. For an offline leader, two replicas of the
-    cluster must have them, because the cluster fetches nothing from it.
-    """
+    """Return how many writes of an own actor are safe on other replicas; all if no replica can be a source."""
     counts = sorted((link.vector.get(actor, 0) for link in replica.links.values() if link.is_source), reverse=True)
-    return counts[0 if replica.peers else min(1, len(counts) - 1)] if counts else replica.own_writes[actor]
+    if not counts:
+        return replica.own_writes[actor]
+
+    # An offline leader has no peers. The cluster fetches nothing from it, so its writes need two copies there.
+    copies = 1 if replica.peers else min(2, len(counts))
+    return counts[copies - 1]

@@ -163,6 +163,7 @@ class StateTransfer:
         self.throttled_until = None
         if replica.is_arriving and not replica.membership.may_copy:
             return
+
         sources = [peer for peer in replica.sources if not replica.links[peer].catching_up]
         if self._peer != self._partner or (sources and self._partner in replica.down):
             self._partner = None
@@ -172,26 +173,40 @@ class StateTransfer:
             if replica.must_serve_first():
                 self._serve_first(replica)
             return
+
+        # The base and the differing leaves belong to one source, so with another one the transfer begins again.
         if self._peer not in sources:
             self._peer = max(sources, key=lambda peer: self._rank(replica.links[peer], replica))
-            self._number, self._start, self._base, self._leaves = 0, b"", None, None
-            self._differing, self._differing_bytes, self._source_vector = deque(), 0, {}
+            self._number = 0
+            self._start = b""
+            self._base = None
+            self._leaves = None
+            self._differing = deque()
+            self._differing_bytes = 0
+            self._source_vector = {}
             self._merged_partners = frozenset()
             self._rolls_back = replica.is_offline_leader and not descends(replica.vector, replica.merged_vector)
             if replica.is_partial:
                 self._leaves = frozenset()  # the source's hashes cover all keys
+
+        # Time spent on this leader's own tree says nothing about the link, so it does not add to the patience.
         if not self._number or self._is_counting:
             self._first_sent_at = now.monotonic
         factor = 2 if replica.is_offline_leader else 1
         self._patience_ms = max(self._patience_ms, factor * (now.monotonic - self._first_sent_at))
-        self._number, self._sent_at = self._number or replica.next_number(), now.monotonic
+        self._number = self._number or replica.next_number()
+        self._sent_at = now.monotonic
+
+        # The trees are compared first, except by a recovering leader, which fetches all keys.
         if self._leaves is None and not replica.is_recovering:
             self._is_counting = replica.table.build_tree() is None
             if self._is_counting:
                 return
             out.send.append((self._peer, FetchTree(self._number)))
             return
-        settings, leaves = replica.settings, sorted(self._leaves or ())
+
+        settings = replica.settings
+        leaves = sorted(self._leaves or ())
         request = FetchState(self._number, self._start, settings.page_records, settings.page_bytes, leaves)
         out.send.append((self._peer, request))
 
@@ -244,12 +259,15 @@ class StateTransfer:
         """Handle the next page."""
         if not self._is_awaited(replica, sender, page) or (page.damaged and self._rejects_damage(replica, sender)):
             return
+
+        vector = decode_context(page.vector)
         sent_at = self._first_sent_at if replica.is_offline_leader else self._sent_at
-        vector, self._patience_ms = decode_context(page.vector), 2 * (now.monotonic - sent_at)
+        self._patience_ms = 2 * (now.monotonic - sent_at)
         if self._has_source_lost_writes(vector):
-            self._peer = None
+            self._peer = None  # the transfer begins again
             self._send_request(replica, now, out)
             return
+
         self._source_vector = vector
         replica.tombstone_collector.on_collected(page.collected_stamp)
         replica.clock.observe(Stamp(page.collected_stamp))
@@ -258,16 +276,22 @@ class StateTransfer:
             replica.merged_vector = joined(replica.merged_vector, decode_context(page.goal))
         if self._base is None:
             self._base = vector
+
         size = sum(len(key) + len(record) for key, record in page.records)
         replica.fetched_bytes += size
         self._start = self._compare(replica, page, vector)
         if replica.is_arriving:
-            free_at = replica.settings.throttle(now.monotonic, max(size, len(page.records) * RECORD_COST_BYTES))
+            cost = max(size, len(page.records) * RECORD_COST_BYTES)
+            free_at = replica.settings.throttle(now.monotonic, cost)
             self.throttled_until = Millis(int(free_at)) if self._start else None
-        settings = replica.settings
         if not self._start:
             self._on_last_page(replica, sender)
-        if not (self._has_all_pages or replica.is_recovering or self._differing_bytes > settings.kept_bytes_max):
+
+        # The first merge ends the service of clients. So it waits for the last page, unless there is no old state to
+        # serve, or the pages are too large for the memory.
+        settings = replica.settings
+        must_merge = self._has_all_pages or replica.is_recovering or self._differing_bytes > settings.kept_bytes_max
+        if not must_merge:
             self._send_request(replica, now, out)
         elif len(self._differing) > settings.page_records and not replica.is_offline_leader:
             self.is_merging = True  # the node decides when: the last pages of many partitions may arrive together
@@ -320,9 +344,11 @@ class StateTransfer:
 
         Return the key at which the next page begins; b"" after the last one.
         """
-        theirs, start = dict(page.records), self._start
+        theirs = dict(page.records)
+        start = self._start
         for key in page.damaged:  # unknown here as well, unless another leader has the record
             replica.on_missing(key)
+
         ours: dict[bytes, bytes] = {}
         for _ in range(COMPARED_PAGES_MAX):
             records, start, damaged = readable_page(
@@ -334,6 +360,8 @@ class StateTransfer:
                 theirs.pop(key, None)
             if not start:
                 break
+
+        # If own records are left unread from `start` on, the comparison stops there and the next page repeats the rest.
         for key in sorted((theirs.keys() | ours.keys()) - {*page.damaged}):
             if start and key >= start:
                 break

@@ -116,6 +116,7 @@ class TombstoneCollector:
         if not replica.clock.is_wall_checked:
             self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
             return
+
         self._next_at = Millis(now.monotonic + SCAN_INTERVAL_MS)
         self.tombstones.scan_some()
         if not self._waiting and not self._is_due(now):
@@ -124,6 +125,8 @@ class TombstoneCollector:
             if not self._expired_crdts.tick(replica, now, out):
                 self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
             return
+
+        # Keys that could not be collected get another try only when the stable vector has changed.
         if self.stable_vector(replica) != self._last_tried:
             self._last_tried = self._stable
             self.tombstones.retry_at(self._waiting, now.wall)
@@ -131,6 +134,7 @@ class TombstoneCollector:
         if self._is_due(now):
             due_keys = self.tombstones.pop_due(now.wall, KEYS_PER_TICK)
             self._waiting += [key for key in due_keys if not self._collect(replica, key, now.wall)]
+
         if self._waiting:
             self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
             for peer in replica.sources:
@@ -166,6 +170,7 @@ class TombstoneCollector:
         """Return the vector of writes that no older write can follow any more."""
         if replica.has_kept_log:
             return self._stable
+
         homes = [
             link
             for link in replica.links.values()

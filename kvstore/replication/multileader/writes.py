@@ -67,53 +67,73 @@ def put_all(replica: "MultileaderReplica", now: Instant, request: WriteRequested
 
     Return None, and change nothing, if they are not new puts or one of them must take the slow path.
     """
-    puts, table = request.commands, replica.table
+    puts = request.commands
+    table = replica.table
     if not isinstance(puts, PutBatch) or not are_plain(replica.settings) or len(replica.row_repair):
         return None
-    keys, client, sequence = puts.keys, request.client, puts.first
+
+    keys = puts.keys
+    client = request.client
+    sequence = puts.first
     if not table.is_new(client, sequence) or is_backdated(replica.settings, request):
         return None
+
+    is_lww = replica.settings.policy is LAST_WRITER_WINS
     try:
         replica.check_serving()
         replica.check_reachable(request.needed)
         request.attempt.check_not_expired(now)
         before = table.records(keys)
         seen = puts.contexts or [b""] * len(keys)
-        if replica.settings.policy is LAST_WRITER_WINS and not puts.contexts:  # such a put replaces everything
+        if is_lww and not puts.contexts:  # such a put replaces everything
             seen = [encoded_context_of(record) if record else b"" for record in before]
         contexts = [decode_context(context) if context else {} for context in seen]
     except KvError:
         return None  # the slow path reports the error
+
+    # The second put of a key cannot have seen the first.
     have_seen_all = len(set(keys)) == len(keys) and all(map(has_context, before, seen))
-    if not have_seen_all and replica.settings.policy is LAST_WRITER_WINS and puts.contexts:
+    if not have_seen_all and is_lww and puts.contexts:
         return None
+
+    # Assume that each put replaces its whole row.
     first = replica.clock.reserve(now.wall, len(keys))
-    actor, counter, numbered = replica.actor, replica.counter + 1, enumerate(puts.values)
-    writes = [Sibling(actor, counter + nth, first + nth, value, client, sequence + nth) for nth, value in numbered]
-    changes, rows = list(map(Change, keys, writes, contexts)), list(map(encode_single, writes))
-    client_contexts, most = [encode_context({actor: write.counter}) for write in writes], 1
+    actor = replica.actor
+    counter = replica.counter + 1
+    writes = [
+        Sibling(actor, counter + nth, first + nth, value, client, sequence + nth)
+        for nth, value in enumerate(puts.values)
+    ]
+    changes = list(map(Change, keys, writes, contexts))
+    rows = list(map(encode_single, writes))
+    client_contexts = [encode_context({actor: write.counter}) for write in writes]
+    most_siblings = 1
+
+    # Correct those that do not. Nothing is stored yet, because any of them may still need the slow path.
     if not have_seen_all:
         latest: dict[bytes, bytes] = {}
         for nth, change in enumerate(changes):
             record = latest.get(change.key, before[nth])
-            if replica.settings.policy is LAST_WRITER_WINS:
-                if change.key in latest:
+            if is_lww:
+                if change.key in latest:  # it replaces the earlier put of this batch
                     changes[nth] = Change(change.key, change.sibling, decode(record).context)
             elif not has_context(record, seen[nth]):
-                result = _put_beside_siblings(replica, record, change)
-                if result is None:
+                beside = _put_beside_siblings(replica, record, change)
+                if beside is None:
                     return None
-                rows[nth], client_contexts[nth], siblings = result
-                most = max(most, siblings)
+                rows[nth], client_contexts[nth], siblings = beside
+                most_siblings = max(most_siblings, siblings)
             latest[change.key] = rows[nth]
+
     replica.step_log.write_all(replica, changes, rows)
     table.remember_all(client, sequence, len(keys), first)
-    return StampRun(first, len(keys), client_contexts), most
+    return StampRun(first, len(keys), client_contexts), most_siblings
 
 
 def row_after(record: bytes, change: Change) -> bytes | None:
     """Return the row after another leader's plain put if that put has seen the whole row; None if it has not."""
-    sibling, seen = change.sibling, change.context
+    sibling = change.sibling
+    seen = change.context
     if sibling.value is None or sibling.expires or not has_context(record, encode_context(seen) if seen else b""):
         return None
     return encode_single(sibling)
@@ -185,16 +205,19 @@ class OpenWrites:
             extent = {replica.actor: replica.counter}
             self._unpersisted.append(Write(request, *done, replica.log_index, extent))
             return
+
         request = request._replace(commands=request.rows)
         try:
             replica.check_serving()
             replica.check_reachable(request.needed)
             request.attempt.check_not_expired(now)
+
             contexts = [client_context(replica, command.key, command.context) for command in request.rows]
             if all(includes(replica.vector, context) for context in contexts):
                 _check_rows(replica, request, contexts)
                 self._execute(replica, now, request, contexts, out)
             else:
+                # `on_applied` tries again when writes of other leaders have arrived.
                 _check_waits_as_whole(replica, request, contexts)
                 times_out_at = Millis(now.monotonic + replica.settings.context_timeout_ms)
                 self._early.append(DeferredWrite(request, min(times_out_at, request.deadline)))
@@ -210,6 +233,7 @@ class OpenWrites:
         contexts: list[Context],
         out: Effects,
     ) -> None:
+
         counter = replica.counter
         if request.transactions:
             decisions = commit_each(replica, now, request, contexts, partial(_write, replica, now, request))
@@ -217,26 +241,32 @@ class OpenWrites:
         else:
             known = [replica.table.known(command.key) for command in request.rows]
             decisions = _write(replica, now, request, list(map(Proposal, request.rows, contexts, known)))
+
         results = [decision.result for decision in decisions]
         siblings = max(decision.after.sibling_count for decision in decisions)
-        if not any(decision.is_accepted for decision in decisions):
+        if not any(decision.is_accepted for decision in decisions):  # there is nothing to wait for
             out.replies.append((request.handle, WriteDone(results, 0, siblings)))
             return
+
         extent = {replica.actor: replica.counter}
         answers: list[Result] | StampRun = results
-        if replica.counter - counter != len(results):  # some were written before, perhaps by another leader
+        new_writes = replica.counter - counter
+        if new_writes != len(results):  # some were written before, perhaps by another leader
             extent = {**replica.vector, **extent}
         elif not request.atomic and not is_backdated(replica.settings, request):  # the stamps are consecutive
             answers = StampRun(results[0][1], len(results), [context for *_, context in results])
+
         if replica.settings.merger is not None:
             _merge_siblings(replica, replica.settings.merger, {command.key for command in request.rows}, now.wall)
+
         self._unpersisted.append(Write(request, answers, siblings, replica.log_index, extent))
-        if replica.log_index <= replica.persisted:  # nothing but retries
+        if replica.log_index <= replica.persisted:  # nothing but retries, so no write to the disk will end the wait
             self.on_persisted(replica, out)
 
     def on_applied(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         """Retry the early requests after something was applied: it may be what their clients had seen."""
-        early, self._early = self._early, []
+        early = self._early
+        self._early = []
         for each in early:
             contexts = [decode_context(command.context) for command in each.request.rows if command.context]
             if all(includes(replica.vector, context) for context in contexts):
@@ -263,16 +293,22 @@ class OpenWrites:
 
     @staticmethod
     def _is_complete(replica: "MultileaderReplica", write: Write, out: Effects) -> bool:
-        request, membership = write.request, replica.membership
+        request = write.request
+        membership = replica.membership
         nodes, needed = membership.quorum(request.needed)
         links = [link for peer, link in replica.links.items() if peer in nodes]
+
+        # Only writes that are on this leader's own disk get here.
         names = [replica.me] if replica.me in nodes else []
         names += [link.peer for link in links if descends(link.vector, write.extent)]
         if len(names) >= needed:
             on_disk = min(len(names), len(membership.serving))
             out.replies.append((request.handle, WriteDone(write.results, on_disk, write.siblings)))
             return True
-        if len({*names, *(link.peer for link in links if link.peer not in replica.down)}) < needed:
+
+        # A leader that has stored the write still counts after it has gone down.
+        possible = {*names, *(link.peer for link in links if link.peer not in replica.down)}
+        if len(possible) < needed:
             error = QuorumNotMet(needed=needed, got=len(names), replicas=" ".join(names))
             out.replies.append((request.handle, Refused(error)))
             return True
@@ -308,7 +344,9 @@ def _check_rows(replica: "MultileaderReplica", request: WriteRequested, contexts
     A delete without a context does not need a row that no replica has. It removes that row, and gets the whole vector
     as its context, because an offline leader may have the values.
     """
-    repair, errors, lost_keys = replica.row_repair, [], set()
+    repair = replica.row_repair
+    errors = []
+    lost_keys = set()
     for position, command in enumerate(request.rows):
         replica.table.outcome(request.client, command.sequence)
         try:
@@ -321,6 +359,8 @@ def _check_rows(replica: "MultileaderReplica", request: WriteRequested, contexts
                 contexts[position] = replica.vector
             else:
                 errors.append(error)
+
+    # An error is raised only now, so that the repair of every damaged row has begun.
     if errors:
         raise errors[0]
     for key in sorted(lost_keys):
@@ -346,16 +386,19 @@ def _resolve(replica: "MultileaderReplica", proposal: Proposal, sibling: Sibling
     # A delete leaves nothing that could hide older values in place of an expired one (`tombstone_gc.py`).
     if settings.policy is SIBLINGS and command.is_put and any(each.expires for each in known.siblings):
         context = _with_expired(context, known, wall)
+
     intent = ProposedWrite(command, context, sibling, replica.vector, wall)
     change = settings.policy.change(known, intent, settings.value_bytes_max)
     if isinstance(change, Refusal):
         return change
     after = settings.policy.after(known, change)
+
     seen = settings.policy.seen_by_writer(after, sibling.dot)
     if not covers(seen, sibling.dot):  # nothing of the write is left, yet its client has seen it
         seen = {**seen, -sibling.actor: sibling.counter}
+
     lost = dropped_by_merge(command.key, known, after) if settings.merger is not None else []
-    if settings.policy is LAST_WRITER_WINS and after is known:
+    if settings.policy is LAST_WRITER_WINS and after is known:  # the write has lost to the stored value
         lost = dropped_by(known.siblings[0], [sibling], command.key)
     return Resolution(change.sibling, change.context, after, seen, sibling.counter, lost)
 
@@ -365,7 +408,8 @@ def _with_expired(context: Context, known: Versions, wall: Millis) -> Context:
 
     A counter covers all earlier writes of its actor, so those after a value that remains are left out.
     """
-    context, remaining = dict(context), set()
+    context = dict(context)
+    remaining = set()
     for each in known.siblings:  # in the order of their dots
         if covers(context, each.dot):
             continue
@@ -402,9 +446,12 @@ def _put_beside_siblings(
     """Handle a put that has not seen the whole row. Return the new row, the encoded context that the client has seen
     then, and the number of siblings; None if the put must take the slow path.
     """
-    policy, seen = replica.settings.policy, change.context
+    policy = replica.settings.policy
+    seen = change.context
+    # The slow path refuses an invalid context, and waits for the writes of one that is ahead of this leader.
     if min(seen.values(), default=1) <= 0 or not includes(replica.vector, seen):
         return None
+
     known = decode(record) if record else EMPTY_VERSIONS
     after = policy.after(known, change)
     if exceeds_limits(replica.settings, known, after) or any(each.expires for each in after.siblings):
