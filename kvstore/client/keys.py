@@ -110,13 +110,15 @@ def context_of(route: Route, key: bytes, token: Token) -> bytes:
             f"{version} is a version of a keyspace with a leader, without a context; {route.info.name!r} is "
             f"{route.info.mode}: read the key there"
         )
+
+    # One comparison accepts the usual version. Only after a mismatch do the checks look for the cause.
     hashed = key_hash(key)
     group = route.group_of(key) if route.info.hash_tags else route.groups[hashed >> route.shift]
     if version.key_hash != hashed or version.group != group or version.timeline != route.timeline:
         version.check(route.timeline)
         version.check_key(hashed, key)
         group = route.latest.group_of(key)
-        if version.group not in route.latest.former_groups(group):
+        if version.group not in route.latest.former_groups(group):  # a version from before a split stays valid
             version.check_group(group, key)
     return b"" if version.context == NOTHING_SEEN else version.context
 

@@ -180,6 +180,7 @@ class Node:
         if self._initial_batch.operations:
             out.batch = self._initial_batch
             self._initial_batch = DiskBatch()
+
         is_heartbeat = now.monotonic >= self.liveness.next_heartbeat_at
         try:
             for event in events:
@@ -191,8 +192,11 @@ class Node:
                     self._disk_writes.on_persisted(out, event.ticket)
                 else:
                     self._on_rare_event(out, event)
+
+            # Timers come after the events, so a message that has arrived counts before its timeout.
             if now.monotonic >= self._timers_at:
                 self._run_timers(out, is_heartbeat)
+
             if self.identity.founded:
                 self._run_replicas(out, is_heartbeat)
                 self._run_background_work(out, is_heartbeat)
@@ -239,12 +243,15 @@ class Node:
             self.member_tracker.follow_metadata(out)
         if is_heartbeat:
             self._cluster_duties.run(out)
+
         if replicas.hand_over is not None:
             self._hand_over_member.step(out, replicas.hand_over, repeat=is_heartbeat)
         if replicas.closed.unwritten:
             self.lifecycle.open_children(out)
         if replicas.split is not None or self.split_copies.by_parent:
             self._split_member.step(out, is_heartbeat=is_heartbeat)
+
+        # Work that earlier steps have deferred continues before the proposals, so that its writes can join them.
         if self.disk_waits.waiting:
             self.peer_frames.deliver_loaded(out)
             self._router.route_loaded(out)
@@ -255,6 +262,7 @@ class Node:
         self._is_coordinating = not self.transaction_coordinators.is_idle
         if self._is_coordinating:
             self._answers.deliver_to_coordinators(out)
+
         replicas.gathering.finish(out, replicas.touched, self.pending_writes.batches)
         if METADATA_GROUP in replicas.touched:
             self.lifecycle.finish(out)
@@ -269,6 +277,7 @@ class Node:
             self._router.route_again(out, self.feeds.resume(out.now.monotonic))
         if self.feeds.polls:
             self.feeds.finish(out, self.replicas)
+
         if out.now.monotonic >= self.scrubber.wake_at:
             self.scrubber.step(out, self.replicas)
         if flushed := self.flush_scheduler.step(out, self.replicas):
@@ -277,6 +286,7 @@ class Node:
                 self.split_copies.mirror(out.rows, flushed)
         if is_heartbeat:
             self._housekeeping.run(out)
+
         if out.lost:
             self.ledger.record(out)
         for branch in out.lost_branches:

@@ -248,10 +248,13 @@ class LeaderlessPartition(CausalPartition):
         self._check_coordinates()
         needed = quorums.write_quorum(request, self.keyspace.settings, len(self.voters))
         self._check_disk_is_confirmed(needed)
+
         if (stop := self._previous_actor.pop_confirmed()) is not None:
             self.replica.actor = stop.actor
             self.replica.counter = stop.counter
         self.state.operations.check_age(batch)
+
+        # A `PutBatch` stays in its columns, which the protocol's fast path needs.
         commands = batch if isinstance(batch, PutBatch) else batch.commands
         sloppy = quorums.is_sloppy(request, self.keyspace.settings)
         attempt = Attempt.arriving(out.now, request.expires_at, request.age_ms)

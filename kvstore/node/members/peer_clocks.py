@@ -78,12 +78,18 @@ class PeerClocks:
         """
         known = sorted(self._offsets[peer] for peer in peers if peer in self._offsets)
         recent = sorted(self._offsets[peer] for peer in up if peer in self._offsets)
-        reference = max((each[len(each) // 2] for each in (known, recent) if each), default=inf)
         self._can_check = bool(recent) or not peers
-        self._has_majority = 2 * bisect_right(known, reference) > len(peers) + 1
-        self._reference = reference if recent or self._has_majority else inf
+
+        # The larger median counts, so peers that are down can only raise the reference.
+        medians = [offsets[len(offsets) // 2] for offsets in (known, recent) if offsets]
+        reference = max(medians, default=inf)
+
         needed = majority(len(peers) + 1)
+        confirming = bisect_right(known, reference)
+        self._has_majority = confirming >= needed
+        self._reference = reference if recent or self._has_majority else inf
         self._majority_offset = known[-needed] if len(known) >= needed else -inf
+
         self._limit_ms = self._ahead_ms_max if recent or self._was_ahead else CUT_OFF_AHEAD_MS_MAX
 
     def corrected(self, now: Instant) -> Instant:

@@ -288,12 +288,14 @@ class ReplicaFactory:
             has_other_copy = voters != (self._me,) or (group == METADATA_GROUP and self._liveness.peers)
             if not has_other_copy:
                 raise
+
             stored_hard_state = INITIAL_HARD_STATE
             entries = []
             voter_status = VoterStatus.RECOVERING
             group_metadata = group_metadata.with_voter_status(voter_status)
             put_metadata(batch, group, group_metadata)
             entry_log.reset(batch, group)
+
         raft = RaftReplica(
             me=self._me,
             group=group,

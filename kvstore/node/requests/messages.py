@@ -478,20 +478,34 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
     partition: int
     term: int
     node: str
+    """The node that served the request; for a write, the leader or coordinator."""
     acknowledged: int = 0
+    """The number of replicas that have the write, or that a leaderless read is from."""
     on_disk: int = 0
+    """Of the replicas that have the write, those that have it on disk."""
     index: int = 0
     stamp: int = 0
+    """The hybrid time of the answer."""
     staleness_ms: int = 0
+    """Follower reads: an upper bound of how far the replica was behind."""
     by_lease: bool = False
+    """Whether a linearizable read was served under the leader's lease, without a round of heartbeats."""
     sloppy: bool = False
+    """Whether a leaderless write needed hints for its quorum."""
     siblings: int = 0
+    """The largest number of siblings among the keys that were read or written."""
     repaired: int = 0
+    """The number of stale replicas that a leaderless read has repaired."""
     position: bytes = b""
     """Multileader: the position of the replica, for requests with `after`."""
     covers_keyspace: bool = False
+    """For a read that begins a snapshot: in the whole keyspace, `stamp` has all writes that were answered before the
+    read, and none that were sent after its answer.
+    """
     covers_partition: bool = False
+    """The same, in the partition of each key that was read."""
     repaired_nodes: tuple[str, ...] = ()
+    """The replicas that `repaired` counts."""
 
 
 class Failure(msgspec.Struct, frozen=True, gc=False):

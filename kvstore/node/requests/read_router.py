@@ -71,9 +71,13 @@ class ReadRouter:
         """Pages that wait for a later step, each with its handle."""
 
     def read(self, out: StepOutput, handle: int, request: AnyRead, forwarded: bool) -> None:
+        """Send a read to another node, let it wait, or pass it to the replica here. Raises KvError."""
         place = self._replicas.place_of(request.group)
         with before_any_change:
             check_read(request, place)
+
+        # Another node serves the read if the client asks for the first leader, if there is no replica here, or if
+        # this one is recovering.
         seeks_first_leader = type(request) is ReadRequest and request.to_first_leader and not forwarded
         if seeks_first_leader and self._redirects.forward_to_first_leader(out, handle, request, place):
             return
@@ -87,15 +91,20 @@ class ReadRouter:
             is_redirected = self._redirects.forward_if_recovering(out, handle, request, partition)
             if is_redirected:
                 return
+
+        # A Raft leader has a queue of its own for the pages that exceed the budget of a step.
         if type(request) is PageRequest and not (isinstance(partition, LeaderPartition) and partition.raft.is_leader):
-            is_step_full = out.read_effort >= STEP_EFFORT_MAX  # a leader has a queue of its own
+            is_step_full = out.read_effort >= STEP_EFFORT_MAX
             if self.page_backlog.defers((handle, request), is_step_full=is_step_full):
                 return
+
         if is_intents(place.keyspace.settings.name) and type(request) is ReadRequest and _awaits_publication(request):
             assert isinstance(partition, LeaderPartition), "intents are in leader mode"
             if partition.raft.is_leader:
                 self._publisher.read(out, handle, request, place.keyspace)
                 return
+
+        # A deferred page is routed again, so counting it any earlier would count it twice.
         match request:
             case ReadRequest():
                 self._operations["read"] += len(request.keys)
@@ -110,13 +119,13 @@ class ReadRouter:
                 self._operations["page"] += 1
             case OutcomeRequest():
                 self._operations["outcome"] += 1
+
         if isinstance(partition, LeaderPartition):
             self._replicas.touch(partition.carrier.group)
             if type(request) is ReadRequest and request.spans and request.lock and partition.raft.is_leader:
                 # The read also locks keys in other partitions of the group, so these have work from now on.
-                partition.carrier.queues.add_active(
-                    self._replicas.partitions_beside(partition, partition_ids_of(place.keyspace, request.keys))
-                )
+                spanned = partition_ids_of(place.keyspace, request.keys)
+                partition.carrier.queues.add_active(self._replicas.partitions_beside(partition, spanned))
             partition.read(out, handle, request, forwarded=forwarded)
         else:
             assert not isinstance(request, HistoryRequest), "`check_read` refuses it in this mode"
@@ -128,23 +137,27 @@ class ReadRouter:
         place = self._replicas.place_of(request.group)
         partition = self._replicas.partition(request.group)
         check_bound(request.prefix)
+
         if partition is None and request.after and place.keyspace.settings.mode == "leaderless":
             raise NotReady(f"{self._me} has no replica of this partition, and each replica has a feed of its own")
         if partition is None or (isinstance(partition, LeaderPartition) and not partition.raft.is_leader):
-            leader = partition.raft.leader if partition is not None else None
-            self._redirects.to_leader(
-                out, handle, request, leader or self._redirects.find_leader(out, place), forwarded
-            )
-        elif lacks_retention(partition):
+            known_leader = partition.raft.leader if partition is not None else None
+            leader = known_leader or self._redirects.find_leader(out, place)
+            self._redirects.to_leader(out, handle, request, leader, forwarded)
+            return
+
+        if lacks_retention(partition):
             self._first_readers.wait(out, handle, request, partition)
-        elif (
-            isinstance(partition, LeaderPartition)
-            or forwarded
-            or not self._redirects.forward_feed(out, handle, request, partition)
-        ):
-            if isinstance(partition, MultileaderPartition):
-                self._first_readers.retain_at_leaders(out, partition, is_announcement=forwarded and not request.after)
-            self._feeds.on_request(out, handle, request, partition, place)
+            return
+
+        if not isinstance(partition, LeaderPartition) and not forwarded:
+            is_redirected = self._redirects.forward_feed(out, handle, request, partition)
+            if is_redirected:
+                return
+
+        if isinstance(partition, MultileaderPartition):
+            self._first_readers.retain_at_leaders(out, partition, is_announcement=forwarded and not request.after)
+        self._feeds.on_request(out, handle, request, partition, place)
 
     def read_key(self, partition_id: GroupId, key: bytes, now: Millis) -> bytes | None:
         """Return the value that a linearizable read of the key returns; None if it does not exist.

@@ -229,6 +229,8 @@ class WriteRouter:
             return False
         if any(each.waits_for_all_replicas for each in partitions.values()):
             return False  # the coordinator waits for each log
+
+        # All shares are checked before any is queued, so that an error leaves nothing to undo.
         self._clock_guard.check()
         with before_any_change:
             shares = {GroupId(number): each for number, each in Coordinator.of(partition.group, commit).shares.items()}
@@ -239,6 +241,7 @@ class WriteRouter:
                 if is_intents(place.keyspace.name):
                     self._check_intents(request, share, place, is_own=False)
                 shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)
+
         try:
             group.joints.add(JointCommit.of_one(out, handle, shares, partitions))
         except TransactionConflict:
@@ -256,14 +259,17 @@ class WriteRouter:
         if not isinstance(group, SharedGroup) or request.acks == Acks.ALL or partition.waits_for_all_replicas:
             raise refusal("a batch of commits needs a shared group, and waits only for a majority")
         self._clock_guard.check()
+
         partitions = self._replicas.partitions_beside(partition, chain.from_iterable(batch.transactions))
         joint = JointCommit.of_many(out, handle, partition, batch.transactions, partitions)
         if not joint.partitions:
             joint.reply(out, Index(0))
             return
+
         group.joints.add(joint)
         self._replicas.touch(group.group)
         self._replicas.gathering.commands += len(batch.transactions)
+
         self._operations["write"] += joint.stamps
         for shares in batch.transactions:
             self._usage.count_commit(keyspace, len(shares))

@@ -1,4 +1,11 @@
-"""Ends a restore. The keyspaces that it replaces in leader mode are prepared as for a drop (`drop_keyspace.py`)."""
+"""Ends a restore: one change of the metadata *switches* each name to its restored keyspace.
+
+A switch drops the keyspace that it replaces, and that must undo no transaction in another keyspace. The *decider* of a
+keyspace is the one whose logs decide its transactions: the keyspace of its intents, or itself. A decider in leader mode
+is prepared as for a drop (`drop_keyspace.py`). It is *marked* as dropping, so that it decides no more transactions of
+other keyspaces. Then its earlier decisions must reach their participants; an *obstacle* is the reason why they may not
+have.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -26,19 +33,26 @@ async def switch_keyspaces(
 ) -> None:
     """`commit` submits a change and returns the ring that has it. Raises KvError."""
     switches = _decode(request)
-    preparations = {
-        switch.name: DropPreparation(host, decider, commit, ends_at)
-        for switch in switches
-        if (replaced := replaced_by(ring.keyspaces, switch)) is not None
-        and (decider := ring.keyspaces.decider_of(replaced)).settings.mode == "leader"
-    }
+
+    preparations: dict[str, DropPreparation] = {}
+    for switch in switches:
+        replaced = replaced_by(ring.keyspaces, switch)
+        if replaced is None:
+            continue
+        decider = ring.keyspaces.decider_of(replaced)
+        if decider.settings.mode == "leader":
+            preparations[switch.name] = DropPreparation(host, decider, commit, ends_at)
+
     try:
         revisions = {name: await preparation.mark() for name, preparation in preparations.items()}
         obstacles = await asyncio.gather(*(each.wait_for_decisions() for each in preparations.values()))
         if obstacle := next(filter(None, obstacles), ""):
             raise ChangeIncomplete(f"{obstacle}, or first drop it with force (--force)")
+
+        # Removing a mark changes the revision, so a switch with the marked revision is safe whenever it commits.
         prepared = tuple(replace(switch, revision=revisions.get(switch.name)) for switch in switches)
-        await commit(SwitchKeyspacesRequest(prepared), max(1, int((ends_at - now()) * 1000)))
+        left_ms = max(1, int((ends_at - now()) * 1000))
+        await commit(SwitchKeyspacesRequest(prepared), left_ms)
     except KvError:
         for preparation in preparations.values():
             await preparation.unmark()

@@ -24,6 +24,7 @@ from kvstore.node.leader.group.archiving import next_piece
 from kvstore.node.leader.group.log_usage import LOG_SHARES_MAX, LogUsage
 from kvstore.node.replicas.log_compaction import LogCompaction, LogLimits
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspaces import Keyspace
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import NO_DATA
 
@@ -80,12 +81,18 @@ class SharedLogCompaction(LogCompaction):
         upto = super()._surplus_upto()
         if self._retained or not raft.down.isdisjoint(raft.configuration.members):
             return upto
+
+        # No feed and no absent replica needs the long log, so it shrinks to the short one, or to what followers lack.
         newest_first = reversed([*raft.log.sizes(raft.log_start.index, raft.last.index)])
-        kept = 1 + bisect_left([*accumulate(newest_first)], self.limits.bytes_max // SHORT_LOG_SHARE)
-        return max(upto, min([raft.last.index - kept, *(each.match for each in raft.followers())]))
+        short_log_entries = 1 + bisect_left([*accumulate(newest_first)], self.limits.bytes_max // SHORT_LOG_SHARE)
+        followers_have = [each.match for each in raft.followers()]
+        return max(upto, min([raft.last.index - short_log_entries, *followers_have]))
 
     def cut(self, out: StepOutput, cut: Index, *, whole: bool = False) -> None:
-        """Cut the log, as far as one step can archive the writes of quiet keyspaces. A full disk gets no archives."""
+        """Cut the log, as far as one step can archive the writes of quiet keyspaces.
+
+        With `whole`, as on a full disk, nothing is archived and the cut is made at once.
+        """
         state = self._group.state
         start = self._raft.log_start.index
         cut = min(max(cut, self.cut_wanted), self._raft.commit, self._raft.persisted)
@@ -95,9 +102,12 @@ class SharedLogCompaction(LogCompaction):
         if not (whole or self._group.are_entries_loaded(cut)):
             self.cut_wanted = cut
             return
+
         if state.logged:
             self._usage.add(state.applied.index, state.logged)
             state.logged.clear()
+
+        # `unarchived` are the partitions whose writes before the cut go to no archive.
         if whole:
             unarchived = {each for each, row in self._rows.items() if row.data_id != NO_DATA}
         else:
@@ -109,26 +119,31 @@ class SharedLogCompaction(LogCompaction):
             if has_quiet:
                 archived, left_out = self._archive_quiet(out.batch, start, cut, unarchived)
                 unarchived |= left_out
-                if archived < cut:
+                if archived < cut:  # a later step archives the rest
                     self.cut_wanted = cut
                     cut = archived
+
+        # An archive that ends before the cut would leave a gap in its partition's feed.
         self._with_archive -= unarchived
         for partition in sorted(unarchived):
-            self._group.archive.discard(
-                out.batch, partition, unless_upto=None if whole else cut + self._group.offset_of(partition)
-            )
+            cut_position = None if whole else cut + self._group.offset_of(partition)
+            self._group.archive.discard(out.batch, partition, unless_upto=cut_position)
         super().cut(out, cut)
+
+    def _find_keyspace(self, keyspace: int) -> Keyspace | None:
+        """Return a keyspace as this node's copy of the cluster's metadata has it; None if it is unknown there."""
+        return self._group.changes.metadata.keyspaces.by_id(KeyspaceId(keyspace))
 
     def _stored_of(self, keyspace: int) -> list[GroupId]:
         """Return the partitions of a keyspace whose rows this group has."""
-        known = self._group.changes.metadata.keyspaces.by_id(KeyspaceId(keyspace))
+        known = self._find_keyspace(keyspace)
         numbers = self._rows if known is None else [each.group for each in known.partitions]
         rows = ((each, self._rows.get(each)) for each in numbers)
         return [each for each, row in rows if row and row.data_id != NO_DATA and row.settings.keyspace == keyspace]
 
     def _count_retained(self, keyspace: int) -> int:
         """All its partitions count if one has a retained feed, because `LogUsage` has the writes of all."""
-        if self._group.changes.metadata.keyspaces.by_id(KeyspaceId(keyspace)) is None:
+        if self._find_keyspace(keyspace) is None:
             return LOG_SHARES_MAX  # `_stored_of` would search all rows for each dropped keyspace
         if not self._retained:
             return 0

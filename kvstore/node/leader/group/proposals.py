@@ -161,18 +161,24 @@ class Proposals:
         writes = [write for partition in partitions for write in partition.take_writes(out)]
         if len(partitions) > 1 and any(write.runs for write in writes):
             writes.sort(key=_arrival)  # writes of one key may have waited in the queues of different partitions
+
+        # Writes beyond the budget go back to their partitions, and wait for a later entry.
         if late := self._budget.defer(writes, group.joints.turns()):
             for write in writes:
                 if write.handle in late:
                     write.partition.block(write)
             writes = [write for write in writes if write.handle not in late]
+
         while writes:
-            size = taken = 0
-            while taken < len(writes) and (not taken or size + len(writes[taken].data) <= PAYLOAD_BYTES_MAX):
+            # An entry takes at least one write, however large, or that write would never leave the queue.
+            size = len(writes[0].data)
+            taken = 1
+            while taken < len(writes) and size + len(writes[taken].data) <= PAYLOAD_BYTES_MAX:
                 size += len(writes[taken].data)
                 taken += 1
             self.propose_entry(out, writes[:taken])
             writes = writes[taken:]
+
         if group.joints.ready:
             for joints in group.joints.take_entries(out, PAYLOAD_BYTES_MAX, late):
                 self.propose_entry(out, joints)
@@ -184,14 +190,19 @@ class Proposals:
         """Propose an entry. Return whether it is in the log; if not, its writes are answered."""
         group = self._group
         count = sum([write.stamps for write in writes])
+
+        # The stamps must follow those of earlier leaders, whose clocks may have been ahead of this one.
         if (state := group.state) is not None:
             self._clock.observe(Stamp(state.stamp))
             group.closed_timestamps.begin_term(self._raft.term, state.closed_timestamp)
-        first = self._clock.reserve(out.now.wall, max(1, count))
-        payload = group.encode_payload(first, writes, group.closed_timestamps.next_to_close(out.now.wall), changes)
+        first = self._clock.reserve(out.now.wall, max(1, count))  # an entry without writes carries the log's time
+
+        closed = group.closed_timestamps.next_to_close(out.now.wall)
+        payload = group.encode_payload(first, writes, closed, changes)
         acks = [write.acks for write in writes]
         may_defer = not changes and _ALL not in acks
         effects = group.step_replica(out, ProposalRequested((payload,), may_defer))
+
         if effects.accepted is not None:
             term, index = effects.accepted
             self.entries[index] = ProposedEntry(term, writes, first)
@@ -200,6 +211,7 @@ class Proposals:
             if ON_PROPOSAL in acks:
                 _answer_on_proposal(out, writes, first + count - 1)
             return True
+
         group.closed_timestamps.on_entry_refused()
         if effects.overloaded:
             error = Overloaded("the partition's log is full of uncommitted writes", retry_after_ms=50)
@@ -249,17 +261,22 @@ class Proposals:
                 if not write.joint.on_applied(out, index, results):
                     self._group.joints.blocked.append(write.joint)
                 continue
+
+            # A write without results waits for another entry, unless some of its partitions may have applied it.
             if results is None and write.runs:
                 _fail(out, [write], OutcomeUnknown(PARTLY_APPLIED))
                 continue
             if results is None:
                 write.partition.block(write)
                 continue
+
             if isinstance(write.batch, PrepareRequest):
                 write.partition.on_validated(out, write.batch, results)
+
             if write.acks == _ALL and self._raft.stored_on_all < index:
                 self.awaiting_all_replicas.append(AppliedWrite(index, write, results))
-            elif write.acks != _LEADER or write.handle:
+            elif write.acks != _LEADER or write.handle:  # `_answer_early` clears the handle of a write that it answers
+                # Consecutive writes of one partition share their receipt.
                 if receipt is None or write.partition is not partition:
                     partition = write.partition
                     receipt = write.partition.receipt(index, replicas)
@@ -305,12 +322,14 @@ class Proposals:
                 if isinstance(batch, Decision | DecisionQuery | DecisionForgotten):
                     stamp += len(batch)
                     continue
+
                 is_new = batch.first > seen.get((write.partition.group, batch.client), 0)
                 is_new = is_new and state is not None and state.takes_at_once(batch)
                 if is_new and write.acks == Acks.LEADER and write.handle:
                     receipt = write.partition.receipt(index)
                     out.reply(write.handle, Written(encode(StampRun(stamp, len(batch))), receipt))
                     proposed.writes[position] = write._replace(handle=0)
+
                 for partition, _ in write.runs or [(write.partition.group, 0)]:
                     seen[partition, batch.client] = max(seen.get((partition, batch.client), 0), batch.last)
                 stamp += len(batch)

@@ -177,11 +177,14 @@ class LeaderPartitionReads:
         level = ReadLevel.LINEARIZABLE if isinstance(request, OutcomeRequest) else request.level
         state = self.state
         raft = self.carrier.raft
+
         if out.read_effort >= STEP_EFFORT_MAX and raft.is_leader and state is not None:
             self.queue_read(handle, request)
             return
         if level in _WEAK_LEVELS and self.serve_unconfirmed(out, handle, request):
             return
+
+        # Under a lease no other leader can exist, so a plain read needs no round of heartbeats.
         if raft.is_leader and state is not None:
             is_plain = isinstance(request, ReadRequest) and level != _SNAPSHOT and not request.lock
             if is_plain and self.carrier.lease_reads and raft.has_lease(out.now.monotonic):
@@ -189,6 +192,8 @@ class LeaderPartitionReads:
             else:
                 self.queue_read(handle, request)
             return
+
+        # A read is forwarded only once, so it cannot circle between nodes that disagree about the leader.
         leader = self.raft.leader
         if forwarded or leader is None or leader == self._me:
             self.fail(out, [handle], self.not_leader())
@@ -260,6 +265,7 @@ class LeaderPartitionReads:
             if state is not None and isinstance(request, (ReadRequest, PageRequest)) and request.spans:
                 self._serve_spanning(out, handle, state, request, by_lease=by_lease)
                 return
+
             if state is not None and isinstance(request, PageRequest) and request.beside:
                 receipt = self._read_receipt(state, request, 0, by_lease)
                 page = merged_page(out, self.carrier, self._partition_place.keyspace, request, receipt)
@@ -267,28 +273,36 @@ class LeaderPartitionReads:
                     out.reply(handle, page)
                     return
                 request = replace(request, beside=())  # the client gets this partition's rows, and asks for the others
+
+            # What a read has to wait for depends on its kind:
+            #   outcome    nothing
+            #   snapshot   its stamp, and the writes in progress up to that stamp
+            #   locking    its lock, the writes in progress to its keys, and undecided transactions
+            #   any other  undecided transactions
             if state is None or isinstance(request, OutcomeRequest):
-                is_late = False
+                must_wait = False
             elif isinstance(request, HistoryRequest):
-                is_late = finds_undecided(state, request)
+                must_wait = finds_undecided(state, request)
             elif request.level == _SNAPSHOT:
                 request = self._with_stamp(out, handle, state, request)
-                is_late = not request.as_of or self._is_snapshot_open(out, state, request)
+                must_wait = not request.as_of or self._is_snapshot_open(out, state, request)
             elif isinstance(request, ReadRequest) and request.lock:
                 request = self._with_start(out, state, request)
                 lock = decode_lock_request(request.lock)
                 if not self._take_lock(out, handle, lock, request):
                     return
-                is_late = self.will_write(lock.range or frozenset(request.keys)) or finds_undecided(state, request)
+                must_wait = self.will_write(lock.range or frozenset(request.keys)) or finds_undecided(state, request)
             else:
-                is_late = finds_undecided(state, request)
+                must_wait = finds_undecided(state, request)
                 wall = NO_CLOCK if request.as_of else out.now.wall
-            if is_late:
+
+            if must_wait:
                 _refuse_partly_free(state, request)
         except KvError as error:
             self.fail(out, [handle], error)
             return
-        if is_late:
+
+        if must_wait:
             self._block_read(handle, request)
         else:
             self._serve(out, handle, state, request, staleness_ms=0, by_lease=by_lease, wall=wall)
@@ -307,6 +321,7 @@ class LeaderPartitionReads:
             grants = read_with_free_locks(out, self.carrier, keyspace, request)
             out.reply(handle, Found(grants, self._read_receipt(state, request, 0, by_lease)))
             return
+
         read = SpanningRead(self.carrier, keyspace, request)
         if request.level == _SNAPSHOT:
             if not request.as_of:
@@ -315,6 +330,7 @@ class LeaderPartitionReads:
             values = None if is_open else read.values(out, request, NO_CLOCK)
         else:
             values = read.values(out, request, out.now.wall)
+
         if values is None:
             self._block_read(handle, request)
         else:
