@@ -53,6 +53,8 @@ class OtherNode:
     def __init__(
         self, package: Package, config: NodeConfig, identity: Identity, engine: Engine, now: Instant, rng: Random
     ) -> None:
+        self.config = config
+        """Today's administration code serves this node too, and reads settings that the other package may lack."""
         self._package = package
         self._ring: tuple[object, Ring | None] = (None, None)
         with package.active():
