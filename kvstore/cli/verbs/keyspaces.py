@@ -350,8 +350,8 @@ COMMANDS = (
             Option(
                 "partitions",
                 kind=ArgumentType.NUMBER,
-                help="a power of two (default: one for each node, at least 8; in the modes leaderless and multileader "
-                "1 if every node has a replica)",
+                help="number of partitions, a power of two (default 8; without a leader 1 if every node has a "
+                "replica); above 8 nodes, the default is at least one for each node",
             ),
             Option(
                 "hash_tags",
