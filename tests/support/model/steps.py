@@ -502,6 +502,7 @@ async def swap_or_pop(run):
     key = run.key(run.plain_keys)
     before = [encode(value.data) for value in run.model.visible(key)] or [None]
     if run.rng.random() < 0.5:
+        run.needs_room(grows=False)  # the value is kept for a retry
         run.expect([await run.space.pop(key)], before)
         run.model.delete(key)
     else:
