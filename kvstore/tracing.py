@@ -52,8 +52,8 @@ class _Traced(NamedTuple):
 
 
 _TRACED: Final = (
-    _Traced("space", "Space", "get read exists history get_many read_many scan scan_records outcome"),
-    _Traced("space", "Space", "put write delete erase resolve update put_many delete_range run_transaction"),
+    _Traced("data_space", "DataSpace", "get read exists history get_many read_many scan scan_records outcome"),
+    _Traced("data_space", "DataSpace", "put write delete erase resolve update put_many delete_range run_transaction"),
     _Traced("edits", "EditableSpace", "edit increment append swap pop expire persist"),
     _Traced("edits", "Hash", "value get update remove increment", "hash."),
     _Traced("edits", "Members", "value contains add remove", "members."),
@@ -136,7 +136,7 @@ def _describe(operation: str, receiver: Any, arguments: dict[str, Any]) -> _Call
         case AsyncLock():
             return _Call(operation, receiver._keys, receiver._name)
         case AsyncDocuments():
-            return _Call(operation, receiver._space)
+            return _describe(operation, receiver._space, {})
     return _Call(operation, receiver, arguments.get("key"), arguments.get("keys", arguments.get("items")))
 
 

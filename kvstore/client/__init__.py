@@ -4,8 +4,8 @@ The path of a request from a call to the wire (down) and of its response back to
 
     db.put("k", b"v")                                                                           ▲ returns the version
       │                                                                                         │
-      ▼ sync/space.py             blocking client: runs the coroutine on the client's thread    │ (sync/loop_thread.py)
-      │ aio/space.py              validates and encodes the arguments                           │ awaits the future
+      ▼ sync/data_space.py        blocking client: runs the coroutine on the client's thread    │ (sync/loop_thread.py)
+      │ aio/data_space.py         validates and encodes the arguments                           │ awaits the future
       │ rpc/batching.py           waits while too many operations are in flight, then adds this │
       │                           one to the request batch of its partition                     │
       │ rpc/dispatcher.py         sends the batch                                               │ retries after errors

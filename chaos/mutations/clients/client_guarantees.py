@@ -6,7 +6,7 @@ from typing import Any
 from chaos.checkers.locks import Resource
 from chaos.mutations.patching import Rule, replace_with, return_false, return_true, wrap_with
 from chaos.workloads.lock import LOCK
-from kvstore.client.aio import space
+from kvstore.client.aio import data_space
 from kvstore.client.aio.group_subscription import SubscriptionGuard
 from kvstore.client.keys import WriteCondition
 from kvstore.client.recipes.renewal import Renewal
@@ -85,7 +85,7 @@ _LOCK_RULES = (
     Rule(
         "locks-are-taken-if-absent",
         "A lock is acquired only if it has no holder.",
-        wrap_with(space, "write_condition_of", _take_held_lock),
+        wrap_with(data_space, "write_condition_of", _take_held_lock),
         mode="transactions",
     ),
     Rule(

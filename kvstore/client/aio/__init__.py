@@ -1,6 +1,7 @@
 """The asyncio client. The blocking client in `kvstore.client.sync` runs it on a thread of its own.
 
 `client`, `space`, `session`    a cluster; a keyspace or a prefix; a space with session guarantees
+`data_space`                    the reads, writes, scans and transactions of a space: its base class
 `view`                          keyspace, prefix, codec and options: the base class of spaces, transactions and batches
 `batch`                         writes sent together
 `conditions`                    `if_version` and `if_absent` in the modes leaderless and multileader

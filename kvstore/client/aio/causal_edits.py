@@ -24,11 +24,11 @@ from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.limits import RECORD_BYTES_MAX
 
 if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
+    from kvstore.client.aio.data_space import AsyncDataSpace
 
 
 async def edit_without_leader(
-    space: "AsyncSpace[Any]", route: Route, key: bytes, edit: Edit, ttl_ms: int, deadline: float
+    space: "AsyncDataSpace[Any]", route: Route, key: bytes, edit: Edit, ttl_ms: int, deadline: float
 ) -> EditResult:
     """Apply an edit to a stored key. Raises WrongMode for those that need a leader."""
     await space._runtime.direct_calls.move_to_loop()
@@ -43,7 +43,7 @@ async def edit_without_leader(
         return EditResult(True, sum_in(key, known, edit.amount))
 
 
-async def _expire(space: "AsyncSpace[Any]", route: Route, key: bytes, edit: Expire, deadline: float) -> EditResult:
+async def _expire(space: "AsyncDataSpace[Any]", route: Route, key: bytes, edit: Expire, deadline: float) -> EditResult:
     space._options.write_mode(route.info)  # refuses the options of another mode, even if nothing is written
     if route.info.has_intents and space._options.session is None:
         with time_limit_of(space, max(0.001, deadline - space._runtime.clock())):
@@ -127,7 +127,7 @@ def _put_of(key: bytes, edited: Edited, edit: Expire) -> BulkWrite:
 
 
 async def _replace(
-    space: "AsyncSpace[Any]", route: Route, known: Versions, writes: list[BulkWrite], deadline: float
+    space: "AsyncDataSpace[Any]", route: Route, known: Versions, writes: list[BulkWrite], deadline: float
 ) -> None:
     """Replace what was read by these writes, all or none. They become siblings of each other, in their order."""
     context = encode_context(known.context)

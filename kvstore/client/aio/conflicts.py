@@ -1,9 +1,10 @@
 """AsyncConflicts: lists and restores values that were dropped in conflicts, for asyncio."""
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from kvstore.client import codecs
+from kvstore.client.aio.data_space import AsyncDataSpace, subspace
 from kvstore.client.aio.view import KeyspaceView, time_limit_of
 from kvstore.client.deadlines import Duration
 from kvstore.client.keys import encode_key_part
@@ -16,9 +17,6 @@ from kvstore.core.errors import InvalidRequest, NotFound, Unavailable
 from kvstore.core.ids import OperationId
 from kvstore.v1 import admin_pb2 as pb
 
-if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
-
 V = TypeVar("V")
 
 
@@ -28,7 +26,7 @@ class AsyncConflicts(KeyspaceView[V]):
     Each node keeps the values that it dropped for a day, or as configured in its section `[conflicts]`.
     """
 
-    def __init__(self, space: "AsyncSpace[V]") -> None:
+    def __init__(self, space: AsyncDataSpace[V]) -> None:
         super().__init__(space._runtime, space._keyspace, space._prefix, space._codec, space._options)
         self._space = space
 
@@ -63,7 +61,7 @@ class AsyncConflicts(KeyspaceView[V]):
                 raise InvalidRequest(
                     f"that value expired at {ends:%Y-%m-%d %H:%M:%S} UTC: put it if it is still wanted"
                 )
-            return await keys.space(codec=codecs.stored).write(key, found.loser.value, context=seen, ttl=left)
+            return await subspace(keys, codecs.stored).write(key, found.loser.value, context=seen, ttl=left)
 
     async def count(self, prefix: str | bytes = "", *, timeout: Duration | None = None) -> LostCount:
         """Return the number of dropped values by reason, for keys with a prefix. The result also names nodes that

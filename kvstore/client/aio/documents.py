@@ -1,21 +1,21 @@
 """AsyncDocuments: typed JSON values with secondary indexes, for asyncio. `docs/guides/documents.md` has the rules."""
 
 from asyncio import Lock, gather
-from collections.abc import Awaitable, Callable
-from typing import Any, Generic, TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, Generic, Literal, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
 from msgspec.inspect import type_info
 
 from kvstore.client import codecs
 from kvstore.client import document_format as form
-from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.document_format import CATALOG, DOCUMENTS, Index, as_json, stored_terms, terms_of
 from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import Key, encode_key
-from kvstore.client.options import Ttl
+from kvstore.client.options import ConsistencyLevel, Options, TransactionLevel, TransactionStrategy, Ttl
 from kvstore.client.pydantic_models import is_model, json_value_of
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError, WrongMode
 from kvstore.core.format_levels import Feature
@@ -30,14 +30,37 @@ _CATALOG_CODEC = codecs.typed_json(dict[str, Index])
 _WRITE_LOCKS: WeakKeyDictionary[object, Lock] = WeakKeyDictionary()  # by transaction: writes must see earlier entries
 
 
+class _Space(Protocol):
+    """What documents use of an `AsyncSpace`. That class is built on transactions, which create documents, too."""
+
+    _runtime: ClientRuntime
+    _prefix: bytes
+    _options: Options
+
+    def space(self, prefix: Key, *, codec: codecs.Codec[bytes]) -> "_Space": ...
+
+    def scan(self, *, keys_only: Literal[True], consistency: ConsistencyLevel) -> AsyncIterator[bytes]: ...
+
+    async def delete_range(self, prefix: bytes) -> int: ...
+
+    async def run_transaction(
+        self,
+        work: Callable[..., Awaitable[T]],
+        *arguments: Any,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+    ) -> T: ...
+
+
 class AsyncDocuments(Generic[V]):
     """Documents of one type. Each call is a transaction, or part of one, and raises WrongMode without a leader."""
 
-    def __init__(self, view: Any, prefix: Key, kind: type[V]) -> None:
+    def __init__(self, view: _Space | AsyncTransactionSpace[Any], prefix: Key, kind: type[V]) -> None:
         if view._options.snapshot is not None:
             raise InvalidRequest("documents cannot be used with as_of: use a view without it")
-        self._space: AsyncSpace[bytes] = view.space(prefix, codec=codecs.raw)  # in a transaction it is a Tx
-        self._codec, self._fields = codecs.typed_json(kind), form.fields_of(kind)
+        self._space: _Space | Tx = view.space(prefix, codec=codecs.raw)
+        self._codec = codecs.typed_json(kind)
+        self._fields = form.fields_of(kind)
         self._kind = kind
 
     async def get(self, key: Key) -> V | None:
@@ -77,15 +100,17 @@ class AsyncDocuments(Generic[V]):
         if index.unique != new.unique:
             raise InvalidRequest(f"{field!r} has an index with unique={index.unique}: drop it first")
         if rebuild or not index.ready or index.may_lack_nested_values:
-            keys = [key async for key in self._space.space(DOCUMENTS).scan(keys_only=True, consistency="linearizable")]
+            space = self._space_for_indexes()
+            documents = space.space(DOCUMENTS, codec=codecs.raw)
+            keys = [key async for key in documents.scan(keys_only=True, consistency="linearizable")]
             for at in range(0, len(keys), STEP_KEYS):
-                await gather(*(self._space.run_transaction(_backfill, index, key) for key in keys[at : at + STEP_KEYS]))
+                await gather(*(space.run_transaction(_backfill, index, key) for key in keys[at : at + STEP_KEYS]))
             await self._change_catalog(lambda catalog: setattr(_current(catalog, index), "ready", True))
 
     async def drop_index(self, field: str) -> None:
         """Remove an index, if it exists, and then its entries."""
         if index := await self._change_catalog(lambda catalog: catalog.pop(self._field(field)[0], None)):
-            await self._space.delete_range(index.entry(b""))
+            await self._space_for_indexes().delete_range(index.entry(b""))
 
     def _decode(self, key: bytes, data: bytes) -> V:
         try:
@@ -140,9 +165,12 @@ class AsyncDocuments(Generic[V]):
                 await _put(tx, CATALOG, data, 0)
             return result
 
+        return await self._space_for_indexes().run_transaction(work)
+
+    def _space_for_indexes(self) -> _Space:
         if isinstance(self._space, AsyncTransactionSpace):
             raise InvalidRequest("indexes cannot be created or dropped in a transaction: do it outside")
-        return await self._space.run_transaction(work)
+        return self._space
 
 
 async def _catalog(tx: Tx, for_write: bool = False) -> dict[str, Index]:

@@ -7,7 +7,7 @@ value that it has read.
 from asyncio import sleep
 from collections.abc import Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, overload
 
 from kvstore.client.aio.view import KeyspaceView, check_size
 from kvstore.client.deadlines import Duration
@@ -20,9 +20,6 @@ from kvstore.core.commands import EDIT_OVERHEAD_BYTES, Kind, StoredValue, edits_
 from kvstore.core.edits import Edit, EditResult
 from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, KvError, Overloaded, ValueTooLarge, WrongMode
 from kvstore.core.format_levels import Feature
-
-if TYPE_CHECKING:
-    from kvstore.client.aio.documents import AsyncDocuments
 
 V = TypeVar("V")
 D = TypeVar("D")
@@ -186,12 +183,6 @@ class AsyncEditableSpace(KeyspaceView[V]):
     async def persist(self, key: Key, *, timeout: Timeout = None) -> bool:
         """Remove the expiry of a value. Returns whether it had one. See `expire` for the other modes."""
         return (await self.edit(key, edits.Expire(), timeout=timeout)).changed
-
-    def documents(self, prefix: Key, kind: type[D]) -> "AsyncDocuments[D]":
-        """Return the documents below a prefix: `await db.documents("users/", User).find(name="Ada")`."""
-        from kvstore.client.aio.documents import AsyncDocuments
-
-        return AsyncDocuments(self, prefix, kind)
 
     def hash(self, key: Key) -> "AsyncHash":
         """Return a handle of a hash, as Redis clients use it: `await db.hash("user:1").update({"name": "Ada"})`."""

@@ -17,10 +17,11 @@ in its place. So it is claimed when the parent's owner has released it or is dea
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
+from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.options import Options
 from kvstore.client.recipes.renewal import complete_all
 from kvstore.client.records import Record
@@ -34,9 +35,6 @@ from kvstore.core.ids import GroupId
 from kvstore.core.ranges import range_after
 from kvstore.core.versions import Version
 from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
-
-if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
 
 SCANNED: Final = "/scanned"
 """In place of a node among the positions of a partition: the last handled key of its unfinished snapshot."""
@@ -71,7 +69,7 @@ class Renewal(NamedTuple):
     began: float
 
 
-async def _read_rows(rows: "AsyncSpace[bytes]") -> dict[str, Record[bytes]]:
+async def _read_rows(rows: AsyncDataSpace[bytes]) -> dict[str, Record[bytes]]:
     return {record.key.decode(): record async for record in rows.scan_records()}
 
 
@@ -100,7 +98,7 @@ class PartitionAssignment:
 
     def __init__(
         self,
-        rows_of: Callable[[int], "AsyncSpace[bytes]"],
+        rows_of: Callable[[int], AsyncDataSpace[bytes]],
         route: Route,
         clock: Callable[[], float],
         groups: list[GroupId],

@@ -12,15 +12,12 @@ The rows are in the keyspace `watch-groups`. NUMBER is the first id of the watch
 
 import logging
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
+from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
 from kvstore.core.text_format import quoted
-
-if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
 
 log = logging.getLogger("kvstore.client")
 
@@ -53,7 +50,7 @@ class SubscriptionGuard:
     """Holds a group to the subscription of one consumer, for as long as that consumer renews its lease."""
 
     def __init__(
-        self, rows: "AsyncSpace[bytes]", group: str, consumer: str, subscription: Subscription, lease_s: float
+        self, rows: AsyncDataSpace[bytes], group: str, consumer: str, subscription: Subscription, lease_s: float
     ) -> None:
         self._rows = rows
         self._group = group
@@ -109,7 +106,7 @@ class SubscriptionGuard:
             )
 
 
-async def bind_to_tag(rows: "AsyncSpace[bytes]", group: str, tag: bytes) -> None:
+async def bind_to_tag(rows: AsyncDataSpace[bytes], group: str, tag: bytes) -> None:
     """Record the hash tag of a new group. Raises InvalidRequest if the group has another one, even if it has stopped.
 
     The group of a tag has no positions in other partitions, so it would skip their changes.

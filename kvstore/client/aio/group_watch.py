@@ -13,9 +13,10 @@ from collections.abc import Iterable
 from functools import partial
 from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
 from kvstore.client import codecs
+from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.group_leases import SCANNED, PartitionAssignment
 from kvstore.client.aio.group_subscription import Subscription, SubscriptionGuard, bind_to_tag
 from kvstore.client.aio.watch import AsyncWatch
@@ -32,10 +33,6 @@ from kvstore.core.ids import GroupId
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.placement.hashing import hash_tag, hashed_part
 from kvstore.v1 import admin_pb2
-
-if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
-
 
 V = TypeVar("V")
 NOTICES: Final = (EventKind.PROGRESS, EventKind.LAGGING, EventKind.COMPACTED)
@@ -199,14 +196,12 @@ class AsyncGroupWatch(AsyncWatch[V]):
                 await call_admin(self._runtime, request, self._deadline(None), repeatable=True)
             )
 
-    def _group_state(self, keyspace_id: int) -> "AsyncSpace[bytes]":
+    def _group_state(self, keyspace_id: int) -> AsyncDataSpace[bytes]:
         """Return the space of the group's state."""
-        from kvstore.client.aio.space import AsyncSpace
-
         prefix = f"{keyspace_id}/{self._group_name}/"
-        return AsyncSpace(self._runtime, WATCH_GROUPS, prefix.encode(), codecs.raw, Options())
+        return AsyncDataSpace(self._runtime, WATCH_GROUPS, prefix.encode(), codecs.raw, Options())
 
-    def _lasting_state(self, route: Route) -> "AsyncSpace[bytes]":
+    def _lasting_state(self, route: Route) -> AsyncDataSpace[bytes]:
         """Return the group's state under the first id of the keyspace, where it outlasts splits."""
         return self._group_state(route.ancestors[0].id if route.ancestors else route.info.id)
 

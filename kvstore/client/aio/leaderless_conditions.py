@@ -18,7 +18,7 @@ from kvstore.core.ids import OperationId
 from kvstore.placement.keyspaces import majority_of
 
 if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
+    from kvstore.client.aio.data_space import AsyncDataSpace
 
 
 def check_one_condition(if_absent: bool, if_version: Token | None, context: Token | None) -> None:
@@ -27,7 +27,7 @@ def check_one_condition(if_absent: bool, if_version: Token | None, context: Toke
 
 
 async def commit_if(
-    space: "AsyncSpace[Any]", options: Options, command: Command, if_version: Token | None, deadline: float
+    space: "AsyncDataSpace[Any]", options: Options, command: Command, if_version: Token | None, deadline: float
 ) -> Written:
     """Put or delete a key if it has this version; None: if it does not exist. Raises PreconditionFailed."""
     runtime = space._runtime

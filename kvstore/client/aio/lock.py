@@ -14,8 +14,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 
+from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.codecs import Structured
 from kvstore.client.deadlines import Duration, block_deadline, wait_seconds_of
 from kvstore.client.ignored_options import warn_once
@@ -40,9 +41,6 @@ from kvstore.core.errors import (
     WrongMode,
 )
 
-if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
-
 REQUEST_S_MIN: Final = 1.0
 """Seconds that the requests of an acquisition get at least, however short its wait for other holders is."""
 ATTEMPT_S: Final = 3600.0
@@ -66,7 +64,7 @@ def check_mode(info: KeyspaceInfo) -> None:
         )
 
 
-async def create_turn(keys: "AsyncSpace[bytes]", name: bytes, ttl_s: float, deadline: float) -> LockTurn:
+async def create_turn(keys: AsyncDataSpace[bytes], name: bytes, ttl_s: float, deadline: float) -> LockTurn:
     """Return a place in the queue of a lock, without taking it yet. Raises WrongMode."""
     route = await keys._route(deadline)
     check_mode(route.info)
@@ -90,7 +88,7 @@ class AsyncLock:
 
     def __init__(
         self,
-        view: "AsyncSpace[Any]",
+        view: AsyncDataSpace[Any],
         name: Key,
         ttl: Ttl,
         timeout: Duration | None,

@@ -12,10 +12,12 @@ Blocks ignore a push that they include. So a worker that starts again sends its 
 from asyncio import gather, sleep
 from contextlib import suppress
 from math import prod
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
+from kvstore.client import codecs
+from kvstore.client.aio.data_space import AsyncDataSpace, subspace
 from kvstore.client.aio.view import time_limit_of
 from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key, encode_key
@@ -26,9 +28,6 @@ from kvstore.core.format_levels import Feature
 from kvstore.core.vectors import NUMBER_BYTES, vector_of
 from kvstore.core.versions import Version
 
-if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
-
 _PUSHES: Final = msgspec.msgpack.Decoder(tuple[int, dict[int, edits.AddVector]])
 _POLL_S_MIN, _POLL_S_MAX = 0.002, 0.1
 
@@ -36,7 +35,7 @@ _POLL_S_MIN, _POLL_S_MAX = 0.002, 0.1
 class AsyncParameters:
     """A numpy array that begins as zeros, divided into blocks over the partitions. Created by `parameters`."""
 
-    def __init__(self, space: "AsyncSpace[bytes]", layout: Layout) -> None:
+    def __init__(self, space: AsyncDataSpace[bytes], layout: Layout) -> None:
         self._space, self._layout = space, layout
         self.bytes_pulled: int = 0
         """Size of the blocks that this object and its workers have read."""
@@ -159,7 +158,7 @@ class AsyncWorker:
             self._slowest = await self._parameters._wait_for("added", self.iteration - self._layout.delay, timeout)
 
 
-async def open_parameters(view: "AsyncSpace[Any]", name: Key, **settings: Any) -> AsyncParameters:
+async def open_parameters(view: AsyncDataSpace[Any], name: Key, **settings: Any) -> AsyncParameters:
     """Do what `AsyncSpace.parameters` describes."""
     import_numpy()
     try:
@@ -169,8 +168,11 @@ async def open_parameters(view: "AsyncSpace[Any]", name: Key, **settings: Any) -
     layout = msgspec.structs.replace(layout, block=min(layout.block, prod(layout.shape)))
     if view._options.snapshot is not None:
         raise errors.InvalidRequest("parameters have no snapshots: open them without as_of")
-    space = view._raw_space(view._options.durable("parameters"))
-    space, info, wanted = space.space(encode_key(name) + b"/"), await space.info(), msgspec.json.encode(layout)
+
+    keys = view._raw_space(view._options.durable("parameters"))
+    space = subspace(keys, codecs.raw, encode_key(name) + b"/")
+    info = await space.info()
+    wanted = msgspec.json.encode(layout)
     if info.is_leaderless or not Feature.EDITS.is_at(space._runtime.cluster_map.level):
         raise edits_unavailable(info.mode)
     if info.ttl_ms:

@@ -10,12 +10,12 @@ from kvstore.client.rpc.scan import Range
 from kvstore.core.errors import KvError, OutcomeUnknown, WrongMode, reason_of
 
 if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
+    from kvstore.client.aio.data_space import AsyncDataSpace
 
 STEP_KEYS: Final = 1_000
 
 
-async def delete_in_steps(space: "AsyncSpace[bytes]", what: Range) -> int:
+async def delete_in_steps(space: "AsyncDataSpace[bytes]", what: Range) -> int:
     """Delete the keys that a scan finds, and return the number of those that still existed. `space` has no prefix."""
     info = await space.info()
     if info.is_leaderless:
@@ -49,14 +49,14 @@ def raise_after_deleting(count: int, error: KvError) -> NoReturn:
     raise OutcomeUnknown(f"only a part of the keys was deleted, at least {count:,}: {reason}", deleted=count) from error
 
 
-async def _delete(space: "AsyncSpace[bytes]", keys: list[bytes]) -> int:
+async def _delete(space: "AsyncDataSpace[bytes]", keys: list[bytes]) -> int:
     async with space.batch() as batch:
         for key in keys:
             batch.delete(key)
     return sum(version is not None for version in batch.versions.values())
 
 
-async def delete_atomically(space: "AsyncSpace[bytes]", what: Range) -> int:
+async def delete_atomically(space: "AsyncDataSpace[bytes]", what: Range) -> int:
     """Delete all keys of the range in one transaction, and return their number. `space` has no prefix."""
 
     async def delete(tx: AsyncTransaction[bytes]) -> int:

@@ -8,7 +8,7 @@ from functools import partial
 from itertools import islice
 from random import Random
 from types import TracebackType
-from typing import Any, Final, Literal, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, overload
 
 from kvstore.client import codecs
 from kvstore.client.aio.crdt_values import (
@@ -47,6 +47,9 @@ from kvstore.core.ranges import range_after
 from kvstore.core.versions import Version
 
 # ── transaction ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+if TYPE_CHECKING:
+    from kvstore.client.aio.documents import AsyncDocuments
 
 W = TypeVar("W")
 D = TypeVar("D")
@@ -225,6 +228,12 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         if after.result.changed:
             await self._attempt.write(route, command_for(key, after.value, after.expires), deadline)
         return after.result
+
+    def documents(self, prefix: Key, kind: type[D]) -> "AsyncDocuments[D]":
+        """Return the documents below a prefix: `await db.documents("users/", User).find(name="Ada")`."""
+        from kvstore.client.aio.documents import AsyncDocuments
+
+        return AsyncDocuments(self, prefix, kind)
 
     def counter(self, key: Key) -> "AsyncTransactionCounter":
         """Return a counter. Adding to it does not read it, so transactions that only add do not conflict.

@@ -15,6 +15,7 @@ from typing import Any, Final, Generic, Self, TypeVar
 import msgspec
 
 from kvstore.client import codecs
+from kvstore.client.aio.data_space import subspace
 from kvstore.client.aio.lock import AsyncLock, check_mode
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.deadlines import SECONDS_MAX, Duration
@@ -98,7 +99,7 @@ class Observer:
     async def _begin_watch(self) -> AsyncWatch[bytes]:
         check_mode(await self._location.info())
         keys = self._location.keys
-        events = keys.watch(self._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX)
+        events = AsyncWatch(keys, self._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX)
         await events.with_short_polls().begin()
 
         self._events = events
@@ -127,7 +128,7 @@ class AsyncElection(Generic[V]):
         self._location = location
         self._codec = location.codec
         self._name = encode_key(name)
-        self._lock = AsyncLock(location.keys.space(codec=codecs.json), name, ttl, None, renew=True)
+        self._lock = AsyncLock(subspace(location.keys, codecs.json), name, ttl, None, renew=True)
         self._campaign: asyncio.Task[int] | None = None
 
     @property

@@ -11,7 +11,7 @@ from kvstore.client.records import KeyspaceInfo
 from kvstore.client.rpc.runtime import ClientRuntime
 
 if TYPE_CHECKING:
-    from kvstore.client.aio.space import AsyncSpace
+    from kvstore.client.aio.data_space import AsyncDataSpace
 
 V = TypeVar("V")
 
@@ -23,11 +23,9 @@ class Location(Generic[V]):
     runtime: ClientRuntime
     keyspace: str
     prefix: bytes
-    space: "AsyncSpace[V]"
-    """The application's space."""
     codec: Codec[V]
-    keys: "AsyncSpace[bytes]"
-    """The same keys without a codec, and with these `options`."""
+    keys: "AsyncDataSpace[bytes]"
+    """The keys without a codec, and with these `options`."""
     options: Options
     deadline_of: Callable[[Duration | None], float]
     """Returns the deadline of a call that begins now with this timeout. Raises DeadlineExceeded."""

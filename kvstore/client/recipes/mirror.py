@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Final, Self, TypeVar
 
 from kvstore.client import codecs
+from kvstore.client.aio.data_space import subspace
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.deadlines import Duration, clocks, seconds_of
 from kvstore.client.keys import Key, encode_key_part
@@ -50,9 +51,8 @@ class AsyncMirror(Mapping[bytes, V]):
     def __init__(self, location: Location[V], prefix: str | bytes, local_expiry: bool) -> None:
         self._runtime = location.runtime
         self._client = self._runtime.operation_ids.client
-        self._space = location.space.space(
-            codec=codecs.stored if isinstance(location.codec, codecs.AsStored) else codecs.raw
-        )
+        codec = codecs.stored if isinstance(location.codec, codecs.AsStored) else codecs.raw
+        self._space = subspace(location.keys, codec)
         self._prefix = prefix
         self._has_local_expiry = local_expiry
 
@@ -130,7 +130,7 @@ class AsyncMirror(Mapping[bytes, V]):
     # --- following ----------------------------------------------------------------------------------------------------
 
     def _new_watch(self) -> AsyncWatch[bytes]:
-        return self._space.watch(prefix=self._prefix, snapshot=True).with_short_polls()
+        return AsyncWatch(self._space, prefix=self._prefix, snapshot=True).with_short_polls()
 
     async def _load(self) -> None:
         """Begin another watch, and read it to the end of its snapshot."""

@@ -43,9 +43,15 @@ class AsyncQueue(Generic[V]):
     """
 
     def __init__(
-        self, location: Location[V], visibility: Ttl, attempts: int, backoff: Ttl, time_limit: Ttl | None
+        self,
+        space: "AsyncSpace[V]",
+        location: Location[V],
+        visibility: Ttl,
+        attempts: int,
+        backoff: Ttl,
+        time_limit: Ttl | None,
     ) -> None:
-        self._space = location.space
+        self._space = space
         self._codec = location.codec
         self._store = JobStore(location, visibility, attempts, backoff, time_limit)
         self._retries = Retries(location, f"a worker of queue {self._store.name!r}")

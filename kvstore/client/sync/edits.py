@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from typing import Any, Generic, TypeVar, overload
 
 from kvstore.client.aio.edits import (
     AsyncContainer,
@@ -19,8 +19,6 @@ from kvstore.client.sync.loop_thread import Handle
 from kvstore.core.commands import StoredValue
 from kvstore.core.edits import Edit, EditResult
 
-if TYPE_CHECKING:
-    from kvstore.client.sync.documents import Documents
 V = TypeVar("V")
 D = TypeVar("D")
 
@@ -112,12 +110,6 @@ class EditableSpace(Handle, Generic[V]):
     def persist(self, key: Key, *, timeout: Timeout = None) -> bool:
         """Remove the expiry of a value. Returns whether it had one. See `expire` for the other modes."""
         return self._thread.run_direct(self._inner.persist(key, timeout=timeout))
-
-    def documents(self, prefix: Key, kind: type[D]) -> "Documents[D]":
-        """Return the documents below a prefix: `db.documents("users/", User).find(name="Ada")`."""
-        from kvstore.client.sync.documents import Documents
-
-        return Documents(self._inner.documents(prefix, kind), self._thread)
 
     def hash(self, key: Key) -> "Hash":
         """Return a handle of a hash, as Redis clients use it: `db.hash("user:1").update({"name": "Ada"})`."""

@@ -40,7 +40,7 @@ BY_HAND = {"AsyncClient": {"close", "__aenter__", "__aexit__"}}
 FUNCTIONS = {("AsyncLock", "acquire"): "acquire_lock"}
 """Methods that call a function of sync/loop_thread.py instead."""
 DIRECT = {
-    "space": {
+    "data_space": {
         "get", "read", "exists", "put", "write", "delete", "erase", "resolve", "_read_for_update", "_write_update",
         "scan.first_chunk",
     },
@@ -302,7 +302,7 @@ class ClassTranslator:
             return f"try:\n    return {call}\nexcept StopAsyncIteration:\n    raise StopIteration from None"
         if return_type(method) == "Self":
             return f"{call}\nreturn self"
-        if (self._node.name, method.name) == ("AsyncSpace", "get"):
+        if (self._node.name, method.name) == ("AsyncDataSpace", "get"):
             return EMBEDDED_READ.format(" and ".join(direct_conditions(method.args))) + f"\nreturn {call}"
         return call if return_type(method) == "None" else f"return {call}"
 

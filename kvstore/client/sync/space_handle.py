@@ -1,4 +1,4 @@
-"""SpaceHandle: the methods that only a synchronous space has. The others are generated into `space.py`."""
+"""SpaceHandle: the methods that only a synchronous space has. The others are generated."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
 from kvstore.client.aio.transaction import (
     AsyncTransaction,
@@ -25,6 +25,8 @@ from kvstore.client.transactions.read_write_set import Remaining
 from kvstore.core.errors import ClientClosed
 from kvstore.core.ids import OperationId
 
+if TYPE_CHECKING:
+    from kvstore.client.sync.documents import Documents
 W = TypeVar("W")
 D = TypeVar("D")
 K = TypeVar("K", str, bytes)
@@ -99,6 +101,12 @@ class TransactionSpace(EditableSpace[V], TransactionItems[V]):
     def delete(self, key: Key, *, timeout: Duration | None = None) -> None:
         """Delete a key at the commit, if it exists."""
         self._thread.run_direct(self._inner.delete(key, timeout=timeout))
+
+    def documents(self, prefix: Key, kind: type[D]) -> "Documents[D]":
+        """Return the documents below a prefix: `db.documents("users/", User).find(name="Ada")`."""
+        from kvstore.client.sync.documents import Documents
+
+        return Documents(self._inner.documents(prefix, kind), self._thread)
 
     def counter(self, key: Key) -> "TransactionCounter":
         """Return a counter. Adding to it does not read it, so transactions that only add do not conflict.

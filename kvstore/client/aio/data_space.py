@@ -1,0 +1,1083 @@
+"""AsyncDataSpace: the reads, writes, scans and transactions of a space, for asyncio.
+
+`put` and `get` are the hot path of the client. `AsyncSpace` adds the methods that create locks, queues and the like.
+Those objects need only this class, so it imports none of them.
+"""
+
+from asyncio import sleep
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial, wraps
+from itertools import count
+from typing import Any, Concatenate, Literal, Never, ParamSpec, TypeVar, overload
+
+from kvstore.client import codecs
+from kvstore.client.aio.batch import AsyncBatch, unless_unreadable
+from kvstore.client.aio.causal_edits import edit_without_leader
+from kvstore.client.aio.causal_transaction import begin_causal, check_condition, write_if
+from kvstore.client.aio.edits import AsyncEditableSpace
+from kvstore.client.aio.leaderless_conditions import check_one_condition, commit_if
+from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS, LockedUpdate
+from kvstore.client.aio.range_delete import delete_atomically, delete_in_steps
+from kvstore.client.aio.transaction import RETRIES, AsyncTransaction, begin_attempt, retry_delay_s, strategy_after
+from kvstore.client.aio.view import check_size, combined_error, current_record_of, time_limit_of
+from kvstore.client.codecs import Codec, V
+from kvstore.client.deadlines import Duration
+from kvstore.client.key_replicas import CopyComparison, KeyReplicas
+from kvstore.client.keys import (
+    Key,
+    Token,
+    WriteCondition,
+    delete_condition_of,
+    is_newer_than,
+    version_of,
+    write_condition_of,
+)
+from kvstore.client.method_hints import unknown_argument
+from kvstore.client.options import (
+    AcksLevel,
+    AsOf,
+    ConflictResolution,
+    ConsistencyLevel,
+    Options,
+    ReplicaCount,
+    TransactionLevel,
+    TransactionStrategy,
+    Ttl,
+    check_limit,
+    expires_ms_of,
+    ttl_ms_of,
+)
+from kvstore.client.recipes.location import Location
+from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
+from kvstore.client.results import WhyNotGc
+from kvstore.client.rpc.bulk import Bulk, WriteColumns, in_slices
+from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.read_requests import OperationReference, PageRow, find_outcome
+from kvstore.client.rpc.replica_reads import read_replicas
+from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.scan import ScanCursor, read_history
+from kvstore.client.siblings import is_present
+from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Precedence
+from kvstore.core.causal_commits import CAUSAL
+from kvstore.core.causality import Versions, encode_context
+from kvstore.core.commands import Command, Kind, StoredValue
+from kvstore.core.edits import Edit, EditResult
+from kvstore.core.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    KvError,
+    PreconditionFailed,
+    TransactionConflict,
+    ValueTooLarge,
+)
+from kvstore.core.format_levels import Feature, require_level
+from kvstore.core.ids import OperationId
+from kvstore.core.versions import CausalVersion, Version
+from kvstore.placement.ring import KeyLocation
+from kvstore.v1 import admin_pb2
+
+W = TypeVar("W")
+T = TypeVar("T")
+K = TypeVar("K", str, bytes)
+D = TypeVar("D")
+P = ParamSpec("P")
+_PUT, _DELETE = int(Kind.PUT), int(Kind.DELETE)
+_NO_TERMS = WriteCondition()
+
+
+class AsyncDataSpace(AsyncEditableSpace[V]):
+    """The methods of a space that read and write its keys."""
+
+    # --- writes of single keys ----------------------------------------------------------------------------------------
+
+    async def put(
+        self,
+        key: Key,
+        value: V,
+        *,
+        if_absent: bool = False,
+        if_version: Token | None = None,
+        level: TransactionLevel | None = None,
+        context: Token | None = None,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+        **unknown: Never,
+    ) -> Version:
+        """Write a value and return its version.
+
+            version = await db.put("user:1", b"Ada")
+            await db.put("lock", b"me", if_absent=True)            # only if the key does not exist
+            await db.put("user:1", b"Ada L.", if_version=version)  # compare-and-set
+            await db.put("session:1", b"Ada", ttl=1800)            # expires after half an hour; also "30m", a timedelta
+            await carts.put("42", b"tea", context=record)          # leaderless: replaces what was read
+
+        `if_version` and `context` accept a Version, a Record, or the text of a version. `acks` is `majority`, `all` or
+        `leader`; the default is a setting of the keyspace. After `ttl` the value no longer exists, for reads and
+        conditions alike. A put without `ttl` gets that of the keyspace, if any, not that of the value it replaces.
+
+        Retries carry the same operation id, so with a leader the write takes effect at most once. In the other modes,
+        a second replica may execute it again if the first fails or stalls.
+
+        In a leaderless keyspace a put replaces the versions that `context` covers, and becomes a sibling of all others.
+        Without a `context` it replaces nothing. The returned version is a context for the next put. `write` is the
+        number of replicas that must have the value on disk (`one`, `quorum`, `all`, or a number). With `sloppy`, hints
+        for replicas that are down count, too.
+
+        In a multileader keyspace a condition needs `level="causal"`. One leader tests it, so during a fault two writers
+        may both succeed, and their values become siblings. A leaderless keyspace needs `transactions=True`.
+
+        Raises PreconditionFailed (its `.current` is the existing Record), SiblingsExceeded, KeyTooLarge, ValueTooLarge,
+        WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
+        with `outcome(error)`.
+        """
+        if unknown:
+            raise unknown_argument("put", unknown)
+        data = self._stored_key(key)
+        encoded = self._encode(value)
+        deadline = self._deadline(timeout)
+        batcher = self._default_write_batcher
+        options = self._options
+        if acks is not None or write is not None or sloppy is not None:
+            options = options.changed(acks=acks, write=write, sloppy=sloppy)
+            batcher = None
+
+        condition, stamp, seen, ttl_ms = _NO_TERMS
+        if if_absent or if_version is not None or level is not None or context is not None or ttl is not None:
+            command = Command(0, _PUT, data, encoded, ttl_ms=ttl_ms_of(ttl))
+            prepared = await self._prepare_write(command, if_absent, if_version, level, context, options, deadline)
+            if isinstance(prepared, Written):
+                return version_of(prepared)
+            condition, stamp, seen, ttl_ms = prepared
+
+        if batcher is None or not batcher.version.is_current:
+            batcher = await self._write_batcher(deadline, options)
+        if len(encoded) > batcher.value_bytes_max:
+            raise ValueTooLarge(key=data, size=len(encoded), limit=batcher.value_bytes_max)
+        try:
+            version = await batcher.submit(_PUT, data, encoded, condition, stamp, deadline, seen, ttl_ms)
+        except PreconditionFailed as error:
+            raise await self._add_current_record(error, key, deadline) from None
+        assert version is not None, "a put that succeeds has a version"
+        return version
+
+    async def write(
+        self,
+        key: Key,
+        value: V,
+        *,
+        if_absent: bool = False,
+        if_version: Token | None = None,
+        level: TransactionLevel | None = None,
+        context: Token | None = None,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> Written:
+        """Write a value like `put`, and return its version, operation id and receipt.
+
+        written = await db.write("user:1", b"Ada", acks="all")
+        written.version, written.operation, written.receipt.on_disk
+        """
+        options = self._options.changed(acks=acks, write=write, sloppy=sloppy)
+        deadline = self._deadline(timeout)
+        command = Command(0, _PUT, self._stored_key(key), self._encode(value), ttl_ms=ttl_ms_of(ttl))
+        prepared = await self._prepare_write(command, if_absent, if_version, level, context, options, deadline)
+        if isinstance(prepared, Written):
+            return prepared
+        return await self._write_with_receipt(_PUT, key, command.value, prepared, deadline, options)
+
+    async def delete(
+        self,
+        key: Key,
+        *,
+        if_version: Token | None = None,
+        level: TransactionLevel | None = None,
+        context: Token | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Delete a key. Returns whether it existed.
+
+            await db.delete("user:1")
+            await db.delete("user:1", if_version=record)  # only if it has not changed since it was read
+            await carts.delete("42", context=record)      # leaderless: only what was read
+
+        Without a single leader and without a `context`, the key is read first, and the versions found are deleted. A
+        value that the read did not find remains. Raises the errors of `put`.
+        """
+        data = self._stored_key(key)
+        deadline = self._deadline(timeout)
+        batcher = self._default_write_batcher
+        options = self._options
+        if acks is not None or write is not None or sloppy is not None:
+            options = options.changed(acks=acks, write=write, sloppy=sloppy)
+            batcher = None
+
+        command = Command(0, _DELETE, data)
+        terms = await self._prepare_write(command, False, if_version, level, context, options, deadline)
+        if isinstance(terms, Written):
+            return terms.found
+
+        if batcher is None or not batcher.version.is_current:
+            batcher = await self._write_batcher(deadline, options)
+        try:
+            version = await batcher.submit(_DELETE, data, b"", terms.condition, terms.stamp, deadline, terms.context)
+        except PreconditionFailed as error:
+            raise await self._add_current_record(error, key, deadline) from None
+        return version is not None
+
+    async def erase(
+        self,
+        key: Key,
+        *,
+        if_version: Token | None = None,
+        level: TransactionLevel | None = None,
+        context: Token | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> Written:
+        """Delete a key like `delete`, and return `.found`, the operation id and the receipt.
+
+        If a key of a leaderless keyspace does not exist, no write is sent, and the receipt is that of the read.
+        """
+        options = self._options.changed(acks=acks, write=write, sloppy=sloppy)
+        command = Command(0, _DELETE, self._stored_key(key))
+        deadline = self._deadline(timeout)
+        prepared = await self._prepare_write(command, False, if_version, level, context, options, deadline)
+        if isinstance(prepared, Written):
+            return prepared
+        return await self._write_with_receipt(_DELETE, key, b"", prepared, deadline, options)
+
+    async def _prepare_write(
+        self,
+        command: Command,
+        if_absent: bool,
+        if_version: Token | None,
+        level: TransactionLevel | None,
+        context: Token | None,
+        options: Options,
+        deadline: float,
+    ) -> WriteCondition | Written:
+        """Return the terms with which to send a put or delete, or its result if nothing is left to send.
+
+        That is so in three cases: a condition at the level causal, a condition in a leaderless keyspace with
+        transactions, and a delete whose read finds no value.
+        """
+        key = command.key
+        batcher = self._default_write_batcher
+        route = batcher.route if batcher is not None and batcher.version.is_current else await self._route(deadline)
+        check_size(route, key, command.value)
+
+        if level is not None:
+            check_condition(level, if_absent, if_version, context)
+            return await write_if(self, options, command, if_version, deadline)
+        if (if_absent or if_version is not None) and route.info.has_intents:
+            check_one_condition(if_absent, if_version, context)
+            return await commit_if(self, options, command, if_version, deadline)
+
+        if context is not None and is_newer_than(route, context):
+            await self._fetch_latest_ring(deadline)
+        if command.kind == _PUT:
+            return write_condition_of(route, key, if_absent, if_version, context, command.ttl_ms)
+        terms = delete_condition_of(route, key, if_version, context)
+        if context is not None or not route.is_causal:
+            return terms
+
+        options.write_mode(route.info)  # wrong options are refused even if there is nothing to delete
+        with unless_unreadable():
+            known, receipt = await self._read_siblings(key, deadline)
+            if known.is_deleted:
+                ids = self._runtime.operation_ids
+                return Written(key[len(self._prefix) :], None, OperationId(ids.client, ids.allocate(1)), receipt)
+            terms = WriteCondition(context=encode_context(known.context))
+        return terms
+
+    async def resolve(
+        self,
+        record: Record[V],
+        value: V | Sibling[V],
+        *,
+        ttl: Ttl | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> Version:
+        """Replace all siblings of a record by one value, or by one of the siblings. For leaderless keyspaces.
+
+            record = await carts.read("42")
+            await carts.resolve(record, record.siblings[-1])  # the newest
+
+        Values that were written after the record was read remain as siblings. Raises the errors of `put`.
+        """
+        chosen: V = value.value if isinstance(value, Sibling) else value
+        return await self.put(record.key, chosen, context=record, ttl=ttl, write=write, sloppy=sloppy, timeout=timeout)
+
+    async def update(
+        self,
+        key: Key,
+        change: Callable[[V | None], V],
+        *,
+        ttl: Ttl | None = None,
+        keep_ttl: bool = False,
+        acks: AcksLevel | None = None,
+        read: ReplicaCount | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        resolver: ConflictResolution | None = None,
+        timeout: Duration | None = None,
+    ) -> V:
+        """Read a value, change it, and write the result. Returns the new value.
+
+            count = await db.space(codec=codecs.json).update("visits", lambda n: (n or 0) + 1)
+
+        `change` gets None if the key does not exist. It may be called several times, so it should have no side effects;
+        its exceptions are passed on. Raises the errors of `put`.
+
+        As with `put`, the former expiry is replaced. With `keep_ttl=True` a key that exists keeps its expiry, or stays
+        without one, and `ttl` applies only to a new key. Of several siblings, the last to expire counts.
+
+        With a leader no update is lost: the call begins again if the key has changed. After four conflicts the key is
+        locked while `change` runs, for about a second at most. In a session it is not, so DeadlineExceeded is raised
+        there if other clients keep changing the key.
+
+        In the other modes `change` gets the same value as `get` returns, resolved if there are siblings, and the
+        result replaces all of them. Concurrent updates remain as siblings; with `lww`, all but one are lost.
+        """
+        with time_limit_of(self, timeout):
+            record, value = await self._read_for_update(key, read=read, resolver=resolver)
+            if isinstance(record.version, CausalVersion):
+                value = change(value)
+                await self._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
+                return value
+            conflicts = 0
+            while True:
+                value = change(record.value)
+                try:
+                    await self._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
+                    return value
+                except PreconditionFailed as error:
+                    current: Record[V] | None = None if conflicts else current_record_of(error)
+                if conflicts + 1 >= LOCK_AFTER_CONFLICTS and self._options.session is None:
+                    break
+                if conflicts:  # without a delay, each success would cost an attempt of every other caller
+                    await sleep(retry_delay_s(conflicts, self._runtime.rng))
+                record, conflicts = current or await self.read(key), conflicts + 1
+            locked = self._locked_update(key, acks)
+            try:
+                while True:
+                    value = change(await locked.read())
+                    if await locked.write(value, ttl, keep_ttl):
+                        return value
+            finally:
+                locked.close()
+
+    async def _write_update(self, record: Record[V], value: V, ttl: Ttl | None, keep_ttl: bool, **options: Any) -> None:
+        """Replace the value that was read: the second half of `update`."""
+        is_causal = isinstance(record.version, CausalVersion)
+        context = record if is_causal else None
+        version = None if is_causal else record.version
+        if not (keep_ttl and record.exists):
+            if_absent = not (is_causal or record.exists)
+            await self.put(
+                record.key, value, if_absent=if_absent, if_version=version, context=context, ttl=ttl, **options
+            )
+            return
+        if is_causal:
+            require_level(Feature.KEPT_EXPIRY, self._runtime.cluster_map.level)
+        stored = self._stored_key(record.key)
+        deadline = self._deadline(None)
+        route = await self._route(deadline)
+        data = self._encode_checked(value, stored, route)
+        expires = 0 if route.info.merges else expires_ms_of(record.expires)  # a CRDT keeps its expiry by itself
+        terms = write_condition_of(route, stored, False, version, context, expires)
+        kind = _PUT if route.info.merges else Kind.PUT_UNTIL.value
+        await self._write_with_receipt(kind, record.key, data, terms, deadline, self._options.changed(**options))
+
+    async def _edit_without_leader(
+        self, route: Route, key: Key, edit: Edit, ttl_ms: int, deadline: float
+    ) -> EditResult:
+        return await edit_without_leader(self, route, self._stored_key(key), edit, ttl_ms, deadline)
+
+    def _locked_update(self, key: Key, acks: AcksLevel | None) -> LockedUpdate[V]:
+        options = self._options.changed(acks=acks)
+        return LockedUpdate(AsyncDataSpace(self._runtime, self._keyspace, self._prefix, self._codec, options), key)
+
+    async def _write_with_receipt(
+        self, kind: int, key: Key, encoded: bytes, terms: WriteCondition, deadline: float, options: Options
+    ) -> Written:
+        data = self._stored_key(key)
+        batcher = await self._write_batcher(deadline, options, full=True)
+        try:
+            written: Written = await batcher.submit(
+                kind, data, encoded, terms.condition, terms.stamp, deadline, terms.context, terms.ttl_ms
+            )
+        except PreconditionFailed as error:
+            raise await self._add_current_record(error, key, deadline) from None
+        return replace(written, key=data[len(self._prefix) :])
+
+    async def _add_current_record(self, error: PreconditionFailed, key: Key, deadline: float) -> KvError:
+        """Add the current record to a failed condition. The node returns only its version, so the value must be
+        read.
+        """
+        left_s = deadline - self._runtime.clock()
+        try:
+            if left_s > 0:
+                error.facts["current"] = await self.read(key, consistency="linearizable", timeout=left_s)
+                return error
+        except KvError as failed:
+            error.add_note(f"the current record could not be read: {failed}")
+        return self._convert_error(error)
+
+    # --- reads of single keys -----------------------------------------------------------------------------------------
+
+    @overload
+    async def get(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | None: ...
+
+    @overload
+    async def get(
+        self,
+        key: Key,
+        default: D,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | D: ...
+
+    async def get(
+        self,
+        key: Key,
+        default: D | None = None,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | D | None:
+        """Return the value of a key, or `default` if it does not exist.
+
+            value = await db.get("user:1")
+            await db.get("user:1", b"?", consistency="follower", max_staleness=2.0)
+            await db.get("user:1", as_of="5m")                 # as it was five minutes ago
+
+        `consistency` is `linearizable` (default), `leader` or `follower`. `max_staleness` (in seconds) limits the age
+        of a follower's data.
+
+        `as_of` reads a snapshot of the past, the same for all partitions. It is a version (of any key), a datetime with
+        a time zone, seconds since 1970, or an age (`30s`, a timedelta). Raises HistoryGone if the snapshot is no longer
+        available, and WrongMode if the keyspace has no leader.
+
+        In a leaderless keyspace `read` is the number of replicas that must answer (`one`, `quorum`, `all`, or a
+        number). If the key has siblings, ConflictError is raised, with all of them in `.record`, unless there is a
+        `resolver`. This is a function of the key and the list of values, oldest first, or `lww` for the newest write.
+        Its result is returned but not stored; `update` stores it.
+        """
+        has_read_options = consistency is not None or read is not None or max_staleness is not None
+        has_read_options = has_read_options or resolver is not None or as_of is not None
+        if self._runtime.direct_node is not None and not has_read_options and timeout is None:
+            with suppress(KvError):  # a request is necessary, or reports the same error
+                value = self._read_directly(key, default)
+                await sleep(0)  # other tasks run as during a request
+                return value
+        data = self._stored_key(key)
+        deadline = self._deadline(timeout)
+        batcher, options = self._default_read_batcher, self._options
+        if has_read_options:
+            options = options.changed(
+                consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of, resolver=resolver
+            )
+            batcher = None
+        if batcher is None or not batcher.version.is_current:
+            batcher = await self._read_batcher(deadline, options)
+        row = await batcher.submit(data, deadline)
+        if row is None:
+            return default
+        if isinstance(row, Versions):
+            values = self._resolved_values(batcher.route, data, row, options)
+            return values[0] if values else default
+        return self._decode(data, row.value)
+
+    async def read(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+    ) -> Record[V]:
+        """Read a key and return a record: whether it exists, value, version, time of the write, and receipt.
+
+            record = await db.read("user:1")
+            await db.put("user:1", b"Ada L.", if_version=record)
+
+        In a leaderless keyspace the record has all siblings, and a version even if the key does not exist. `put(…,
+        context=record)` replaces exactly what was read.
+        """
+        options = self._options.changed(consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of)
+        data = self._stored_key(key)
+        route, row, receipt = await self._read_row_with_receipt(data, self._deadline(timeout), options)
+        return self._record(route, data, row, receipt)
+
+    async def exists(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+    ) -> bool:
+        """Return whether a key exists. The value is transferred, too, so this is not cheaper than `get`."""
+        options = self._options.changed(consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of)
+        _, row, _ = await self._read_row_with_receipt(self._stored_key(key), self._deadline(timeout), options)
+        return is_present(row, options.resolver) if isinstance(row, Versions) else row is not None
+
+    async def history(
+        self,
+        key: Key,
+        *,
+        limit: int | None = None,
+        consistency: ConsistencyLevel | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+    ) -> list[Record[V]]:
+        """Return the versions of a key that are still stored, newest first, at most `limit`.
+
+            for record in await db.history("user:1"):
+                print(record.written, record.value if record.exists else "deleted")
+
+        The settings `history_versions` and `history_seconds` of the keyspace (see `info`) define how much is kept. A
+        deletion is a record with `exists=False`. The record of an expired value has the time in `expires`. To restore
+        an old value, `put` it again. Raises WrongMode in keyspaces without a leader, whose dropped values are in
+        `conflicts`.
+        """
+        check_limit(limit)
+        options = self._options.changed(consistency=consistency, max_staleness=max_staleness)
+        stored, deadline = self._stored_key(key), self._deadline(timeout)
+        route = await self._route(deadline)
+        mode, kept = options.read_mode(route.info, route.timeline), max(1, route.info.history_versions)
+        versions = await read_history(self._runtime, route, mode, stored, min(kept, limit or kept), deadline)
+        return [self._old_record(route, stored, version) for version in versions]
+
+    # --- many keys ----------------------------------------------------------------------------------------------------
+
+    async def get_many(
+        self,
+        keys: Iterable[K],
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> dict[K, V]:
+        """Return the values of the keys that exist, in the given order.
+
+            found = await db.get_many(["user:1", "user:2"])
+
+        The keys are read with few requests, concurrently. `consistency` or `read` applies to each key, but the keys are
+        not read at the same time, unless `as_of` is given. Raises the errors of `get`, for example if one of the keys
+        has siblings.
+        """
+        given = list(dict.fromkeys(keys))
+        options = self._options.changed(
+            consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of, resolver=resolver
+        )
+        route, stored, rows = await self._read_rows(given, options, timeout)
+        if not route.is_causal:
+            decode = self._decode
+            return {
+                key: decode(inner, row.value)
+                for key, inner, row in zip(given, stored, rows, strict=True)
+                if isinstance(row, StoredValue)
+            }
+        found: dict[K, V] = {}
+        for key, inner, row in zip(given, stored, rows, strict=True):
+            for value in self._resolved_values(route, inner, row, options):
+                found[key] = value
+        return found
+
+    async def read_many(
+        self,
+        keys: Iterable[K],
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+    ) -> dict[K, Record[V]]:
+        """Return a record for each key, whether it exists or not. The records have no receipts.
+
+        records = await carts.read_many(["41", "42"])
+        """
+        given = list(dict.fromkeys(keys))
+        options = self._options.changed(consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of)
+        route, stored, rows = await self._read_rows(given, options, timeout)
+        found = zip(given, stored, rows, strict=True)
+        return {key: self._record(route, inner, row) for key, inner, row in found}
+
+    async def put_many(
+        self,
+        items: Mapping[K, V] | Iterable[tuple[K, V]],
+        *,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> dict[K, Version]:
+        """Write many keys and return their versions.
+
+            await db.put_many({"user:1": b"Ada", "user:2": b"Bob"})
+
+        All keys and values are validated before anything is sent. The writes are independent of each other: if some
+        fail, the first error is raised, and its `.failed` maps each failed key to its own error. `ttl` applies to each
+        value, as in `put`.
+
+        In a leaderless keyspace these are puts without a context, so existing values remain as siblings. Use a batch to
+        pass contexts.
+        """
+        wanted = dict(items)
+        deadline = self._deadline(timeout)
+        options, ttl_ms = self._options.changed(acks=acks, write=write, sloppy=sloppy), ttl_ms_of(ttl)
+        if not wanted:
+            return {}
+        route = await self._route(deadline)
+        given, writes = list(wanted), WriteColumns([], [], {}, {})
+        try:
+            async for some in in_slices(self._runtime, given, deadline):
+                keys = [self._stored_key(key) for key in some]
+                values = [self._encode(wanted[key]) for key in some]
+                if max(map(len, values)) > route.info.value_bytes_max:
+                    for stored, value in zip(keys, values, strict=True):
+                        check_size(route, stored, value)
+                writes.keys.extend(keys)
+                writes.values.extend(values)
+        except DeadlineExceeded as error:
+            raise combined_error(dict.fromkeys(wanted, error), {}) from None
+        if ttl_ms:
+            writes.special_fields.update(dict.fromkeys(range(len(given)), (_PUT, 0, 0, b"", ttl_ms)))
+        ended = await Bulk(self._runtime, route, deadline).write(writes, options.write_mode(route.info))
+        versions = {key: end for key, end in zip(given, ended, strict=True) if isinstance(end, Version)}
+        if len(versions) < len(given):
+            failed = {key: end for key, end in zip(given, ended, strict=True) if isinstance(end, KvError)}
+            raise combined_error(failed, versions)
+        return versions
+
+    async def delete_range(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        everything: bool = False,
+        atomic: bool = False,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Delete the keys with a prefix, from `start` to before `end`, or `everything`. Returns their number.
+
+            await db.delete_range("session:")
+
+        Each step deletes at most 1,000 keys, and `timeout` applies to each. Watches and histories show each deletion.
+        Readers may see a part of the range deleted, and a key that is created meanwhile may remain. An error after the
+        first deletion is OutcomeUnknown (`.facts["deleted"]` keys at least are deleted): call it again.
+
+        In a leaderless or multileader keyspace it deletes what its reads find, so a value that has not reached those
+        replicas yet remains.
+
+        With `atomic=True` one transaction deletes all keys or none, within the limits of a transaction. That needs a
+        keyspace with a leader.
+        """
+        if bool(prefix or start or end) == everything:
+            raise InvalidRequest("delete_range takes a prefix, start and end, or everything=True")
+        what = self._range_of(prefix, start, end, None, keys_only=True)
+
+        # The range has stored keys, which include the prefix of this space.
+        space = AsyncDataSpace(self._runtime, self._keyspace, b"", codecs.raw, self._options.changed(timeout=timeout))
+        return await (delete_atomically if atomic else delete_in_steps)(space, what)
+
+    def batch(
+        self,
+        *,
+        atomic: bool = False,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> AsyncBatch[V]:
+        """Collect writes in a block and send them together at its end. Nothing is sent if the block raises an
+        exception.
+
+            async with db.batch() as b:
+                b.put("a", b"1")
+                b.delete("b")
+            print(b.applied)
+
+        With `atomic=True` all keys must be in one partition, and the writes succeed or fail together. In a leaderless
+        keyspace a replica that was down may receive them one by one. See `AsyncBatch`.
+        """
+        return AsyncBatch(self, atomic, self._options.changed(acks=acks, write=write, sloppy=sloppy), timeout)
+
+    # --- scans --------------------------------------------------------------------------------------------------------
+
+    @overload
+    def scan(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        limit: int | None = None,
+        keys_only: Literal[False] = False,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> AsyncIterator[tuple[bytes, V]]: ...
+
+    @overload
+    def scan(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        limit: int | None = None,
+        keys_only: Literal[True],
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> AsyncIterator[bytes]: ...
+
+    def scan(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        limit: int | None = None,
+        keys_only: bool = False,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+        **unknown: Never,
+    ) -> AsyncIterator[tuple[bytes, V]] | AsyncIterator[bytes]:
+        """Iterate over keys and values in the order of the keys: those with a prefix, or from `start` to before `end`.
+
+            async for key, value in db.scan("user:"): ...
+            async for key in db.scan(start="a", end="b", limit=100, keys_only=True): ...
+
+        The result covers all partitions. Further pages are fetched while the first one is processed. `timeout` applies
+        to each page, not to the whole scan. A scan is not a snapshot: it may or may not include concurrent writes. With
+        `as_of` (see `get`) it is a snapshot of all partitions.
+
+        In a leaderless keyspace a key with siblings raises ConflictError, unless there is a `resolver`. `scan_records`
+        returns all siblings instead.
+        """
+        if unknown:
+            raise unknown_argument("scan", unknown)
+        options = self._options.changed(
+            consistency=consistency,
+            read=read,
+            timeout=timeout,
+            max_staleness=max_staleness,
+            as_of=as_of,
+            resolver=resolver,
+        )
+        scan = self._open_scan(self._range_of(prefix, start, end, limit, keys_only), options)
+        if keys_only:
+            return self._iterate(scan, self._key_of)
+        return self._iterate(scan, lambda row: self._pair_of(scan, row))
+
+    def scan_records(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        limit: int | None = None,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+    ) -> AsyncIterator[Record[V]]:
+        """Iterate like `scan`, but return records with version, siblings and time of the write. They have no
+        receipts.
+        """
+        options = self._options.changed(
+            consistency=consistency,
+            read=read,
+            timeout=timeout,
+            max_staleness=max_staleness,
+            as_of=as_of,
+            resolver="raise",
+        )
+        scan = self._open_scan(self._range_of(prefix, start, end, limit, False), options)
+        return self._iterate(scan, lambda row: self._record(scan.route, *row))
+
+    async def _iterate(self, scan: ScanCursor, shape: Callable[[PageRow], T]) -> AsyncIterator[T]:
+        try:
+            rows = await scan.first_chunk() if scan.may_begin_directly else await scan.chunk()
+            while rows:
+                for row in rows:
+                    yield shape(row)
+                rows = [] if scan.has_ended else await scan.chunk()
+        finally:
+            if not scan.has_ended:  # the synchronous client would wake its event loop
+                scan.close()
+
+    # --- transactions -------------------------------------------------------------------------------------------------
+
+    def transaction(
+        self,
+        *,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: Duration | None = None,
+    ) -> "AsyncTransaction[V]":
+        """Begin a transaction: several reads and writes that succeed or fail together, by default of any keys.
+
+            async with db.transaction() as tx:
+                await tx.put("a", b"1")
+                await tx.put("b", b"2")
+
+        `strategy`: `optimistic` detects conflicts at the commit, `pessimistic` locks each key so that others wait. The
+        default is a setting of the first keyspace used. `level`: with `snapshot`, keys that were only read may have
+        changed before the commit, and a read-only transaction fails only if the history no longer has its snapshot.
+
+        Leaderless keyspaces with `transactions=True` take part with gets, puts and deletes. A write replaces the
+        siblings that the transaction has read, so a concurrent plain put remains as a sibling.
+
+        A multileader keyspace needs `level="causal"`, and all keys in one partition or hash tag. The transaction reads
+        one state and commits at one leader, even one that is cut off. Transactions at different leaders may both
+        commit: their values become siblings or merge. There are no scans or locks.
+
+        `timeout` limits the time for which the transaction can stay open (default and maximum: 60 s); individual calls
+        have the usual timeout. It is also the time for which others wait for its locks if this process is killed. A
+        transaction has at most 10,000 operations (keys read, ranges read, keys written) and 16 MiB; `tx.remaining()`
+        returns what is left.
+        """
+        return self.begin_transaction(strategy, level, timeout, FIRST_ATTEMPT)
+
+    def begin_transaction(
+        self,
+        strategy: TransactionStrategy | None,
+        level: TransactionLevel,
+        timeout: Duration | None,
+        earlier: Precedence,
+    ) -> "AsyncTransaction[V]":
+        """Begin an attempt of a transaction. It keeps the age of earlier ones, so that it has priority for locks."""
+        if level == CAUSAL:
+            return begin_causal(self, strategy, timeout, earlier)
+        attempt = begin_attempt(self, strategy, level, timeout, earlier)
+        return AsyncTransaction(self, self._keyspace, self._prefix, self._codec, attempt)
+
+    async def run_transaction(
+        self,
+        work: Callable[..., Awaitable[T]],
+        *arguments: Any,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: Duration | None = None,
+    ) -> T:
+        """Call `work` with a transaction and the arguments, commit, and return its result.
+
+            left = await db.run_transaction(transfer, "acct:a", "acct:b", 30)
+
+        After a TransactionConflict `work` is called again, at most `retries` times, so it should have no other side
+        effects. Without a `strategy`, locks are used after the second conflict, so that the transaction succeeds
+        eventually. Any other exception rolls back and is raised. `strategy`, `level` and `timeout` apply to each
+        attempt, see `transaction`.
+        """
+        earlier = FIRST_ATTEMPT
+        for tries in count():
+            tx: AsyncTransaction[V] = self.begin_transaction(strategy, level, timeout, earlier)
+            try:
+                async with tx:
+                    return await work(tx, *arguments)
+            except TransactionConflict:
+                if tries >= retries:
+                    raise
+            earlier, strategy = tx.precedence, strategy_after(tries + 1, strategy)
+            await sleep(retry_delay_s(tries, self._runtime.rng))
+        raise AssertionError("it returns or raises")
+
+    @overload
+    def transactional(
+        self, work: "Callable[Concatenate[AsyncTransaction[V], P], Awaitable[T]]", /
+    ) -> Callable[P, Awaitable[T]]: ...
+
+    @overload
+    def transactional(
+        self,
+        *,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: Duration | None = None,
+    ) -> "Callable[[Callable[Concatenate[AsyncTransaction[V], P], Awaitable[T]]], Callable[P, Awaitable[T]]]": ...
+
+    def transactional(
+        self,
+        work: Any = None,
+        *,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: Duration | None = None,
+    ) -> Any:
+        """Decorate a function so that it runs in a transaction, which it gets as its first argument; see
+        `run_transaction`.
+
+            @db.transactional
+            async def transfer(tx, source, target, amount): ...
+
+            await transfer("acct:a", "acct:b", 30)
+        """
+
+        def decorate(function: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+            @wraps(function)
+            async def run(*arguments: Any, **named: Any) -> Any:
+                return await self.run_transaction(
+                    lambda tx: function(tx, *arguments, **named),
+                    retries=retries,
+                    strategy=strategy,
+                    level=level,
+                    timeout=timeout,
+                )
+
+            return run
+
+        return decorate if work is None else decorate(work)
+
+    # --- inspection ---------------------------------------------------------------------------------------------------
+
+    async def info(self, *, timeout: Duration | None = None) -> KeyspaceInfo:
+        """Return the settings of this keyspace: mode, replicas, limits, default options."""
+        return (await self._route(self._deadline(timeout))).info
+
+    async def where(self, key: Key, *, timeout: Duration | None = None) -> KeyLocation:
+        """Return where a key is stored: hash, partition, group, replicas, and the leader if known.
+
+        print(await db.where("user:1"))
+        """
+        stored = self._stored_key(key)
+        await self._route(self._deadline(timeout))
+        return self._runtime.cluster_map.where(self._keyspace, stored)
+
+    async def replicas(self, key: Key, *, timeout: Duration | None = None) -> KeyReplicas[V]:
+        """Return each replica's own copy of a key, and whether it is current or stale. Nothing is repaired.
+
+            for copy in await carts.replicas("42"):
+                print(copy.node, copy.state, copy.clock, copy.values)
+
+        A replica that does not answer in time is included as `unknown`. It needs the right to read the key.
+        """
+        stored = self._stored_key(key)
+        deadline = self._deadline(timeout)
+        route = await self._route(deadline)
+        location = self._runtime.cluster_map.where(self._keyspace, stored)
+        answers = await read_replicas(self._runtime, location, deadline, with_hints=route.info.mode == "leaderless")
+        comparison = CopyComparison(
+            route.info, location.replicas, answers, route.actor_names, partial(self._decode, stored)
+        )
+        return comparison.result(stored[len(self._prefix) :], location.partition)
+
+    async def partitions(self, *, timeout: Duration | None = None) -> list[Partition]:
+        """Return the partitions of this keyspace with their replicas, and their leaders if known."""
+        await self._route(self._deadline(timeout))
+        return self._runtime.cluster_map.partitions(self._keyspace)
+
+    async def why_not_gc(self, key: Key, *, timeout: Duration | None = None) -> WhyNotGc:
+        """Return why the tombstone of a deleted key is still kept, or collect it now if nothing prevents that.
+
+            for node, why in (await carts.why_not_gc("42")).objections.items():
+                print(node, why)
+
+        In a multileader keyspace this only reports. Raises WrongMode if the keyspace is in mode `leader`.
+        """
+        request = admin_pb2.WhyNotGcRequest(keyspace=self._keyspace, key=self._stored_key(key))
+        return WhyNotGc.of(await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True))
+
+    async def outcome(
+        self, operation: OperationReference, *, key: Key | None = None, timeout: Duration | None = None
+    ) -> Outcome:
+        """Return whether a write has taken effect. This is known for at least 10 minutes; later OperationExpired is
+        raised.
+
+            try:
+                await db.put("user:1", b"Ada")
+            except kvstore.errors.KvError as error:
+                if error.maybe_applied:
+                    print(await db.outcome(error))
+
+        `operation` is the error, an OperationId or its text, or the result of `write`. If it is only an id and no `key`
+        is given, all partitions of the keyspace are queried.
+        """
+        deadline = self._deadline(timeout)
+        stored = None if key is None else self._stored_key(key)
+        return await find_outcome(self._runtime, await self._route(deadline), operation, stored, deadline)
+
+    # --- the same keys for other parts of the client ------------------------------------------------------------------
+
+    def _raw_space(self, options: Options) -> "AsyncDataSpace[bytes]":
+        """Return a space for the same keys without a codec."""
+        return AsyncDataSpace(self._runtime, self._keyspace, self._prefix, codecs.raw, options)
+
+    def _location(self, options: Options) -> Location[V]:
+        """Return these keys for a recipe, whose requests have these options."""
+        return Location(
+            runtime=self._runtime,
+            keyspace=self._keyspace,
+            prefix=self._prefix,
+            codec=self._codec,
+            keys=self._raw_space(options),
+            options=options,
+            deadline_of=self._deadline,
+        )
+
+
+def subspace(space: AsyncDataSpace[Any], codec: Codec[W], prefix: bytes = b"") -> AsyncDataSpace[W]:
+    """Return the keys of a space that have a prefix, with another codec and the same options."""
+    return AsyncDataSpace(space._runtime, space._keyspace, space._prefix + prefix, codec, space._options)

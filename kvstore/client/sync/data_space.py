@@ -1,0 +1,866 @@
+"""Generated from kvstore/client/aio/data_space.py by tests/conventions/regenerate.py: do not edit."""
+
+from asyncio import sleep
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import wraps
+from itertools import count
+from typing import Any, Concatenate, Literal, Never, ParamSpec, TypeVar, overload
+
+from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS
+from kvstore.client.aio.transaction import RETRIES, retry_delay_s, strategy_after
+from kvstore.client.aio.view import current_record_of, time_limit_of
+from kvstore.client.codecs import V
+from kvstore.client.deadlines import Duration
+from kvstore.client.key_replicas import KeyReplicas
+from kvstore.client.keys import (
+    Key,
+    Token,
+)
+from kvstore.client.method_hints import unknown_argument
+from kvstore.client.options import (
+    AcksLevel,
+    AsOf,
+    ConflictResolution,
+    ConsistencyLevel,
+    ReplicaCount,
+    TransactionLevel,
+    TransactionStrategy,
+    Ttl,
+)
+from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
+from kvstore.client.results import WhyNotGc
+from kvstore.client.rpc.read_requests import OperationReference, PageRow
+from kvstore.client.rpc.scan import ScanCursor
+from kvstore.client.sync.batch import Batch
+from kvstore.client.sync.edits import EditableSpace
+from kvstore.client.sync.exclusive_runner import exclusive
+from kvstore.client.sync.transaction import Transaction
+from kvstore.client.transactions.attempt import FIRST_ATTEMPT
+from kvstore.core.errors import (
+    KvError,
+    PreconditionFailed,
+    TransactionConflict,
+)
+from kvstore.core.versions import CausalVersion, Version
+from kvstore.placement.ring import KeyLocation
+
+T = TypeVar("T")
+K = TypeVar("K", str, bytes)
+D = TypeVar("D")
+P = ParamSpec("P")
+
+
+class DataSpace(EditableSpace[V]):
+    """The methods of a space that read and write its keys."""
+
+    _inner: AsyncDataSpace[V]
+
+    def put(
+        self,
+        key: Key,
+        value: V,
+        *,
+        if_absent: bool = False,
+        if_version: Token | None = None,
+        level: TransactionLevel | None = None,
+        context: Token | None = None,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+        **unknown: Never,
+    ) -> Version:
+        """Write a value and return its version.
+
+            version = db.put("user:1", b"Ada")
+            db.put("lock", b"me", if_absent=True)            # only if the key does not exist
+            db.put("user:1", b"Ada L.", if_version=version)  # compare-and-set
+            db.put("session:1", b"Ada", ttl=1800)            # expires after half an hour; also "30m", a timedelta
+            carts.put("42", b"tea", context=record)          # leaderless: replaces what was read
+
+        `if_version` and `context` accept a Version, a Record, or the text of a version. `acks` is `majority`, `all` or
+        `leader`; the default is a setting of the keyspace. After `ttl` the value no longer exists, for reads and
+        conditions alike. A put without `ttl` gets that of the keyspace, if any, not that of the value it replaces.
+
+        Retries carry the same operation id, so with a leader the write takes effect at most once. In the other modes,
+        a second replica may execute it again if the first fails or stalls.
+
+        In a leaderless keyspace a put replaces the versions that `context` covers, and becomes a sibling of all others.
+        Without a `context` it replaces nothing. The returned version is a context for the next put. `write` is the
+        number of replicas that must have the value on disk (`one`, `quorum`, `all`, or a number). With `sloppy`, hints
+        for replicas that are down count, too.
+
+        In a multileader keyspace a condition needs `level="causal"`. One leader tests it, so during a fault two writers
+        may both succeed, and their values become siblings. A leaderless keyspace needs `transactions=True`.
+
+        Raises PreconditionFailed (its `.current` is the existing Record), SiblingsExceeded, KeyTooLarge, ValueTooLarge,
+        WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
+        with `outcome(error)`.
+        """
+        return self._thread.run_direct(
+            self._inner.put(
+                key,
+                value,
+                if_absent=if_absent,
+                if_version=if_version,
+                level=level,
+                context=context,
+                ttl=ttl,
+                acks=acks,
+                write=write,
+                sloppy=sloppy,
+                timeout=timeout,
+                **unknown,
+            )
+        )
+
+    def write(
+        self,
+        key: Key,
+        value: V,
+        *,
+        if_absent: bool = False,
+        if_version: Token | None = None,
+        level: TransactionLevel | None = None,
+        context: Token | None = None,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> Written:
+        """Write a value like `put`, and return its version, operation id and receipt.
+
+        written = db.write("user:1", b"Ada", acks="all")
+        written.version, written.operation, written.receipt.on_disk
+        """
+        return self._thread.run_direct(
+            self._inner.write(
+                key,
+                value,
+                if_absent=if_absent,
+                if_version=if_version,
+                level=level,
+                context=context,
+                ttl=ttl,
+                acks=acks,
+                write=write,
+                sloppy=sloppy,
+                timeout=timeout,
+            )
+        )
+
+    def delete(
+        self,
+        key: Key,
+        *,
+        if_version: Token | None = None,
+        level: TransactionLevel | None = None,
+        context: Token | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Delete a key. Returns whether it existed.
+
+            db.delete("user:1")
+            db.delete("user:1", if_version=record)  # only if it has not changed since it was read
+            carts.delete("42", context=record)      # leaderless: only what was read
+
+        Without a single leader and without a `context`, the key is read first, and the versions found are deleted. A
+        value that the read did not find remains. Raises the errors of `put`.
+        """
+        return self._thread.run_direct(
+            self._inner.delete(
+                key,
+                if_version=if_version,
+                level=level,
+                context=context,
+                acks=acks,
+                write=write,
+                sloppy=sloppy,
+                timeout=timeout,
+            )
+        )
+
+    def erase(
+        self,
+        key: Key,
+        *,
+        if_version: Token | None = None,
+        level: TransactionLevel | None = None,
+        context: Token | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> Written:
+        """Delete a key like `delete`, and return `.found`, the operation id and the receipt.
+
+        If a key of a leaderless keyspace does not exist, no write is sent, and the receipt is that of the read.
+        """
+        return self._thread.run_direct(
+            self._inner.erase(
+                key,
+                if_version=if_version,
+                level=level,
+                context=context,
+                acks=acks,
+                write=write,
+                sloppy=sloppy,
+                timeout=timeout,
+            )
+        )
+
+    def resolve(
+        self,
+        record: Record[V],
+        value: V | Sibling[V],
+        *,
+        ttl: Ttl | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> Version:
+        """Replace all siblings of a record by one value, or by one of the siblings. For leaderless keyspaces.
+
+            record = carts.read("42")
+            carts.resolve(record, record.siblings[-1])  # the newest
+
+        Values that were written after the record was read remain as siblings. Raises the errors of `put`.
+        """
+        return self._thread.run_direct(
+            self._inner.resolve(record, value, ttl=ttl, write=write, sloppy=sloppy, timeout=timeout)
+        )
+
+    def update(
+        self,
+        key: Key,
+        change: Callable[[V | None], V],
+        *,
+        ttl: Ttl | None = None,
+        keep_ttl: bool = False,
+        acks: AcksLevel | None = None,
+        read: ReplicaCount | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        resolver: ConflictResolution | None = None,
+        timeout: Duration | None = None,
+    ) -> V:
+        """Read a value, change it, and write the result. Returns the new value.
+
+            count = db.space(codec=codecs.json).update("visits", lambda n: (n or 0) + 1)
+
+        `change` gets None if the key does not exist. It may be called several times, so it should have no side effects;
+        its exceptions are passed on. Raises the errors of `put`.
+
+        As with `put`, the former expiry is replaced. With `keep_ttl=True` a key that exists keeps its expiry, or stays
+        without one, and `ttl` applies only to a new key. Of several siblings, the last to expire counts.
+
+        With a leader no update is lost: the call begins again if the key has changed. After four conflicts the key is
+        locked while `change` runs, for about a second at most. In a session it is not, so DeadlineExceeded is raised
+        there if other clients keep changing the key.
+
+        In the other modes `change` gets the same value as `get` returns, resolved if there are siblings, and the
+        result replaces all of them. Concurrent updates remain as siblings; with `lww`, all but one are lost.
+        """
+        with time_limit_of(self._inner, timeout):
+            record, value = self._thread.run_direct(self._inner._read_for_update(key, read=read, resolver=resolver))
+            if isinstance(record.version, CausalVersion):
+                value = change(value)
+                self._thread.run_direct(
+                    self._inner._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
+                )
+                return value
+            conflicts = 0
+            while True:
+                value = change(record.value)
+                try:
+                    self._thread.run_direct(
+                        self._inner._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
+                    )
+                    return value
+                except PreconditionFailed as error:
+                    current: Record[V] | None = None if conflicts else current_record_of(error)
+                if conflicts + 1 >= LOCK_AFTER_CONFLICTS and self._inner._options.session is None:
+                    break
+                if conflicts:
+                    self._thread.run(sleep(retry_delay_s(conflicts, self._inner._runtime.rng)))
+                record, conflicts = (current or self.read(key), conflicts + 1)
+            locked = self._inner._locked_update(key, acks)
+            try:
+                while True:
+                    value = change(self._thread.run(locked.read()))
+                    if self._thread.run(locked.write(value, ttl, keep_ttl)):
+                        return value
+            finally:
+                self._thread.post(locked.close)
+
+    @overload
+    def get(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | None: ...
+
+    @overload
+    def get(
+        self,
+        key: Key,
+        default: D,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | D: ...
+
+    def get(
+        self,
+        key: Key,
+        default: D | None = None,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | D | None:
+        """Return the value of a key, or `default` if it does not exist.
+
+            value = db.get("user:1")
+            db.get("user:1", b"?", consistency="follower", max_staleness=2.0)
+            db.get("user:1", as_of="5m")                 # as it was five minutes ago
+
+        `consistency` is `linearizable` (default), `leader` or `follower`. `max_staleness` (in seconds) limits the age
+        of a follower's data.
+
+        `as_of` reads a snapshot of the past, the same for all partitions. It is a version (of any key), a datetime with
+        a time zone, seconds since 1970, or an age (`30s`, a timedelta). Raises HistoryGone if the snapshot is no longer
+        available, and WrongMode if the keyspace has no leader.
+
+        In a leaderless keyspace `read` is the number of replicas that must answer (`one`, `quorum`, `all`, or a
+        number). If the key has siblings, ConflictError is raised, with all of them in `.record`, unless there is a
+        `resolver`. This is a function of the key and the list of values, oldest first, or `lww` for the newest write.
+        Its result is returned but not stored; `update` stores it.
+        """
+        if (
+            self._inner._runtime.direct_node is not None
+            and consistency is None
+            and (read is None)
+            and (timeout is None)
+            and (max_staleness is None)
+            and (as_of is None)
+            and (resolver is None)
+        ):
+            try:
+                return self._inner._read_directly(key, default)
+            except KvError:
+                pass
+        return self._thread.run_direct(
+            self._inner.get(
+                key,
+                default,
+                consistency=consistency,
+                read=read,
+                timeout=timeout,
+                max_staleness=max_staleness,
+                as_of=as_of,
+                resolver=resolver,
+            )
+        )
+
+    def read(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+    ) -> Record[V]:
+        """Read a key and return a record: whether it exists, value, version, time of the write, and receipt.
+
+            record = db.read("user:1")
+            db.put("user:1", b"Ada L.", if_version=record)
+
+        In a leaderless keyspace the record has all siblings, and a version even if the key does not exist. `put(…,
+        context=record)` replaces exactly what was read.
+        """
+        return self._thread.run_direct(
+            self._inner.read(
+                key, consistency=consistency, read=read, timeout=timeout, max_staleness=max_staleness, as_of=as_of
+            )
+        )
+
+    def exists(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+    ) -> bool:
+        """Return whether a key exists. The value is transferred, too, so this is not cheaper than `get`."""
+        return self._thread.run_direct(
+            self._inner.exists(
+                key, consistency=consistency, read=read, timeout=timeout, max_staleness=max_staleness, as_of=as_of
+            )
+        )
+
+    def history(
+        self,
+        key: Key,
+        *,
+        limit: int | None = None,
+        consistency: ConsistencyLevel | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+    ) -> list[Record[V]]:
+        """Return the versions of a key that are still stored, newest first, at most `limit`.
+
+            for record in db.history("user:1"):
+                print(record.written, record.value if record.exists else "deleted")
+
+        The settings `history_versions` and `history_seconds` of the keyspace (see `info`) define how much is kept. A
+        deletion is a record with `exists=False`. The record of an expired value has the time in `expires`. To restore
+        an old value, `put` it again. Raises WrongMode in keyspaces without a leader, whose dropped values are in
+        `conflicts`.
+        """
+        return self._thread.run(
+            self._inner.history(key, limit=limit, consistency=consistency, timeout=timeout, max_staleness=max_staleness)
+        )
+
+    def get_many(
+        self,
+        keys: Iterable[K],
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> dict[K, V]:
+        """Return the values of the keys that exist, in the given order.
+
+            found = db.get_many(["user:1", "user:2"])
+
+        The keys are read with few requests, concurrently. `consistency` or `read` applies to each key, but the keys are
+        not read at the same time, unless `as_of` is given. Raises the errors of `get`, for example if one of the keys
+        has siblings.
+        """
+        return self._thread.run(
+            self._inner.get_many(
+                list(keys),
+                consistency=consistency,
+                read=read,
+                timeout=timeout,
+                max_staleness=max_staleness,
+                as_of=as_of,
+                resolver=resolver,
+            )
+        )
+
+    def read_many(
+        self,
+        keys: Iterable[K],
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+    ) -> dict[K, Record[V]]:
+        """Return a record for each key, whether it exists or not. The records have no receipts.
+
+        records = carts.read_many(["41", "42"])
+        """
+        return self._thread.run(
+            self._inner.read_many(
+                list(keys),
+                consistency=consistency,
+                read=read,
+                timeout=timeout,
+                max_staleness=max_staleness,
+                as_of=as_of,
+            )
+        )
+
+    def put_many(
+        self,
+        items: Mapping[K, V] | Iterable[tuple[K, V]],
+        *,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> dict[K, Version]:
+        """Write many keys and return their versions.
+
+            db.put_many({"user:1": b"Ada", "user:2": b"Bob"})
+
+        All keys and values are validated before anything is sent. The writes are independent of each other: if some
+        fail, the first error is raised, and its `.failed` maps each failed key to its own error. `ttl` applies to each
+        value, as in `put`.
+
+        In a leaderless keyspace these are puts without a context, so existing values remain as siblings. Use a batch to
+        pass contexts.
+        """
+        return self._thread.run(
+            self._inner.put_many(dict(items), ttl=ttl, acks=acks, write=write, sloppy=sloppy, timeout=timeout)
+        )
+
+    def delete_range(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        everything: bool = False,
+        atomic: bool = False,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Delete the keys with a prefix, from `start` to before `end`, or `everything`. Returns their number.
+
+            db.delete_range("session:")
+
+        Each step deletes at most 1,000 keys, and `timeout` applies to each. Watches and histories show each deletion.
+        Readers may see a part of the range deleted, and a key that is created meanwhile may remain. An error after the
+        first deletion is OutcomeUnknown (`.facts["deleted"]` keys at least are deleted): call it again.
+
+        In a leaderless or multileader keyspace it deletes what its reads find, so a value that has not reached those
+        replicas yet remains.
+
+        With `atomic=True` one transaction deletes all keys or none, within the limits of a transaction. That needs a
+        keyspace with a leader.
+        """
+        return self._thread.run(
+            self._inner.delete_range(
+                prefix, start=start, end=end, everything=everything, atomic=atomic, timeout=timeout
+            )
+        )
+
+    def batch(
+        self,
+        *,
+        atomic: bool = False,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> Batch[V]:
+        """Collect writes in a block and send them together at its end. Nothing is sent if the block raises an
+        exception.
+
+            with db.batch() as b:
+                b.put("a", b"1")
+                b.delete("b")
+            print(b.applied)
+
+        With `atomic=True` all keys must be in one partition, and the writes succeed or fail together. In a leaderless
+        keyspace a replica that was down may receive them one by one. See `Batch`.
+        """
+        return Batch(
+            self._inner.batch(atomic=atomic, acks=acks, write=write, sloppy=sloppy, timeout=timeout), self._thread
+        )
+
+    @overload
+    def scan(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        limit: int | None = None,
+        keys_only: Literal[False] = False,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> Iterator[tuple[bytes, V]]: ...
+
+    @overload
+    def scan(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        limit: int | None = None,
+        keys_only: Literal[True],
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> Iterator[bytes]: ...
+
+    def scan(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        limit: int | None = None,
+        keys_only: bool = False,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+        **unknown: Never,
+    ) -> Iterator[tuple[bytes, V]] | Iterator[bytes]:
+        """Iterate over keys and values in the order of the keys: those with a prefix, or from `start` to before `end`.
+
+            for key, value in db.scan("user:"): ...
+            for key in db.scan(start="a", end="b", limit=100, keys_only=True): ...
+
+        The result covers all partitions. Further pages are fetched while the first one is processed. `timeout` applies
+        to each page, not to the whole scan. A scan is not a snapshot: it may or may not include concurrent writes. With
+        `as_of` (see `get`) it is a snapshot of all partitions.
+
+        In a leaderless keyspace a key with siblings raises ConflictError, unless there is a `resolver`. `scan_records`
+        returns all siblings instead.
+        """
+        if unknown:
+            raise unknown_argument("scan", unknown)
+        options = self._inner._options.changed(
+            consistency=consistency,
+            read=read,
+            timeout=timeout,
+            max_staleness=max_staleness,
+            as_of=as_of,
+            resolver=resolver,
+        )
+        scan = self._inner._open_scan(self._inner._range_of(prefix, start, end, limit, keys_only), options)
+        if keys_only:
+            return self._iterate(scan, self._inner._key_of)
+        return self._iterate(scan, lambda row: self._inner._pair_of(scan, row))
+
+    def scan_records(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        limit: int | None = None,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: Duration | None = None,
+        max_staleness: Duration | None = None,
+        as_of: AsOf | None = None,
+    ) -> Iterator[Record[V]]:
+        """Iterate like `scan`, but return records with version, siblings and time of the write. They have no
+        receipts.
+        """
+        options = self._inner._options.changed(
+            consistency=consistency,
+            read=read,
+            timeout=timeout,
+            max_staleness=max_staleness,
+            as_of=as_of,
+            resolver="raise",
+        )
+        scan = self._inner._open_scan(self._inner._range_of(prefix, start, end, limit, False), options)
+        return self._iterate(scan, lambda row: self._inner._record(scan.route, *row))
+
+    def _iterate(self, scan: ScanCursor, shape: Callable[[PageRow], T]) -> Iterator[T]:
+        try:
+            rows = (
+                self._thread.run_direct(scan.first_chunk())
+                if scan.may_begin_directly
+                else self._thread.run(scan.chunk())
+            )
+            while rows:
+                for row in rows:
+                    yield shape(row)
+                rows = [] if scan.has_ended else self._thread.run(scan.chunk())
+        finally:
+            if not scan.has_ended:
+                self._thread.post(scan.close)
+
+    def transaction(
+        self,
+        *,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: Duration | None = None,
+    ) -> "Transaction[V]":
+        """Begin a transaction: several reads and writes that succeed or fail together, by default of any keys.
+
+            with db.transaction() as tx:
+                tx.put("a", b"1")
+                tx.put("b", b"2")
+
+        `strategy`: `optimistic` detects conflicts at the commit, `pessimistic` locks each key so that others wait. The
+        default is a setting of the first keyspace used. `level`: with `snapshot`, keys that were only read may have
+        changed before the commit, and a read-only transaction fails only if the history no longer has its snapshot.
+
+        Leaderless keyspaces with `transactions=True` take part with gets, puts and deletes. A write replaces the
+        siblings that the transaction has read, so a concurrent plain put remains as a sibling.
+
+        A multileader keyspace needs `level="causal"`, and all keys in one partition or hash tag. The transaction reads
+        one state and commits at one leader, even one that is cut off. Transactions at different leaders may both
+        commit: their values become siblings or merge. There are no scans or locks.
+
+        `timeout` limits the time for which the transaction can stay open (default and maximum: 60 s); individual calls
+        have the usual timeout. It is also the time for which others wait for its locks if this process is killed. A
+        transaction has at most 10,000 operations (keys read, ranges read, keys written) and 16 MiB; `tx.remaining()`
+        returns what is left.
+        """
+        return exclusive(
+            Transaction, self._inner.transaction(strategy=strategy, level=level, timeout=timeout), self._thread
+        )
+
+    def run_transaction(
+        self,
+        work: Callable[..., T],
+        *arguments: Any,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: Duration | None = None,
+    ) -> T:
+        """Call `work` with a transaction and the arguments, commit, and return its result.
+
+            left = db.run_transaction(transfer, "acct:a", "acct:b", 30)
+
+        After a TransactionConflict `work` is called again, at most `retries` times, so it should have no other side
+        effects. Without a `strategy`, locks are used after the second conflict, so that the transaction succeeds
+        eventually. Any other exception rolls back and is raised. `strategy`, `level` and `timeout` apply to each
+        attempt, see `transaction`.
+        """
+        earlier = FIRST_ATTEMPT
+        for tries in count():
+            tx: Transaction[V] = exclusive(
+                Transaction, self._inner.begin_transaction(strategy, level, timeout, earlier), self._thread
+            )
+            try:
+                with tx:
+                    return work(tx, *arguments)
+            except TransactionConflict:
+                if tries >= retries:
+                    raise
+            earlier, strategy = (tx.precedence, strategy_after(tries + 1, strategy))
+            self._thread.run(sleep(retry_delay_s(tries, self._inner._runtime.rng)))
+        raise AssertionError("it returns or raises")
+
+    @overload
+    def transactional(self, work: "Callable[Concatenate[Transaction[V], P], T]", /) -> Callable[P, T]: ...
+
+    @overload
+    def transactional(
+        self,
+        *,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: Duration | None = None,
+    ) -> "Callable[[Callable[Concatenate[Transaction[V], P], T]], Callable[P, T]]": ...
+
+    def transactional(
+        self,
+        work: Any = None,
+        *,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: Duration | None = None,
+    ) -> Any:
+        """Decorate a function so that it runs in a transaction, which it gets as its first argument; see
+        `run_transaction`.
+
+            @db.transactional
+            def transfer(tx, source, target, amount): ...
+
+            transfer("acct:a", "acct:b", 30)
+        """
+
+        def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+
+            @wraps(function)
+            def run(*arguments: Any, **named: Any) -> Any:
+                return self.run_transaction(
+                    lambda tx: function(tx, *arguments, **named),
+                    retries=retries,
+                    strategy=strategy,
+                    level=level,
+                    timeout=timeout,
+                )
+
+            return run
+
+        return decorate if work is None else decorate(work)
+
+    def info(self, *, timeout: Duration | None = None) -> KeyspaceInfo:
+        """Return the settings of this keyspace: mode, replicas, limits, default options."""
+        return self._thread.run(self._inner.info(timeout=timeout))
+
+    def where(self, key: Key, *, timeout: Duration | None = None) -> KeyLocation:
+        """Return where a key is stored: hash, partition, group, replicas, and the leader if known.
+
+        print(db.where("user:1"))
+        """
+        return self._thread.run(self._inner.where(key, timeout=timeout))
+
+    def replicas(self, key: Key, *, timeout: Duration | None = None) -> KeyReplicas[V]:
+        """Return each replica's own copy of a key, and whether it is current or stale. Nothing is repaired.
+
+            for copy in carts.replicas("42"):
+                print(copy.node, copy.state, copy.clock, copy.values)
+
+        A replica that does not answer in time is included as `unknown`. It needs the right to read the key.
+        """
+        return self._thread.run(self._inner.replicas(key, timeout=timeout))
+
+    def partitions(self, *, timeout: Duration | None = None) -> list[Partition]:
+        """Return the partitions of this keyspace with their replicas, and their leaders if known."""
+        return self._thread.run(self._inner.partitions(timeout=timeout))
+
+    def why_not_gc(self, key: Key, *, timeout: Duration | None = None) -> WhyNotGc:
+        """Return why the tombstone of a deleted key is still kept, or collect it now if nothing prevents that.
+
+            for node, why in (carts.why_not_gc("42")).objections.items():
+                print(node, why)
+
+        In a multileader keyspace this only reports. Raises WrongMode if the keyspace is in mode `leader`.
+        """
+        return self._thread.run(self._inner.why_not_gc(key, timeout=timeout))
+
+    def outcome(
+        self, operation: OperationReference, *, key: Key | None = None, timeout: Duration | None = None
+    ) -> Outcome:
+        """Return whether a write has taken effect. This is known for at least 10 minutes; later OperationExpired is
+        raised.
+
+            try:
+                db.put("user:1", b"Ada")
+            except kvstore.errors.KvError as error:
+                if error.maybe_applied:
+                    print(db.outcome(error))
+
+        `operation` is the error, an OperationId or its text, or the result of `write`. If it is only an id and no `key`
+        is given, all partitions of the keyspace are queried.
+        """
+        return self._thread.run(self._inner.outcome(operation, key=key, timeout=timeout))
