@@ -137,15 +137,18 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         """
         if unknown:
             raise unknown_argument("put", unknown)
+
         data = self._stored_key(key)
         encoded = self._encode(value)
         deadline = self._deadline(timeout)
+
         batcher = self._default_write_batcher
         options = self._options
         if acks is not None or write is not None or sloppy is not None:
             options = options.changed(acks=acks, write=write, sloppy=sloppy)
-            batcher = None
+            batcher = None  # a batcher sends all its writes with the same options
 
+        # A plain put is the hot path, so it creates no command and awaits only its batch.
         condition, stamp, seen, ttl_ms = _NO_TERMS
         if if_absent or if_version is not None or level is not None or context is not None or ttl is not None:
             command = Command(0, _PUT, data, encoded, ttl_ms=ttl_ms_of(ttl))
@@ -158,6 +161,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
             batcher = await self._write_batcher(deadline, options)
         if len(encoded) > batcher.value_bytes_max:
             raise ValueTooLarge(key=data, size=len(encoded), limit=batcher.value_bytes_max)
+
         try:
             version = await batcher.submit(_PUT, data, encoded, condition, stamp, deadline, seen, ttl_ms)
         except PreconditionFailed as error:
@@ -286,7 +290,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
             check_one_condition(if_absent, if_version, context)
             return await commit_if(self, options, command, if_version, deadline)
 
-        if context is not None and is_newer_than(route, context):
+        if context is not None and is_newer_than(route, context):  # it may be from a split that the route lacks
             await self._fetch_latest_ring(deadline)
         if command.kind == _PUT:
             return write_condition_of(route, key, if_absent, if_version, context, command.ttl_ms)
@@ -294,6 +298,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         if context is not None or not route.is_causal:
             return terms
 
+        # A delete removes only the versions that its context covers, so they are read first.
         options.write_mode(route.info)  # wrong options are refused even if there is nothing to delete
         with unless_unreadable():
             known, receipt = await self._read_siblings(key, deadline)
@@ -356,10 +361,13 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         """
         with time_limit_of(self, timeout):
             record, value = await self._read_for_update(key, read=read, resolver=resolver)
+
+            # Leaderless and multileader mode: the write has a context in place of a condition, so one attempt suffices.
             if isinstance(record.version, CausalVersion):
                 value = change(value)
                 await self._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
                 return value
+
             conflicts = 0
             while True:
                 value = change(record.value)
@@ -367,12 +375,17 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
                     await self._write_update(record, value, ttl, keep_ttl, acks=acks, write=write, sloppy=sloppy)
                     return value
                 except PreconditionFailed as error:
+                    # Later attempts wait first, and the record in the error would be outdated by then.
                     current: Record[V] | None = None if conflicts else current_record_of(error)
+
                 if conflicts + 1 >= LOCK_AFTER_CONFLICTS and self._options.session is None:
                     break
                 if conflicts:  # without a delay, each success would cost an attempt of every other caller
                     await sleep(retry_delay_s(conflicts, self._runtime.rng))
-                record, conflicts = current or await self.read(key), conflicts + 1
+                record = current or await self.read(key)
+                conflicts += 1
+
+            # Faster writers could win every attempt, so the remaining ones lock the key.
             locked = self._locked_update(key, acks)
             try:
                 while True:
@@ -393,12 +406,15 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
                 record.key, value, if_absent=if_absent, if_version=version, context=context, ttl=ttl, **options
             )
             return
+
+        # `put` takes a duration, but the expiry must stay at exactly the same time.
         if is_causal:
             require_level(Feature.KEPT_EXPIRY, self._runtime.cluster_map.level)
         stored = self._stored_key(record.key)
         deadline = self._deadline(None)
         route = await self._route(deadline)
         data = self._encode_checked(value, stored, route)
+
         expires = 0 if route.info.merges else expires_ms_of(record.expires)  # a CRDT keeps its expiry by itself
         terms = write_condition_of(route, stored, False, version, context, expires)
         kind = _PUT if route.info.merges else Kind.PUT_UNTIL.value
@@ -500,25 +516,30 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         """
         has_read_options = consistency is not None or read is not None or max_staleness is not None
         has_read_options = has_read_options or resolver is not None or as_of is not None
+
         if self._runtime.direct_node is not None and not has_read_options and timeout is None:
             with suppress(KvError):  # a request is necessary, or reports the same error
                 value = self._read_directly(key, default)
                 await sleep(0)  # other tasks run as during a request
                 return value
+
         data = self._stored_key(key)
         deadline = self._deadline(timeout)
-        batcher, options = self._default_read_batcher, self._options
+
+        batcher = self._default_read_batcher
+        options = self._options
         if has_read_options:
             options = options.changed(
                 consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of, resolver=resolver
             )
-            batcher = None
+            batcher = None  # a batcher sends all its reads with the same options
         if batcher is None or not batcher.version.is_current:
             batcher = await self._read_batcher(deadline, options)
+
         row = await batcher.submit(data, deadline)
         if row is None:
             return default
-        if isinstance(row, Versions):
+        if isinstance(row, Versions):  # leaderless or multileader mode: there may be siblings, or only tombstones
             values = self._resolved_values(batcher.route, data, row, options)
             return values[0] if values else default
         return self._decode(data, row.value)
@@ -582,9 +603,12 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         """
         check_limit(limit)
         options = self._options.changed(consistency=consistency, max_staleness=max_staleness)
-        stored, deadline = self._stored_key(key), self._deadline(timeout)
+        stored = self._stored_key(key)
+        deadline = self._deadline(timeout)
+
         route = await self._route(deadline)
-        mode, kept = options.read_mode(route.info, route.timeline), max(1, route.info.history_versions)
+        mode = options.read_mode(route.info, route.timeline)
+        kept = max(1, route.info.history_versions)  # a keyspace without history still has the current version
         versions = await read_history(self._runtime, route, mode, stored, min(kept, limit or kept), deadline)
         return [self._old_record(route, stored, version) for version in versions]
 
@@ -614,6 +638,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
             consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of, resolver=resolver
         )
         route, stored, rows = await self._read_rows(given, options, timeout)
+
         if not route.is_causal:
             decode = self._decode
             return {
@@ -621,6 +646,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
                 for key, inner, row in zip(given, stored, rows, strict=True)
                 if isinstance(row, StoredValue)
             }
+
         found: dict[K, V] = {}
         for key, inner, row in zip(given, stored, rows, strict=True):
             for value in self._resolved_values(route, inner, row, options):
@@ -670,12 +696,16 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         """
         wanted = dict(items)
         deadline = self._deadline(timeout)
-        options, ttl_ms = self._options.changed(acks=acks, write=write, sloppy=sloppy), ttl_ms_of(ttl)
+        options = self._options.changed(acks=acks, write=write, sloppy=sloppy)
+        ttl_ms = ttl_ms_of(ttl)
         if not wanted:
             return {}
+
         route = await self._route(deadline)
-        given, writes = list(wanted), WriteColumns([], [], {}, {})
+        given = list(wanted)
+        writes = WriteColumns([], [], {}, {})
         try:
+            # Encoding many values at once would block the event loop.
             async for some in in_slices(self._runtime, given, deadline):
                 keys = [self._stored_key(key) for key in some]
                 values = [self._encode(wanted[key]) for key in some]
@@ -688,6 +718,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
             raise combined_error(dict.fromkeys(wanted, error), {}) from None
         if ttl_ms:
             writes.special_fields.update(dict.fromkeys(range(len(given)), (_PUT, 0, 0, b"", ttl_ms)))
+
         ended = await Bulk(self._runtime, route, deadline).write(writes, options.write_mode(route.info))
         versions = {key: end for key, end in zip(given, ended, strict=True) if isinstance(end, Version)}
         if len(versions) < len(given):
@@ -939,7 +970,9 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
             except TransactionConflict:
                 if tries >= retries:
                     raise
-            earlier, strategy = tx.precedence, strategy_after(tries + 1, strategy)
+
+            earlier = tx.precedence  # the next attempt keeps its age, and with it its priority for locks
+            strategy = strategy_after(tries + 1, strategy)
             await sleep(retry_delay_s(tries, self._runtime.rng))
         raise AssertionError("it returns or raises")
 
@@ -1017,8 +1050,10 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         stored = self._stored_key(key)
         deadline = self._deadline(timeout)
         route = await self._route(deadline)
+
         location = self._runtime.cluster_map.where(self._keyspace, stored)
         answers = await read_replicas(self._runtime, location, deadline, with_hints=route.info.mode == "leaderless")
+
         comparison = CopyComparison(
             route.info, location.replicas, answers, route.actor_names, partial(self._decode, stored)
         )

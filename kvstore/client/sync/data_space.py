@@ -289,7 +289,8 @@ class DataSpace(EditableSpace[V]):
                     break
                 if conflicts:
                     self._thread.run(sleep(retry_delay_s(conflicts, self._inner._runtime.rng)))
-                record, conflicts = (current or self.read(key), conflicts + 1)
+                record = current or self.read(key)
+                conflicts += 1
             locked = self._inner._locked_update(key, acks)
             try:
                 while True:
@@ -762,7 +763,8 @@ class DataSpace(EditableSpace[V]):
             except TransactionConflict:
                 if tries >= retries:
                     raise
-            earlier, strategy = (tx.precedence, strategy_after(tries + 1, strategy))
+            earlier = tx.precedence
+            strategy = strategy_after(tries + 1, strategy)
             self._thread.run(sleep(retry_delay_s(tries, self._inner._runtime.rng)))
         raise AssertionError("it returns or raises")
 
