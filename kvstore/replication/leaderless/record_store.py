@@ -201,9 +201,14 @@ class StepLog:
     def end_step(self, replica: "LeaderlessReplica", out: Effects) -> None:
         """Append everything that this step changed as one log entry."""
         if self or replica.gc_epochs.changed:
-            records, self._records = self._records, []
-            operations, self._operations, self._has_copied = self._operations, [], False
-            removed_keys, self._removed = self._removed, []
+            records = self._records
+            operations = self._operations
+            removed_keys = self._removed
+            self._records = []
+            self._operations = []
+            self._removed = []
+            self._has_copied = False
+
             replica.last = LogPosition(LOG_TERM, Index(replica.last.index + 1))
             rounds = None
             if replica.gc_epochs.changed:
@@ -220,5 +225,7 @@ class StepLog:
         it.
         """
         if self.lost:
-            out.lost, self.lost, self._dropped_at = self.lost, [], last
+            out.lost = self.lost
+            self.lost = []
+            self._dropped_at = last
         out.send_after_fsync[:0], out.send = out.send, []

@@ -104,10 +104,16 @@ class Log:
         tail_bytes: int = TAIL_BYTES,
     ) -> None:
         """`step` is the entry `last`."""
-        self.start_index, self.last, self.step = begins, last, step
-        self._read, self._last_stored, self._tail_bytes_max = read, last_stored, tail_bytes
-        self._stored, self._next_check_at = last, step.position
-        """The last entry known to be readable from disk, and the position from which on to check again."""
+        self.start_index = begins
+        self.last = last
+        self.step = step
+        self._read = read
+        self._last_stored = last_stored
+        self._tail_bytes_max = tail_bytes
+        self._stored = last
+        """The last entry known to be readable from disk."""
+        self._next_check_at = step.position
+        """The position from which on to check again which entries are readable."""
         self.are_loaded: AreEntriesLoaded = lambda *_: True
         self._tail: deque[Numbered] = deque()
         self._tail_position = step.position

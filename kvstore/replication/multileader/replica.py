@@ -85,13 +85,20 @@ class MultileaderReplica:
         `offline_relations`: the offline leaders, or the home cluster. `is_new_actor`: the disk is a copy, so another
         leader may write as the actor in its log. `missing_keys`: see `RowRepair`.
         """
-        self.me, self.membership, self.settings, self.table, self.clock = me, membership, settings, table, clock
+        self.me = me
+        self.membership = membership
+        self.settings = settings
+        self.table = table
+        self.clock = clock
         self.log = log
         self.persisted = log.last
+
         self.links = {node: Link(node) for node in membership.living if node != me}
         self.down: set[NodeId] = set()
         self.set_offline_leaders(offline_relations or {})
-        self.actor, self.proof = log.step.actor, log.step.proof
+
+        self.actor = log.step.actor
+        self.proof = log.step.proof
         self.vector: Context = log.step.vector
         """What this leader has applied. Never changed in place."""
         self.merged_vector: Context = log.step.merged_vector if recovering else {}
@@ -100,12 +107,17 @@ class MultileaderReplica:
         """What it had applied when the present membership began, or at the start."""
         self.counter = self.vector.get(self.actor, 0)
         """Number of this leader's latest write, including this step."""
+
         self.log_shipper = LogShipper()
         self.deferred_commits = DeferredCommits(settings.defer_ms)
         self._requested_with: Context | None = None
         """This leader's vector when it last asked for the deferred commits of the others."""
-        self.causal_buffer, self._applies_left = CausalBuffer(settings.inbox_bytes_max), COMMITS_PER_STEP
-        self.writes, self.reads, self.row_repair = OpenWrites(), LocalReads(), RowRepair()
+        self.causal_buffer = CausalBuffer(settings.inbox_bytes_max)
+        self._applies_left = COMMITS_PER_STEP
+        self.writes = OpenWrites()
+        self.reads = LocalReads()
+        self.row_repair = RowRepair()
+
         self.is_recovering = recovering and any(link.is_source for link in self.links.values())
         """Whether the state is not causally consistent, so that no client is served."""
         self._is_refused = False
@@ -120,6 +132,7 @@ class MultileaderReplica:
         self.wake_at: Millis | None = Millis(0)
         self.applied_commits = self.repeated_commits = 0
         """Commits of other leaders that were applied, and those that arrived again."""
+
         self._rng = rng
         self.step_log = StepLog()
         if self.is_offline_leader:
@@ -290,9 +303,11 @@ class MultileaderReplica:
     def step(self, now: Instant, event: Event) -> Effects:
         """Handle one event and return the effects to carry out."""
         out = Effects()
-        before, self._applies_left = self.vector, COMMITS_PER_STEP
+        before = self.vector
+        self._applies_left = COMMITS_PER_STEP
         if self.state_transfer is not None or len(self.row_repair):
             self.tombstone_collector.on_copying_records(now.wall, self.clock.latest)
+
         match event:
             case Received(sender=sender, message=message):
                 if sender in self.links:
@@ -332,19 +347,27 @@ class MultileaderReplica:
                 self._set_membership(event, out)
             case _:
                 assert_never(event)
+
+        # The vector is never changed in place, so its identity shows whether the event has applied anything.
         if self.vector is not before:
             self._on_applied(now, out)
         if self.state_transfer is not None and self.state_transfer.is_complete(self.vector):
-            self.state_transfer, self.is_recovering, self.merged_vector = None, False, {}
+            self.state_transfer = None
+            self.is_recovering = False
+            self.merged_vector = {}
             self.reads.delay_until(Index(self.log.last + 1))
+
         if self.membership.step is not None:
             self._restrict(out)
         self.log_shipper.update_shares(self, out)
         self._ship_due_commits(now, out)
         self.step_log.end_step(self, out)
-        out.damaged, self._damage = self._damage, []
+
+        out.damaged = self._damage
+        self._damage = []
         if self.state_transfer is not None:
             self.state_transfer.keep_tree(self)
+
         self._set_alarm(now)
         out.wake_at = self.wake_at
         if self.deferred_commits.due_at < (NEVER if self.wake_at is None else self.wake_at):

@@ -83,7 +83,10 @@ class StepLog:
 
     def apply(self, replica: "MultileaderReplica", commit: Commit, data: bytes) -> None:
         """Apply another leader's commit. Everything that it depends on must be applied."""
-        table, policy, is_plain = replica.table, replica.settings.policy, are_plain(replica.settings)
+        table = replica.table
+        policy = replica.settings.policy
+        is_plain = are_plain(replica.settings)
+
         for change in commit.changes:
             sibling = change.sibling
             try:
@@ -92,15 +95,17 @@ class StepLog:
             except Corruption:
                 replica.on_damage(change.key)  # the leader that repairs the row will have applied this commit, too
             else:
-                if row is not None:
+                if row is not None:  # the fast path of `writes.py`: the put replaces the whole row
                     table.put(change.key, row)
                     self._keys.append(change.key)
                     continue
+
                 after = policy.after(known, change)
                 if policy is LAST_WRITER_WINS and known.siblings and not _is_in_fetched_state(replica, sibling):
                     self.lost += LAST_WRITER_WINS.lost(known, change)
                 if after is not known:
                     self._put(replica, change.key, after)
+
         _remember_all(replica, commit.changes)
         replica.vector = {**replica.vector, commit.origin: commit.last}
         if len(replica.row_repair):
@@ -157,23 +162,34 @@ class StepLog:
     def end_step(self, replica: "MultileaderReplica", out: Effects) -> None:
         """Append everything that this step changed to the log."""
         if self.lost:
-            out.lost, self.lost = self.lost, []
+            out.lost = self.lost
+            self.lost = []
         if self._changes:
             self._commits.append(self._build_commit(replica))
-        records, self._records = self._records, []
-        lacks, self._is_log_incomplete = self._is_log_incomplete, False
+
+        records = self._records
+        self._records = []
+        lacks = self._is_log_incomplete
+        self._is_log_incomplete = False
+
+        # A restart takes the actor and the vectors from the log, so a change of these alone needs an entry, too.
         before = replica.log.step.vector
-        is_other = replica.log.step.actor not in (0, replica.actor)
-        is_merged = replica.merged_vector != replica.log.step.merged_vector
-        if not (self._commits or records or is_other or is_merged or replica.vector is not before):
+        has_other_actor = replica.log.step.actor not in (0, replica.actor)
+        has_merged = replica.merged_vector != replica.log.step.merged_vector
+        if not (self._commits or records or has_other_actor or has_merged or replica.vector is not before):
             return
+
+        # Only the last entry has the new vector, so the log never claims writes whose records it does not have yet.
         while _size(records) > RECORDS_PER_ENTRY_BYTES and len(records) > 1:
             half = len(records) // 2
             _log(replica, [], records[:half], lacks, before, out)
             records = records[half:]
-        commits, self._commits = self._commits, []
+        commits = self._commits
+        self._commits = []
         _log(replica, commits, records, lacks, replica.vector, out)
-        keys, self._keys = self._keys, []
+
+        keys = self._keys
+        self._keys = []
         replica.reads.on_changed(replica.log.last, keys)
 
     def _build_commit(self, replica: "MultileaderReplica") -> LoggedCommit:

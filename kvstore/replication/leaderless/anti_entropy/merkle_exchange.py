@@ -272,7 +272,8 @@ class Comparison:
         """Compare the keys in these leaves page by page, and repair whenever enough for a message has been found."""
         named = leaves if len(leaves) <= NAMED_LEAVES_MAX else []
         wanted = frozenset(named) if named else None
-        limit, start = self._settings.page_keys, b""
+        limit = self._settings.page_keys
+        start = b""
         found: list[Difference] = []
         while True:
             listed = yield from _request(ListLeaves(0, named, start, limit), LeavesListed)
@@ -280,15 +281,20 @@ class Comparison:
                 raise InvalidExchangeReply(f"a listing from {start!r} that ends at {listed.upto!r}")
             self.cost += len(listed.keys)
             theirs = list(zip(listed.keys, listed.digests, strict=True))
+
+            # The pages of the two replicas end at different keys, so each pass compares up to the smaller end.
             listed_all = False
             while not listed_all:
                 while not self._ours.is_page_loaded(self, start, limit):
                     yield ExchangePause(Millis(5))
                 page = self._ours.page(wanted, start, limit)
                 self.cost += INSPECTION_COST * page.inspected
+
                 end = _smaller_end(page.upto, listed.upto)
                 found += _differences(_within_range(page.entries, start, end), _within_range(theirs, start, end))
-                start, listed_all = end, end == listed.upto
+                start = end
+                listed_all = end == listed.upto
+
                 if len(found) >= self._settings.pull_keys or not end:
                     yield from self._repair(found)
                     found = []

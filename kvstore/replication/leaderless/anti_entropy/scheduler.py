@@ -110,7 +110,9 @@ class _ActiveExchange:
     __slots__ = ("comparison", "outcome", "request", "requested", "steps", "tries", "wake_at")
 
     def __init__(self, comparison: Comparison, requested: RequestedExchange | None) -> None:
-        self.comparison, self.outcome, self.requested = comparison, comparison.outcome, requested
+        self.comparison = comparison
+        self.outcome = comparison.outcome
+        self.requested = requested
         self.steps: Steps[None] = comparison.run()
         self.request: Question | None = None
         self.tries = 0
@@ -148,8 +150,12 @@ class ExchangeScheduler:
         """For each peer, when the latest exchange began after which this replica had everything that the peer had
         then.
         """
-        self._me, self._peers, self._ours = me, tuple(peers), ours
-        self._settings, self._throttle, self._rng = settings, throttle, rng
+        self._me = me
+        self._peers = tuple(peers)
+        self._ours = ours
+        self._settings = settings
+        self._throttle = throttle
+        self._rng = rng
         self._number = rng.getrandbits(60)
         self._down: set[NodeId] = set()
         self._due = {peer: self._aligned(now.monotonic + rng.randrange(settings.interval_ms)) for peer in scheduled}
@@ -273,10 +279,13 @@ class ExchangeScheduler:
             if isinstance(request, CompareTrees):
                 out.send.append((sender, TreesCompared(request.id, self._ours.tree.bits, busy=True)))
             return
+
+        # A repeated repair gets its first response again, because by now it would find nothing to change.
         before = self._repaired.get(sender)
         if isinstance(request, Repair) and before is not None and before.id == request.id:
             out.send.append((sender, before))
             return
+
         try:
             response = respond_to(request, self._ours, self._settings, now.wall)
         except (InvalidRequest, Corruption):
@@ -284,6 +293,8 @@ class ExchangeScheduler:
             return
         if isinstance(response, Repaired):
             self._repaired[sender] = response
+
+        # Equal trees end the exchange at once, so they neither need a free replica nor make this one busy.
         if isinstance(response, TreesCompared) and not response.equal and self._is_busy_for(now, sender):
             response = TreesCompared(response.id, response.bits, busy=True, recovering=response.recovering)
         elif not (isinstance(response, TreesCompared) and response.equal):
@@ -330,6 +341,8 @@ class ExchangeScheduler:
             if now.monotonic < self._served.until:
                 return False
             self._served = None
+
+        # A requested exchange comes before the scheduled ones, and begins even while the throttle is paused.
         requested = next((each for each in self._requested if each.at <= now.monotonic), None)
         if requested is not None:
             self._requested.remove(requested)
@@ -342,11 +355,14 @@ class ExchangeScheduler:
                 self._due.update({peer: Millis(now.monotonic + self._settings.retry_ms) for _, peer in due})
                 return False
             peer = min(due)[1]
+
         self._exchange_counts[peer] += 1
         thorough = requested is not None or self._exchange_counts[peer] % self._settings.thorough_every == 0
         outcome = ExchangeResult(peer, now.monotonic)
         if requested is not None:
-            outcome.ticket, outcome.check, outcome.catch_up = requested.ticket, requested.check, requested.catch_up
+            outcome.ticket = requested.ticket
+            outcome.check = requested.check
+            outcome.catch_up = requested.catch_up
         self._active = _ActiveExchange(Comparison(self._ours, self._settings, outcome, thorough=thorough), requested)
         return True
 
@@ -393,18 +409,27 @@ class ExchangeScheduler:
             return
         exchange.tries = 0
         if isinstance(step, ExchangePause):
-            exchange.request, exchange.wake_at = None, Millis(now.monotonic + step.ms)
+            exchange.request = None
+            exchange.wake_at = Millis(now.monotonic + step.ms)
             return
+
         self._number += 1
-        exchange.request, exchange.wake_at = msgspec.structs.replace(step, id=self._number), now.monotonic
+        exchange.request = msgspec.structs.replace(step, id=self._number)
+        exchange.wake_at = now.monotonic
 
     def _finish(self, now: Instant, failed: str, out: Exchanged) -> None:
         """Finish the exchange: count and report it, and schedule the next one with this peer."""
-        exchange, self._active = self._active, None
+        exchange = self._active
+        self._active = None
         assert exchange is not None, "an exchange is in progress"
         exchange.steps.close()
-        outcome, settings = exchange.outcome, self._settings
-        outcome.failed, outcome.ms = failed, now.monotonic - outcome.began
+
+        settings = self._settings
+        outcome = exchange.outcome
+        outcome.failed = failed
+        outcome.ms = now.monotonic - outcome.began
+
+        # A busy peer has compared nothing, so the exchange is tried again and is not counted.
         if outcome.busy:
             retry_at = Millis(now.monotonic + self._jitter(settings.busy_ms))
             if exchange.requested is not None:
@@ -412,6 +437,7 @@ class ExchangeScheduler:
             elif outcome.peer in self._due:
                 self._due[outcome.peer] = retry_at
             return
+
         self.counts.add(outcome)
         out.finished.append(outcome)
         if outcome.complete and not outcome.peer_recovering:
