@@ -4,7 +4,9 @@ The scenarios are in tests/support/grid, from which docs/reference/features.md i
 """
 
 import inspect
+import re
 from contextlib import closing
+from itertools import cycle
 
 import pytest
 
@@ -12,16 +14,34 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.sync.space import Space
 from kvstore.testing import SimCluster
 from tests.support.grid.cell import Cell
-from tests.support.grid.features import KINDS
+from tests.support.grid.features import KINDS, LEADER, MODES, POLICIES, TRANSACTIONAL, Kind
 from tests.support.grid.rows import FEATURES
 
-SCENARIOS = [pytest.param(feature, each, id=each.__name__) for feature in FEATURES for each in feature.scenarios]
 WITHOUT_DATA = {"space", "with_options", "info", "begin_transaction"}
 """Public calls of a space that read and write no key."""
 
+OF_MEGABYTES = re.compile(r"\d_mb|largest_value")
+"""Matches the names of scenarios about the size of writes."""
 
-@pytest.mark.parametrize("kind", KINDS, ids=str)
-@pytest.mark.parametrize(("feature", "scenario"), SCENARIOS)
+
+def cells():
+    """Yield all cells. A scenario about sizes is expensive and depends little on the conflict policy, so each of them
+    takes another policy in each mode, and leaves the others to `-m heavy`.
+    """
+    policies = cycle(POLICIES)
+    for feature in FEATURES:
+        for scenario in feature.scenarios:
+            is_expensive = OF_MEGABYTES.search(scenario.__name__)
+            chosen = {Kind(mode, next(policies)) for mode in MODES[1:]} if is_expensive else set(KINDS)
+
+            for kind in KINDS:
+                # A refusal is cheap, and the kinds without a policy have code of their own.
+                is_usual = kind in chosen or kind in (LEADER, TRANSACTIONAL) or feature.refusal_in(kind)
+                marks = () if is_usual else pytest.mark.heavy
+                yield pytest.param(feature, scenario, kind, id=f"{scenario.__name__}-{kind}", marks=marks)
+
+
+@pytest.mark.parametrize(("feature", "scenario", "kind"), list(cells()))
 def test_cell(feature, scenario, kind, tmp_path):
     refusal = feature.refusal_in(kind)
     with SimCluster(seed=f"{scenario.__name__} {kind}") as cluster, closing(Cell(cluster, kind, tmp_path)) as cell:

@@ -1,4 +1,4 @@
-"""Seeds of which CI runs only the first few."""
+"""Seeds and other parameters of which CI runs only the first few."""
 
 import pytest
 

@@ -9,6 +9,7 @@ from chaos.mixed_versions.processes import MixedCluster, mixed_cluster
 from chaos.mixed_versions.revisions import RELEASES
 from kvstore.core.errors import ConfigError
 from kvstore.local.topology import Topology
+from tests.support.seeds import heavy_after
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -24,7 +25,7 @@ def cluster(release) -> Iterator[MixedCluster]:
         pytest.skip(str(error))
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", heavy_after(1, reversed(RELEASES)))  # test_nodes.py simulates each release
 def test_all_modes_are_served_while_a_cluster_is_upgraded_and_back(cluster: MixedCluster, release) -> None:
     """In one session: it reads what it wrote, whichever version answers."""
     assert [cluster.is_upgraded(node) for node in cluster.nodes] == [True, False, True]
