@@ -3,6 +3,7 @@
 from asyncio import shield
 from contextlib import suppress
 from functools import partial
+from math import inf
 from types import TracebackType
 from typing import Any, Final, Generic, Self, TypeVar
 
@@ -26,7 +27,7 @@ class AsyncJob(Generic[V]):
 
     The client renews the job during the block, until the queue's `time_limit`. The end of the block finishes the job.
     After an exception, which is passed on, it calls `retry` instead. If either fails, a warning is logged, and the job
-    is delivered again.
+    may be delivered again. If an outage prevents finishing it, the client keeps trying in the background.
 
     A shutdown returns the job without counting the attempt: KeyboardInterrupt, SystemExit, the cancellation of the
     task, or closing the client during the block.
@@ -149,6 +150,23 @@ class AsyncJob(Generic[V]):
         except KvError as failure:
             if not (has_failed and isinstance(failure, LockLost)):
                 self._warn_of_repetition(failure)
+            if not has_failed and failure.retryable:
+                self._finish_in_background()
+
+    def _finish_in_background(self) -> None:
+        """Keep trying to delete the job. The work would otherwise be repeated even after a short outage."""
+
+        async def finish(timeout_s: float) -> None:
+            try:
+                await self._held.delete()
+            except KvError as failure:
+                if failure.retryable:
+                    raise
+            attempts.stop()
+
+        visibility_s = self._store.visibility / STAMPS_PER_S
+        attempts = Heartbeat(self._runtime, visibility_s, finish, on_end=lambda reason: None)
+        attempts.start(renewed_at=-inf)
 
     async def _release(self) -> None:
         """Return the job after a shutdown. It goes behind the due jobs, in case that it has caused the shutdown."""

@@ -22,7 +22,7 @@ class Job(Handle, Generic[V]):
 
     The client renews the job during the block, until the queue's `time_limit`. The end of the block finishes the job.
     After an exception, which is passed on, it calls `retry` instead. If either fails, a warning is logged, and the job
-    is delivered again.
+    may be delivered again. If an outage prevents finishing it, the client keeps trying in the background.
 
     A shutdown returns the job without counting the attempt: KeyboardInterrupt, SystemExit, the cancellation of the
     task, or closing the client during the block.

@@ -46,6 +46,18 @@ def test_a_block_keeps_its_job_through_a_restart_of_the_node(cluster, queue, riv
     assert "delivered again" not in caplog.text
 
 
+def test_a_job_that_ends_in_a_short_outage_is_not_repeated(cluster, db, rival):
+    queue = db.queue("q")
+    queue.put(b"")
+    with queue.take():
+        cluster.kill("n1")
+    cluster.sleep(7)
+    cluster.start("n1")
+    cluster.sleep(5)
+    assert rival.counts() == JobCounts()
+    assert not queue._inner._store.runtime.before_close, "the attempts have ended"
+
+
 @pytest.mark.parametrize("time_limit", [2, 8])
 def test_the_time_limit_passes_the_job_of_a_hung_handler_on(cluster, db, rival, caplog, time_limit):
     queue = db.queue("q", visibility=3, time_limit=time_limit)
