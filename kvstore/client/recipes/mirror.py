@@ -22,7 +22,7 @@ from kvstore.client.recipes.location import Location
 from kvstore.client.recipes.mirror_state import Change, MirrorState
 from kvstore.client.records import Record
 from kvstore.client.results import Event, EventKind
-from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError
+from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, UnknownKeyspace
 
 V = TypeVar("V")
 CHECK_INTERVAL_S: Final = 0.25
@@ -31,6 +31,8 @@ EXPIRY_READ_S: Final = 2.0
 """The timeout of the read that confirms an expiry."""
 GRACE_S: Final = 5.0
 """Seconds after an outage for which expired keys stay. Their writers may have been cut off, too, and register again."""
+LEASE_S_MAX: Final = 60.0
+"""A key that a restore has removed stays until its expiry if that is at most this far away. A lease may register it."""
 DUE_KEYS_MAX: Final = 10_000
 
 log = logging.getLogger("kvstore.client")
@@ -54,6 +56,7 @@ class AsyncMirror(Mapping[bytes, V]):
         codec = codecs.stored if isinstance(location.codec, codecs.AsStored) else codecs.raw
         self._space = subspace(location.keys, codec)
         self._prefix = prefix
+        self._stored_prefix = location.prefix + encode_key_part(prefix)
         self._has_local_expiry = local_expiry
 
         self._state = MirrorState(location.codec, location.options.resolver)
@@ -164,7 +167,8 @@ class AsyncMirror(Mapping[bytes, V]):
             self._state.apply(record, wall)
 
         if not self.is_complete and not event.during_snapshot:
-            self._state.end_snapshot(wall)
+            awaits_leases = isinstance(self.error, UnknownKeyspace) and not self._has_local_expiry
+            self._state.end_snapshot(wall + LEASE_S_MAX if awaits_leases else wall)
             self.is_complete = True
         self._changed.set()
 
@@ -177,7 +181,7 @@ class AsyncMirror(Mapping[bytes, V]):
                     self._on_event(event)
             except KvError as error:
                 if type(error) is not type(self.error):
-                    log.warning("the mirror of %r is cut off, and tries again: %s", self._prefix, error)
+                    log.warning("the mirror of %r is cut off, and tries again: %s", self._stored_prefix, error)
                 self._watch.close()
                 self.error = error
                 self.is_cut_off = True
@@ -185,7 +189,8 @@ class AsyncMirror(Mapping[bytes, V]):
 
     def _update_cut_off(self) -> None:
         has_no_events = self.error is not None or self._watch.is_cut_off()
-        self.is_cut_off = has_no_events or self._is_unanswered or self._has_overdue_keys
+        has_missing_keys = self.is_complete and self._state.has_unconfirmed_keys
+        self.is_cut_off = has_no_events or has_missing_keys or self._is_unanswered or self._has_overdue_keys
 
     # --- expiry -------------------------------------------------------------------------------------------------------
 

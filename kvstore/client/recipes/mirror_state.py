@@ -64,10 +64,15 @@ class MirrorState(Generic[V]):
         self._unconfirmed = set(self.records)
 
     def end_snapshot(self, wall: float) -> None:
-        """Remove the keys that were deleted during the gap. Those that were due by `wall` are left to `expire`."""
+        """Remove the keys that were deleted during the gap. Those that are due by `wall` are left to `expire`."""
         for key in sorted(self._unconfirmed):
             if not self._has_expired(key, wall):
                 self.apply(Record(key, False, None, None))
+
+    @property
+    def has_unconfirmed_keys(self) -> bool:
+        """Whether it has keys that the latest snapshot has not returned."""
+        return bool(self._unconfirmed)
 
     def apply(self, record: Record[bytes], wall: float = 0) -> None:
         """Adopt a state from the watch, unless a later one is known. After a gap, versions may have begun again."""

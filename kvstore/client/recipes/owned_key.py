@@ -50,6 +50,8 @@ class OwnedKey:
         self._writes: set[asyncio.Task[Version]] = set()
         self._unconfirmed: list[KvError] = []
         """The errors of the writes that may have replaced `version`."""
+        self._was_restored = False
+        """Whether the keyspace was replaced since the latest write. The backup may have had this key."""
         self.value = value
         """What the next renewal writes."""
         self.version: Version | None = None
@@ -66,8 +68,14 @@ class OwnedKey:
         try:
             await self.create(timeout)
         except PreconditionFailed as refused:
-            # An earlier call may have created it, without a response.
-            await self._recover_version(None, refused.current, timeout)
+            is_own_copy = self._was_restored and refused.current.value == self.value
+            self._was_restored = False
+            if is_own_copy:
+                # Waiting for its expiry would leave the key absent for a moment.
+                self.version = refused.current.version
+            else:
+                # An earlier call may have created it, without a response.
+                await self._recover_version(None, refused.current, timeout)
             await self.renew(timeout)
 
     async def renew(self, timeout: Timeout) -> None:
@@ -116,6 +124,7 @@ class OwnedKey:
         if self.version == seen:  # otherwise this response is late
             self.version = version
             self._unconfirmed = []
+            self._was_restored = False
         self.requested_at = max(self.requested_at, requested_at)
         return version
 
@@ -130,6 +139,7 @@ class OwnedKey:
                 if not isinstance(error, UnknownKeyspace) and self._is_of_present_keyspace(seen):
                     raise
                 self.version = None
+                self._was_restored = True
                 raise LockLost(f"the keyspace of {self._name!r} was dropped or restored", key=self._name) from error
         raise lost_error(self._name)
 

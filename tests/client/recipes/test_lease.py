@@ -130,6 +130,28 @@ def test_a_lease_registers_again_after_an_outage_and_a_mirror_never_loses_its_ke
     assert not cluster.client().exists("api")
 
 
+@pytest.mark.parametrize("is_in_backup", [True, False])
+def test_discovery_keeps_a_live_server_through_a_restore(cluster, tmp_path, is_in_backup):
+    db = cluster.client()
+    with db.lease(10, reregister=True) as lease:
+        if is_in_backup:
+            lease.put("api", b"host")
+        db.backup(tmp_path)
+        lease.put("api", b"host")
+        db.put("dead", b"host", ttl=8)
+        db.put("cached", b"", ttl=3600)
+
+        with cluster.client().mirror() as servers:
+            db.restore(tmp_path, replace=True)
+            cluster.sleep(5)
+            assert lease.error is None
+            assert set(servers) == {b"api", b"dead"} and servers.is_cut_off
+
+            cluster.sleep(10)
+            assert not servers.is_cut_off
+        assert [change.key for change in servers.changes()] == [b"cached", b"dead"]
+
+
 def test_a_lease_that_registers_again_leaves_the_key_of_a_successor_alone(cluster):
     db = cluster.client()
     with db.lease(3, reregister=True) as old:
