@@ -131,6 +131,8 @@ class NodeConnection:
         self._queued: list[RequestBatch] = []
         self._runtime, self._loop, self._clock = runtime, runtime.loop, runtime.clock
         self._call_ids = count(1)
+        self.direct_call_id = 0
+        """The latest call in `in_flight` that was sent on the direct channel."""
         self._flush_due = False
         self._active_at = -inf
         """When a request was last sent, or the event loop had last read all that the node had sent."""

@@ -107,6 +107,7 @@ class RequestDispatcher:
                 self._interrupt(batch, connection.error or NotConnected("the connection was closed"))
             return
         connection.expect_reply(batch)
+        connection.direct_call_id = batch.call_id
         self._runtime.timeout_monitor.timer.wake_by(batch.last_sent + TIMEOUT_S_MIN)
         if reply is not None:
             connection.on_reply(reply)
@@ -324,7 +325,9 @@ class RequestDispatcher:
 
         last_call = last_call_of(error)
         for batch in in_flight:
-            if last_call is not None and batch.call_id > last_call:
+            # The last call of the session says nothing about the direct channel.
+            is_direct = batch.call_id == connection.direct_call_id
+            if last_call is not None and batch.call_id > last_call and not is_direct:
                 self.on_failure(batch, NotReady(f"node {batch.node} is stopping; nothing was done", node=batch.node))
             else:
                 self._interrupt(batch, error)

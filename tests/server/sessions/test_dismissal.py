@@ -8,7 +8,7 @@ import pytest
 
 from kvstore import AsyncClient, Client
 from kvstore.client.rpc import direct_channel
-from kvstore.core.errors import NotReady
+from kvstore.core.errors import NotReady, OutcomeUnknown
 from kvstore.node.config import FramedConfig
 from kvstore.server.grpc_api.draining import _sockets_of
 from kvstore.system.sockets import is_listener
@@ -107,6 +107,36 @@ async def test_a_direct_call_that_crosses_the_dismissal_is_known_not_to_have_run
 
     async with running_cluster(tmp_path, 1) as cluster:
         await asyncio.to_thread(write)
+
+
+async def test_the_dismissal_of_a_session_leaves_a_direct_call_in_doubt_whose_socket_is_closed(tmp_path, monkeypatch):
+    loop = asyncio.get_running_loop()
+    wait_for_reply = direct_channel._Socket.wait_for_reply
+    dismissed = threading.Event()
+
+    def lose_reply(owned):
+        while wait_for_reply(owned) is None:
+            pass
+
+    def give_up(channel):  # as at the deadline of the late reply
+        channel._unanswered.pop().socket.close()
+        dismissed.set()
+        loop.call_soon_threadsafe(dismiss_sessions, cluster)
+
+    def add():
+        with Client(f"kv://{cluster.members[0].client}", timeout=60) as client:
+            client.create_keyspace("counts", mode="leaderless", conflicts="crdt", partitions=1)
+            db = client.keyspace("counts")
+            until_direct(lambda: db.get("k"))
+            monkeypatch.setattr(direct_channel._Socket, "wait_for_reply", lose_reply)
+            monkeypatch.setattr(direct_channel.SocketChannel, "read_late_reply", give_up)
+
+            with pytest.raises(OutcomeUnknown):
+                while not dismissed.is_set():
+                    db.counter("n").add(1)
+
+    async with running_cluster(tmp_path, 1) as cluster:
+        await asyncio.to_thread(add)
 
 
 @pytest.mark.parametrize("call", ["add", "create_keyspace"])
