@@ -82,6 +82,10 @@ class VectorClock(Mapping[str, int]):
     context: Context
     names: ActorNames = NO_NAMES
 
+    def __post_init__(self) -> None:
+        if isinstance(next(iter(self.context), None), str):
+            raise TypeError('a vector clock comes from the cluster: compare it with a dict, as in clock == {"n1": 1}')
+
     @property
     def counters(self) -> dict[str, int]:
         """The latest write that it covers, by node."""

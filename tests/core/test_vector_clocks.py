@@ -20,6 +20,11 @@ def test_a_clock_names_the_nodes_of_its_actors():
     assert clock.counters == {"n1": 3, "n2": 1}
 
 
+def test_a_clock_is_not_made_from_names_because_it_would_equal_no_real_one():
+    with pytest.raises(TypeError, match="compare it with a dict"):
+        VectorClock({"n1": 1})
+
+
 def test_actors_of_nodes_are_odd_and_distinct_and_have_63_bits():
     rng = Random(1)
     actors = {draw_node_actor(rng, "n1") for _ in range(1_000)}
