@@ -241,7 +241,8 @@ class RunPlan:
     def to_recording(self, run: Run, result: RunResult, began_at: float) -> Recording:
         """Check the history, and return the recording of the run."""
         until = time.monotonic() + SEARCH_TIMEOUT_S
-        broken = (f"broken on purpose: {rule_for_nodes(self.broken)}",) if self.broken else ()
+        rule = rule_for_nodes(self.broken) if self.broken else None
+        broken = (f'broken on purpose: {rule.name}: the nodes ignore the rule "{rule.description}"',) if rule else ()
         results = run.workload.check_history(result.history, lambda: time.monotonic() > until)
         return Recording(
             world=run.cluster.name,

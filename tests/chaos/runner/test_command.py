@@ -40,10 +40,8 @@ def test_clients_detect_a_broken_rule(monkeypatch: pytest.MonkeyPatch, tmp_path:
     assert result.exit_code == 1, result.output
     reported = result.output.splitlines()
     assert reported[0].endswith("--nodes 3 --broken writes-merge --nemesis none --seconds 1 --seed 1")
-    assert (
-        "note: broken on purpose: writes-merge: A write does not replace versions that its client has not seen."
-        in reported
-    )
+    rule = "A write does not replace versions that its client has not seen."
+    assert f'note: broken on purpose: writes-merge: the nodes ignore the rule "{rule}"' in reported
     assert reported[-1].startswith("INVALID: ") and "nothing acknowledged is lost" in reported[-1]
 
 
