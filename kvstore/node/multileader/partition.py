@@ -469,8 +469,9 @@ class MultileaderPartition(CausalPartition):
             is_patient = not isinstance(request, PageRequest) and request.to_first_leader and not self.replica.down
             expected_ms = wait_ms if is_patient else self._liveness.longest_round_trip_ms(self.voters)
             wait_ms = brief_wait_ms(expected_ms, deadline - out.now.monotonic)
-        times_out_at = Millis(out.now.monotonic + wait_ms)
-        self.session_waits.add(handle, after, min(deadline, times_out_at), serve)
+        # The refusal has to arrive before the deadline, or the client would report a timeout without its cause.
+        wait_ms = min(wait_ms, (deadline - out.now.monotonic) // 2)
+        self.session_waits.add(handle, after, Millis(out.now.monotonic + wait_ms), serve)
         self.step_replica(out, CommitsAwaited())
         return True
 
