@@ -69,6 +69,7 @@ nav:
       - operate/regions.md
       - operate/resize.md
       - operate/grow.md
+      - operate/scale.md
       - operate/copy.md
       - operate/backup.md
       - operate/recover.md

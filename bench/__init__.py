@@ -9,6 +9,7 @@
     python -m bench staleness     the staleness of reads with small quorums, simulated, and as the WARS model predicts
     python -m bench watch         the delay from a write to its watchers, and the cost of a thousand idle watchers
     python -m bench hedging       the tail latency of reads with a slow replica, with and without hedging, simulated
+    python -m bench scale         throughput and the cost of a call over the number of nodes, simulated
     python -m bench embedded      get and put of an embedded database, beside the fsync
     python -m bench idle          memory and CPU of idle nodes, with few and with many keyspaces
     python -m bench calls         calls with a few keys, short scans and locks, beside single gets and puts

@@ -18,6 +18,7 @@ COMMANDS = {
     "staleness": ("bench.simulated.staleness", "Measure the staleness of leaderless reads (simulated)."),
     "hedging": ("bench.simulated.hedging", "Measure tail latency with a slow replica (simulated)."),
     "regions": ("bench.simulated.regions", "Measure the latency of each mode across three regions (simulated)."),
+    "scale": ("bench.simulated.scale", "Measure throughput and the cost of a call on up to 100 nodes (simulated)."),
     "watch": ("bench.scenarios.watch", "Measure the delay of watches, and the cost of idle ones."),
     "queue": ("bench.scenarios.job_queue", "Measure jobs a second, and the cost of a job in a long queue."),
     "fairness": ("bench.scenarios.fairness", "Measure the latency of a quiet client beside one that floods the node."),

@@ -13,10 +13,10 @@ from time import thread_time_ns
 from typing import NamedTuple
 
 from kvstore.core.ids import NodeId
-from kvstore.node.effects import Effects
+from kvstore.faults.units import SECOND
+from kvstore.node.effects import Addressed, Effects, NodeHeartbeat
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine, NullObserver
-from kvstore.sim.scheduler import SECOND
 from kvstore.testing import SimCluster
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
 
@@ -26,6 +26,8 @@ class Work(NamedTuple):
 
     steps: float
     frames: float
+    """Those with nothing but a regular heartbeat are left out. They come in bursts, which would distort a short run."""
+    heartbeats: float
     fsyncs: float
     cpu_s: float
 
@@ -46,13 +48,14 @@ class NodeMeter(NullObserver):
     seconds: float = 0.0
     steps: int = 0
     frames: int = 0
+    heartbeats: int = 0
     fsyncs: int = 0
     cpu_ns: Counter[NodeId] = field(default_factory=Counter)
     _step_began_ns: int = 0
 
     @property
     def work(self) -> Work:
-        return Work(self.steps, self.frames, self.fsyncs, self.cpu_ns.total() / 1e9)
+        return Work(self.steps, self.frames, self.heartbeats, self.fsyncs, self.cpu_ns.total() / 1e9)
 
     def begin_step(self) -> None:
         self._step_began_ns = thread_time_ns()
@@ -67,8 +70,10 @@ class NodeMeter(NullObserver):
                 decode_messages(frame)
             self._charge(self.simulator.machines[peer], thread_time_ns() - began_ns)
 
+        heartbeats = sum(map(_is_only_a_heartbeat, effects.send.values()))
         self.steps += 1
-        self.frames += len(encoded)
+        self.heartbeats += heartbeats
+        self.frames += len(encoded) - heartbeats
 
     def _charge(self, machine: Machine, ns: int) -> None:
         self.cpu_ns[machine.name] += ns
@@ -76,14 +81,14 @@ class NodeMeter(NullObserver):
             machine.busy_until = max(machine.busy_until, machine.now) + ns // 1_000
 
 
-def simulator_of(cluster: SimCluster) -> Simulator:
-    return cluster._cluster
+def _is_only_a_heartbeat(frame: list[Addressed]) -> bool:
+    return all(isinstance(message, NodeHeartbeat) and not message.extra for _, message in frame)
 
 
 @contextmanager
 def metered(cluster: SimCluster, *, has_one_core: bool = False) -> Iterator[NodeMeter]:
     """Yield a meter that has the work of the block when that ends."""
-    simulator = simulator_of(cluster)
+    simulator = cluster._cluster
     machines = list(simulator.machines.values())
     meter = NodeMeter(simulator, has_one_core)
     began_at = simulator.now
