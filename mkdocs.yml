@@ -104,6 +104,7 @@ nav:
       - internals/moves.md
       - internals/splits.md
       - internals/formats.md
+      - internals/measuring.md
       - internals/planning.md
       - internals/contributing.md
       - internals/testing.md

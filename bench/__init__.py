@@ -2,7 +2,7 @@
 
     python -m bench load          one closed-loop load on a fresh local cluster of kvstore
     python -m bench compare       the same load on kvstore and on another store, in the same run, with ratios
-    python -m bench manual        every table of the manual's page on benchmarks
+    python -m bench manual        every table of the manual's pages on benchmarks
     python -m bench redis         the Redis port beside the kvstore client, Valkey and etcd
     python -m bench txn           the cost of transactions compared with puts: in one partition, in two, with contention
     python -m bench anti-entropy  the cost for leaderless replicas to compare and repair their data

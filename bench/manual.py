@@ -1,4 +1,4 @@
-"""`bench manual`: measures every table of the manual's page on benchmarks in one run, and writes them into it."""
+"""`bench manual`: measures every table of the manual's pages on benchmarks in one run, and writes them there."""
 
 import json
 import re
@@ -37,7 +37,7 @@ from bench.stores.valkey_peer import ValkeyServers
 from kvstore.benchmark.pool import WorkerPool
 from kvstore.benchmark.workloads import CORE_WORKLOADS
 
-PAGE: Final = ROOT / "docs" / "reference" / "benchmarks.md"
+PAGES: Final = (ROOT / "docs" / "reference" / "benchmarks.md", ROOT / "docs" / "internals" / "measuring.md")
 PEERS: Final = ("etcd", "valkey")
 OTHER_MODES: Final = ("leaderless", "multileader")
 WORKERS: Final = 16
@@ -218,7 +218,8 @@ def command(
                 sections["cold"] = cold.as_markdown(cold_figures)
         finally:  # a failure of that scenario does not discard the other tables
             if write:
-                PAGE.write_text(filled(PAGE.read_text(encoding="utf-8"), sections), encoding="utf-8")
+                for page in PAGES:
+                    page.write_text(filled(page.read_text(encoding="utf-8"), sections), encoding="utf-8")
     if output == "json":
         figures = {name: list(map(asdict, rows)) for name, rows in tables.items()}
         click.echo(json.dumps({"machine": facts, **figures, "cold": list(map(asdict, cold_figures))}))
