@@ -54,8 +54,9 @@ def test_a_key_that_was_deleted_in_a_gap_is_the_only_change():
     async def scenario(cluster, db):
         cluster.write((b"a", b"1"), (b"b", b"1"))
         async with db.mirror() as mirror:
-            cluster.write((b"a", None))
+            # The log is cut first. A waiting poll would otherwise get the delete, and there would be no gap.
             cluster.begins = dict.fromkeys(cluster.groups, 2)
+            cluster.write((b"a", None))
             await asyncio.sleep(5)
         assert [(change.kind, change.key) async for change in mirror.changes()] == [("delete", b"a")]
 
