@@ -55,7 +55,14 @@ class ExpiredCrdts:
             self._begin_round(replica, now, out)
         self._end_round_if_complete(replica)
         self._delete_some(replica, now)
-        return self._round_began is None or not replica.down
+        if self._round_began is None:
+            return True
+
+        uncertain = [link for link in replica.links.values() if link.knows_other_leaders(replica)]
+        for link in uncertain:
+            if link.peer not in replica.down:
+                link.request_vector(replica, out)
+        return not (uncertain or replica.down)
 
     def _begin_round(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         self._round_began = now.wall
@@ -67,7 +74,7 @@ class ExpiredCrdts:
 
     def _end_round_if_complete(self, replica: "MultileaderReplica") -> None:
         links = replica.links.values()
-        if self._round_began is None or any(link.is_vector_outdated or not link.has_sent_vector for link in links):
+        if self._round_began is None or not all(link.has_reliable_vector(replica) for link in links):
             self._awaited = None
             return
 

@@ -173,6 +173,10 @@ class Link:
         """
         return self.offline_relation is None and self._offline_digest not in (0, replica.offline_digest)
 
+    def has_reliable_vector(self, replica: "MultileaderReplica") -> bool:
+        """Return whether its vector is recent, and it knows of no writer that this leader would overlook."""
+        return self.has_sent_vector and not self.is_vector_outdated and not self.knows_other_leaders(replica)
+
     def lag(self, replica: "MultileaderReplica") -> int:
         """Return the number of writes that this leader has applied and the peer has not."""
         return sum(max(0, count - self.vector.get(actor, 0)) for actor, count in replica.vector.items())

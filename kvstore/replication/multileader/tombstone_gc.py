@@ -181,9 +181,7 @@ class TombstoneCollector:
                 if link.stable is not None and descends(replica.vector, link.stable[1]):
                     self._stable = joined(self._stable, link.stable[0])
         elif replica.membership.is_settled and all(
-            link.has_sent_vector
-            and not link.is_vector_outdated
-            and not link.knows_other_leaders(replica)
+            link.has_reliable_vector(replica)
             and not link.catching_up  # it may discard the value that has replaced its tombstone (`state_transfer.py`)
             for link in replica.links.values()
         ):

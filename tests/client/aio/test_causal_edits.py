@@ -9,6 +9,7 @@ import pytest
 from kvstore import codecs, errors
 from kvstore.cli.copying.writer import CopyWriter
 from kvstore.core import format_levels
+from kvstore.replication.multileader.log_shipping import Link
 from kvstore.testing import SimCluster
 from tests.support.seeds import heavy_after
 
@@ -153,6 +154,19 @@ def test_a_renewal_behind_a_partition_outlasts_the_former_expiry(mode):
         cluster.heal()
         cluster.sleep(3)
         assert [list(copy.values) for copy in db.replicas("cart")] == [[b'["tea"]']] * 3
+
+
+def test_an_expired_crdt_stays_while_a_peer_knows_of_another_writer(monkeypatch):
+    with cluster_of("multileader", conflicts="crdt") as cluster:
+        db = cluster.client()
+        db.set("cart").add("tea")
+        with monkeypatch.context() as patch:  # that writer may have renewed it
+            patch.setattr(Link, "knows_other_leaders", lambda link, replica: True)
+            db.expire("cart", 0.5)
+            cluster.sleep(4)
+            assert all(b"tea" in record for record in stored_records(cluster, b"cart"))
+        cluster.sleep(7)
+        assert stored_records(cluster, b"cart") == [b""] * 3
 
 
 @pytest.mark.detects("expired-crdts-are-fetched")
