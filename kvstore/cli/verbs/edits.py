@@ -1,6 +1,7 @@
 """Verbs that edit one key atomically: numbers, appends, expiry, hashes and sets. They also work in a transaction."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from typing import TYPE_CHECKING
 
@@ -11,7 +12,8 @@ from kvstore.cli.registry import CliCommand, Example, Parsed, Run
 from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult, ValueResult
 from kvstore.cli.verbs.crdt import number_in
 from kvstore.cli.verbs.history import parse_instant
-from kvstore.core.errors import NotFound, PreconditionFailed
+from kvstore.core.errors import KvError, NotFound, PreconditionFailed
+from kvstore.core.versions import Version
 
 if TYPE_CHECKING:
     from kvstore.client.sync.edits import EditableSpace
@@ -50,6 +52,25 @@ def _pop(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: b
     return ValueResult(key=key, value=value)
 
 
+@contextmanager
+def _keeping_displayed(context: Context, key: bytes) -> Iterator[None]:
+    """Let the shell's next put replace the displayed value, although a change of its expiry gives it a new version."""
+    displayed = context.displayed_version(key)
+    if displayed is None:
+        yield
+        return
+
+    before = context.db.read(key)
+    yield
+    if len(before.siblings) != 1 or not before.siblings[0].version <= Version.parse(displayed):
+        return  # the user has not seen that value
+
+    with suppress(KvError):  # the expiry is changed in any case
+        after = context.db.read(key)
+        if [each.value for each in after.siblings] == [before.value]:
+            context.record_displayed_version(key, after.version)
+
+
 def _expire(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
     ttl, when, only = parsed.text("ttl"), parsed.text("at"), parsed.text("only")
     at = None if when is None else parse_instant(when)
@@ -57,7 +78,9 @@ def _expire(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key
         raise CommandRefused(
             "expire takes a duration, or --at and a time", 'expire KEY 30m  or  --at "2027-01-31 8:00"'
         )
-    if space.expire(key, ttl, at=at, only=only):  # type: ignore[arg-type]  # one of CONDITIONS
+    with _keeping_displayed(context, key):
+        has_changed = space.expire(key, ttl, at=at, only=only)  # type: ignore[arg-type]  # one of CONDITIONS
+    if has_changed:
         return DoneResult(message="OK", facts={"key": context.json_key(key)})
     if only is None:
         raise _missing(context, key)
@@ -65,7 +88,8 @@ def _expire(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key
 
 
 def _persist(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
-    had_expiry = space.persist(key)
+    with _keeping_displayed(context, key):
+        had_expiry = space.persist(key)
     message = "OK" if had_expiry else "the key does not exist or has no expiry; nothing was written"
     return DoneResult(message=message, facts={"key": context.json_key(key), "changed": had_expiry})
 

@@ -6,6 +6,7 @@ import pytest
 
 import kvstore
 from kvstore.core.typed_values import MARK
+from tests.support.cli.fake_shell import ShellDriver
 from tests.support.cli.real_client import command_line_on
 
 
@@ -39,6 +40,21 @@ def test_expiry_and_increments_in_the_other_modes(line, db, mode):
     assert line("expire", "n", "2h", "--only", "earlier", "-k", mode).code == 4
     assert line("persist", "n", "-k", mode).code == 0 and counters.read("n").expires is None
     assert line("expire", "n", "1h", "-k", mode).code == 0 and counters.read("n").expires is not None
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_put_in_the_shell_replaces_the_displayed_value_after_a_new_expiry(line, db, mode):
+    db.create_keyspace(f"{mode}-roles", mode=mode, partitions=1)
+    roles = db.keyspace(f"{mode}-roles")
+    shell = ShellDriver(line)
+    for command in (f"use {mode}-roles", "put ann admin", "expire ann 1h", "persist ann", "put ann guest"):
+        shell.run_line(command)
+    assert roles.get("ann") == b"guest"
+
+    roles["ann"] = b"unseen"
+    for command in ("expire ann 1h", "put ann owner"):
+        shell.run_line(command)
+    assert [each.value for each in roles.read("ann").siblings] == [b"unseen", b"owner"]
 
 
 def test_hashes_and_sets_also_in_a_transaction(line):
