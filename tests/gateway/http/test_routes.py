@@ -48,6 +48,13 @@ async def test_only_the_json_form_is_decoded(api):
         assert await api.db.get("form") == stored
 
 
+async def test_parameters_of_an_edit_in_the_body_are_refused(api):
+    assert (await api.post("default/increment/sum?amount=2", b"")).json == {"sum": 2}
+    assert (await api.post("default/increment/sum", {"amount": 5})).problem == (400, "BadRequest")
+    assert (await api.put("default/expiry/sum?at=2001-01-01T00:00:00Z", {"only": "later"})).status == 400
+    assert await api.db.get("sum") == b"2"
+
+
 async def test_a_ttl_is_shown_as_an_expiry(api):
     await api.put("default/keys/ttl?ttl=1h", b"v")
     answer = await api.get("default/keys/ttl?format=json")
