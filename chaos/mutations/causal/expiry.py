@@ -37,6 +37,12 @@ RULES = (
         mode="multileader",
     ),
     Rule(
+        "expire-keeps-siblings-hidden",
+        "A change of the expiry does not make a value the newest whose newer sibling is gone.",
+        replace_with(causal_edits, "_has_hidden_values", return_false),
+        mode="leaderless",
+    ),
+    Rule(
         "expire-is-a-transaction",
         "In a leaderless keyspace with transactions, a change of the expiry is one of them.",
         replace_with(causal_edits, "_expire_in", _leave_to_plain_write),

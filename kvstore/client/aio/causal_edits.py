@@ -11,6 +11,7 @@ from kvstore.client.aio.crdt_edits import after_addition, send_crdt_edit, sum_in
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.aio.view import KeyspaceView, time_limit_of
 from kvstore.client.deadlines import clocks
+from kvstore.client.options import LAST_WRITER_WINS
 from kvstore.client.records import conflict_error
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, WriteColumns
 from kvstore.client.rpc.routing import Route
@@ -19,7 +20,7 @@ from kvstore.client.transactions import leaderless
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Kind, edits_unavailable
 from kvstore.core.edits import Edit, Edited, EditResult, Expire, Increment, apply_edit
-from kvstore.core.errors import KvError
+from kvstore.core.errors import ConflictError, KvError
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.limits import RECORD_BYTES_MAX
 
@@ -46,8 +47,9 @@ async def edit_without_leader(
 async def _expire(space: "AsyncDataSpace[Any]", route: Route, key: bytes, edit: Expire, deadline: float) -> EditResult:
     space._options.write_mode(route.info)  # refuses the options of another mode, even if nothing is written
     if route.info.has_intents and space._options.session is None:
+        plain = space._raw_space(space._options)  # the transactions of the Redis port serve only leader mode
         with time_limit_of(space, max(0.001, deadline - space._runtime.clock())):
-            committed = await space.run_transaction(_expire_in, route, key, edit, deadline)
+            committed = await plain.run_transaction(_expire_in, route, key, edit, deadline)
         if committed is not None:
             return committed
 
@@ -63,7 +65,10 @@ async def _expire(space: "AsyncDataSpace[Any]", route: Route, key: bytes, edit: 
         await send_crdt_edit(space, route, key, Expire(edit.ttl_ms, edit.expires), deadline, seen=known.context)
     else:
         require_level(Feature.KEPT_EXPIRY, space._runtime.cluster_map.level)
-        await _replace(space, route, known, [_put_of(key, each, edit) for each in left], deadline)
+        writes = [_put_of(key, each, edit) for each in left]
+        if _has_hidden_values(route, known, edited):
+            writes.append(_hiding_delete(space, route, key, known))
+        await _replace(space, route, known, writes, deadline)
     return result
 
 
@@ -79,7 +84,7 @@ async def _expire_in(
     result, edited = _decide(tx, route, key, known, edit)
     if not result.changed:
         return result
-    if len(edited) > 1:
+    if len(edited) > 1 or _has_hidden_values(route, known, edited):
         return None
 
     ((value, expires, _),) = edited
@@ -117,6 +122,28 @@ def _edit_each(known: Versions, edit: Expire) -> list[Edited]:
     # The replica has found the values alive, whatever this machine's clock says.
     now = min([round(clocks.get().wall() * 1000), *(each - 1 for each in expiries.values() if each)])
     return [apply_edit(value, expires, now, edit, bytes_max=RECORD_BYTES_MAX) for value, expires in expiries.items()]
+
+
+def _has_hidden_values(route: Route, known: Versions, edited: list[Edited]) -> bool:
+    """Return whether values are left that the resolver `lww` must not find, because the newest sibling is gone."""
+    if route.info.conflicts != "siblings" or all(each.value is None for each in edited):
+        return False
+    return edited[-1].value is None or not is_present(known, LAST_WRITER_WINS)
+
+
+def _hiding_delete(view: KeyspaceView[Any], route: Route, key: bytes, known: Versions) -> BulkWrite:
+    """Return the write that keeps the rewritten values from becoming the newest. Raises ConflictError."""
+    if route.info.mode == "leaderless":
+        return BulkWrite(Kind.DELETE, key)
+
+    # In multileader mode a delete leaves no tombstone.
+    record = view._record(route, key, known)
+    raise ConflictError(
+        f"the newest sibling of {record.key!r} expires before older ones, which a new expiry would bring back for the "
+        "resolver lww; nothing was written: resolve the key to the value that you want, or delete it",
+        key=record.key,
+        record=record,
+    )
 
 
 def _put_of(key: bytes, edited: Edited, edit: Expire) -> BulkWrite:

@@ -64,6 +64,36 @@ def test_an_older_sibling_does_not_return_when_the_newest_expires(mode, tmp_path
         assert stored_records(cluster, b"ann") == [b""] * 3
 
 
+@pytest.mark.parametrize("keyspace", [{}, {"transactions": True}], ids=["plain", "transactions"])
+@pytest.mark.detects("expire-keeps-siblings-hidden")
+def test_a_new_expiry_does_not_bring_back_an_older_sibling(keyspace):
+    with cluster_of("leaderless", **keyspace) as cluster:
+        db = cluster.client()
+        db.put("ann", b"admin")
+        db.put("ann", b"guest", ttl=0.1)
+        db.put("bob", b"admin")
+        db.put("bob", b"guest", ttl=60)
+        cluster.sleep(0.2)
+        assert db.expire("ann", 60) and db.persist("ann")
+        assert db.expire("bob", at=1, only="expiring")
+        assert [db.get(key, resolver="lww") for key in ("ann", "bob")] == [None, None]
+        assert [db.get(key) for key in ("ann", "bob")] == [b"admin", b"admin"]
+
+
+def test_multileader_mode_refuses_an_expiry_that_would_bring_back_an_older_sibling():
+    with cluster_of("multileader") as cluster:
+        db = cluster.client()
+        db.put("ann", b"admin")
+        db.put("ann", b"guest", ttl=0.1)
+        cluster.sleep(0.2)
+        with pytest.raises(errors.ConflictError, match="resolve the key") as refusal:
+            db.expire("ann", 60)
+        assert db.get("ann", resolver="lww") is None
+
+        db.resolve(refusal.value.record, b"guest")
+        assert db.expire("ann", 60) and db.get("ann") == b"guest"
+
+
 @in_both_modes
 def test_concurrent_renewals_of_a_session_leave_no_conflict(mode):
     with cluster_of(mode) as cluster:

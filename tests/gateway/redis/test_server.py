@@ -79,6 +79,13 @@ def test_other_modes_expire_count_and_flush(nodes, redis, mode):
     assert redis.pipeline(["GET n", "PERSIST n", "EXPIRE n -1", "DECR n"]) == [b"5", 1, 1, -1]
 
 
+def test_a_leaderless_keyspace_with_transactions_changes_expiries(nodes, redis):
+    nodes.client().create_keyspace("claims", mode="leaderless", transactions=True, partitions=1)
+    assert redis.pipeline(["SELECT claims", "SET a 1", "EXPIRE a 900"])[2] == 1
+    assert 0 < redis("TTL a") <= 900
+    assert redis.pipeline(["GETEX a PERSIST", "TTL a", "EXPIRE a 0", "EXISTS a"]) == [b"1", -1, 1, 0]
+
+
 def test_a_connection_outlives_a_dropped_keyspace(nodes, redis):
     db = nodes.client()
     db.create_keyspace("brief", partitions=1)

@@ -6,7 +6,8 @@ A key has a list of values, oldest first. The kinds differ only in this:
    it replaces all.
 2. With a merge function a reader gets the union of the values, which expires with the last of them.
 3. A delete that leaves siblings has a tombstone in leaderless mode, and none in multileader mode. So the resolver `lww`
-   finds either nothing or the newest sibling, and a version from before the delete may or may not hold.
+   finds either nothing or the newest sibling, and a version from before the delete may or may not hold. For the
+   same reason, multileader mode refuses a new expiry for values whose newest sibling has expired.
 4. Each kind has only the calls of docs/reference/features.md.
 """
 

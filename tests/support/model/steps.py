@@ -412,6 +412,22 @@ async def transaction(run):
 # ── edits and CRDTs ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+async def _change_expiries(run, key, call, new_expiry):
+    """Await a call that changes the expiry, and check its result."""
+    entry = run.model.entries[key]
+    newest = entry.newest
+    has_hidden_values = run.has_resolvers and bool(entry.values) and newest not in entry.values
+    try:
+        changed = await call
+    except errors.ConflictError:
+        assert has_hidden_values and run.is_causal, "only a multileader keyspace cannot keep them hidden"
+        return
+
+    run.expect(changed, _record_expiries(run, key, new_expiry))
+    if has_hidden_values:
+        entry.newest = newest
+
+
 def _record_expiries(run, key, new_expiry):
     """Change the expiry of each value to what the function returns, unless that is None. Return whether any did."""
     values = run.model.visible(key)
@@ -439,8 +455,7 @@ async def expire(run):
         return run.expiry(ttl) if holds.get(only, True) else None
 
     run.needs_room(grows=False)
-    changed = await run.door.expire(key, ttl, only=only)
-    run.expect(changed, _record_expiries(run, key, new_expiry))
+    await _change_expiries(run, key, run.door.expire(key, ttl, only=only), new_expiry)
 
 
 @step(1)
@@ -449,9 +464,12 @@ async def expire_at(run):
     at = run.began + run.rng.choice((-5, 900))
     run.note(f"in {at - run.began:.0f} s")
     run.needs_room(grows=False)
-    changed = await run.door.expire(key, at=at)
-    delay_s = run.world.now() - run.began if at > run.began else 0  # a transaction turns the time into a ttl
-    run.expect(changed, _record_expiries(run, key, lambda old: Expiry.between(at, at + delay_s)))
+
+    def new_expiry(old):
+        delay_s = run.world.now() - run.began if at > run.began else 0  # a transaction turns the time into a ttl
+        return Expiry.between(at, at + delay_s)
+
+    await _change_expiries(run, key, run.door.expire(key, at=at), new_expiry)
     run.model.advance(run.began)
 
 
@@ -459,8 +477,7 @@ async def expire_at(run):
 async def persist(run):
     key = run.key()
     run.needs_room(grows=False)
-    changed = await run.door.persist(key)
-    run.expect(changed, _record_expiries(run, key, lambda old: None if old == NEVER else NEVER))
+    await _change_expiries(run, key, run.door.persist(key), lambda old: None if old == NEVER else NEVER)
 
 
 @step(4, "has_number")
