@@ -236,20 +236,29 @@ class Link:
         """Handle the message with its vector."""
         if self.actor != message.actor and (self.actor or self.offline_relation is None):  # perhaps on another disk
             replica.tombstone_collector.on_writer_ended(replica, self)
-        was_copying, self.is_vector_outdated = self._copies_first_state, False
-        self.vector, self.catching_up = decode_context(message.vector), message.catching_up
-        self._answered_id, self._offline_digest = max(self._answered_id, message.id), message.offline_digest
+
+        was_copying = self._copies_first_state
+        self.is_vector_outdated = False
+        self.vector = decode_context(message.vector)
+        self.catching_up = message.catching_up
+        self._answered_id = max(self._answered_id, message.id)
+        self._offline_digest = message.offline_digest
         self.progress = message.progress
         if message.stable:
             self.stable = (decode_context(message.stable), self.vector)
         if self._state_fetch is not None and not self.catching_up and descends(self.vector, self._state_fetch[1]):
             self._state_fetch = None
+
+        # In these cases what was sent so far does not show what the peer has, so shipping begins again at its vector.
         has_copied = was_copying and not self._copies_first_state
         if not self.has_sent_vector or self._is_truncated or self.actor != message.actor or has_copied:
             self.actor = message.actor
             self.has_sent_vector = self.ever_sent_vector = True
-            self._answered_id, self._stuck, self._forwarded_actors = self._sent_id, {}, set()
+            self._answered_id = self._sent_id
+            self._stuck = {}
+            self._forwarded_actors = set()
             self._restart(replica, out)
+
         if message.wants_reply:
             replica.deferred_commits.expire()
             out.send_after_fsync.append((self.peer, self._vector_message(replica)))
@@ -283,7 +292,8 @@ class Link:
             or (self.peer in replica.membership.closed and not self.catching_up)
         ):
             return
-        # the log was truncated while it was slow: it has those entries, or will never get them from here
+
+        # The log was truncated while the peer was slow: it has those entries, or will never get them from here.
         if self._position < replica.log.start_index:
             self._restart(replica, out)
             if self._is_truncated:
@@ -291,13 +301,16 @@ class Link:
         upto = replica.deferred_commits.last_to_send(self._may_send_upto(replica))
         if self._position >= upto:
             return
+
         settings = replica.settings
         log = replica.log
         actors = replica.vector if self._sends_all else self._actors(replica)
         relation = self.offline_relation
         ends = None if relation is None or relation.can_forward else replica.own_writes
+
         commits: list[tuple[int, bytes]] = []
-        size, turn_ends = 0, self._position + _STEPS_PER_TURN
+        size = 0
+        turn_ends = self._position + _STEPS_PER_TURN
         while self._position < upto and self._sent_id - self._answered_id < settings.messages_max:
             if not log.can_read(self.peer, self._position, _STEPS_PER_READ):
                 self.has_more = True
@@ -306,8 +319,10 @@ class Link:
             try:
                 steps = log.after(self._position, min(_STEPS_PER_READ, upto - self._position))
             except Corruption:
-                self._report_truncated(replica.vector, out)
+                self._report_truncated(replica.vector, out)  # a damaged log cannot serve the peer either
                 return
+
+            # The peer gets what it was not sent yet, of the actors that are assigned to this link, except its own.
             for index, step in steps:
                 self._position = index
                 for origin, last, data in step.commits:
@@ -319,12 +334,15 @@ class Link:
                         size += len(data)
                 if size >= settings.batch_bytes:
                     break
+
             self.has_more = self._position >= turn_ends
             if size >= settings.batch_bytes or (commits and (self._position >= upto or self.has_more)):
                 self._send_commits(replica, commits, out)
-                commits, size = [], 0
+                commits = []
+                size = 0
             if self.has_more:
                 break
+
         assert not commits, "collected commits are sent when the log, the message or the turn ends"
 
     def _send_commits(self, replica: "MultileaderReplica", commits: list[tuple[int, bytes]], out: Effects) -> None:
@@ -412,19 +430,24 @@ class Link:
         ):
             self._stuck = {}  # the writes of other actors may come after those that are arriving
         self._stuck = {actor: since for actor, since in self._stuck.items() if actor in missing}
-        found, is_waiting = set(), False
+
+        found = set()
+        is_waiting = False
         stuck_ms = replica.settings.stuck_ms * (_COPY_PATIENCE if self._copies_first_state else 1)
         for actor in missing:
-            has, before = self.vector.get(actor, 0), self._stuck.get(actor)
+            has = self.vector.get(actor, 0)
+            before = self._stuck.get(actor)
             if before is None or before.has != has:
                 self._stuck[actor] = _Standstill(has, now)
             elif now - before.since >= stuck_ms:
                 awaited_id = before.awaited_id or self._sent_id
-                if self._answered_id < awaited_id:
-                    self._stuck[actor], is_waiting = _Standstill(has, now, awaited_id), True
+                if self._answered_id < awaited_id:  # the writes may still be on their way
+                    self._stuck[actor] = _Standstill(has, now, awaited_id)
+                    is_waiting = True
                 else:
                     self._stuck[actor] = _Standstill(has, now)
                     found.add(actor)
+
         if is_waiting:
             out.send.append((self.peer, Commits(self._sent_id, [], replica.proof)))
         return found
@@ -446,17 +469,23 @@ class LogShipper:
 
     def update_shares(self, replica: "MultileaderReplica", out: Effects) -> None:
         """Assign the shares of all links again if the set of unavailable leaders has changed."""
-        settings, links = replica.settings, replica.links
+        settings = replica.settings
+        links = replica.links
         if settings.topology == ALL_TO_ALL == self._layout[0]:
-            return
+            return  # each leader sends its own writes, whichever others are available
+
         if (settings.topology, settings.hub) != self._layout:
-            self._layout, self._unavailable, self.hub = (settings.topology, settings.hub), None, None
+            self._layout = (settings.topology, settings.hub)
+            self._unavailable = None  # so that the shares are assigned below
+            self.hub = None
+
         membership = replica.membership
         unavailable = replica.down | {peer for peer, link in links.items() if link.catching_up}
         if membership.step is not None:
             unavailable.update(membership.arriving, membership.leaving)
         if replica.is_recovering:
             unavailable.add(replica.me)
+
         if unavailable != self._unavailable:
             self._unavailable = unavailable
             leaders = membership.living if replica.me not in membership.dead else (replica.me,)
