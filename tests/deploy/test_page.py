@@ -4,6 +4,7 @@ All hosts are addresses of loopback in one private network, and a stand-in for s
 Their builds are the environment of the tests, because pip would need a package index. test_hosts.py has real ones.
 """
 
+import re
 import shlex
 import sys
 from pathlib import Path
@@ -48,6 +49,7 @@ def test_the_page_sets_up_four_hosts(tmp_path):
         (tmp_path / "bin" / name).write_text(text)
         (tmp_path / "bin" / name).chmod(0o700)
     steps = PAGE.read_text(encoding="utf-8").partition("## 2.")[2].partition("## Change a setting")[0]
+    steps = re.sub(r"(?s)## Replace a dead host.*?(?=\n## )", "", steps)  # no host is dead here; see test_hosts.py
     script = ""
     for block in examples_of(steps.replace(" --sudo", "")):
         script += block.text if block.language == "bash" else f"{shlex.join([sys.executable, '-Pc', block.text])}\n"
