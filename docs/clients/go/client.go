@@ -142,7 +142,7 @@ func (c *Client) Put(ctx context.Context, request *pb.PutRequest) (*pb.WriteRepl
 
 func (c *Client) Update(ctx context.Context, request *pb.UpdateRequest) (*pb.WriteReply, error) {
 	request.Operation = c.Operation()
-	// Without a single leader, two nodes would each count an addition.
+	// Outside leader mode, two nodes would each count an addition.
 	isRepeatable := request.Type != pb.ValueType_VALUE_TYPE_COUNTER || c.modes[request.Keyspace] == "leader"
 	return Call(ctx, c, request.Keyspace, func(ctx context.Context, node *grpc.ClientConn) (*pb.WriteReply, error) {
 		var reached peer.Peer

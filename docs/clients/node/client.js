@@ -96,7 +96,7 @@ export class Client {
   #isRepeatable(service, method, request) {
     if (service === "Locks" || READ_METHODS.test(method)) return true;
     if (service !== "Kv" || method === "PutMany" || !request.operation) return false;
-    // Without a single leader, two nodes would each count the addition.
+    // Outside leader mode, two nodes would each count the addition.
     const isAddition = method === "Update" && ["VALUE_TYPE_COUNTER", 1].includes(request.type);
     return !isAddition || this.#modes.get(request.keyspace || "default") === "leader";
   }

@@ -266,9 +266,9 @@ class AsyncClient(AsyncSpace[bytes]):
         majority). With `sloppy`, hints for replicas that are down count towards the write quorum. With
         `transactions=True` it has serializable transactions and conditional writes; that cannot be turned off again.
 
-        `conflicts` defines how concurrent writes are handled without a single leader: `siblings` keeps all values;
-        `lww` keeps the last write; `crdt` merges values such as counters, sets and maps (`crdt:counter` allows one type
-        only); `merge:json-union@1` calls a merge function.
+        `conflicts` defines how concurrent writes are handled in the modes leaderless and multileader: `siblings` keeps
+        all values; `lww` keeps the last write; `crdt` merges values such as counters, sets and maps (`crdt:counter`
+        allows one type only); `merge:json-union@1` calls a merge function.
 
         Multileader mode: `topology` defines how replicas forward changes: `all-to-all`, `ring`, or `star` with the node
         `hub` in the center.

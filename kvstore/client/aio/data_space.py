@@ -215,8 +215,8 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
             await db.delete("user:1", if_version=record)  # only if it has not changed since it was read
             await carts.delete("42", context=record)      # leaderless: only what was read
 
-        Without a single leader and without a `context`, the key is read first, and the versions found are deleted. A
-        value that the read did not find remains. Raises the errors of `put`.
+        In the modes leaderless and multileader, a call without a `context` reads the key first, and deletes the
+        versions found. A value that the read did not find remains. Raises the errors of `put`.
         """
         data = self._stored_key(key)
         deadline = self._deadline(timeout)

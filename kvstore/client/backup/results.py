@@ -40,7 +40,7 @@ class RestoreResult:
     instant: datetime
     keyspaces: tuple[str, ...]
     keys: int
-    """Without a single leader, this includes deleted keys that still have tombstones."""
+    """In the modes leaderless and multileader, this includes deleted keys that still have tombstones."""
     size_bytes: int
     warnings: tuple[str, ...] = ()
     """Those of the backup, and settings that were changed to fit the cluster."""
