@@ -7,7 +7,7 @@ that the node completes the step for it. The `snapshot_groups` of a batch are th
 """
 
 from collections.abc import Iterable
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from kvstore.core.ids import GroupId, NodeId
@@ -21,6 +21,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.peer_disks import PeerDisks
+from kvstore.replication.raft.messages import VoteReply
 from kvstore.storage.disk_history import DiskHistory
 
 SUBSTITUTE_WITNESSES: Final = 2
@@ -80,9 +81,9 @@ class DiskWrites:
 
     def _relying_nodes(self, out: StepOutput, written_groups: Iterable[GroupId]) -> list[NodeId]:
         """Return the nodes that count on completed writes, and must be able to prove that the disk had them."""
-        # Votes, hints and snapshots are acknowledged by the messages that have waited for the disk.
+        # Hints and chunks of snapshots are acknowledged by the messages that have waited for the disk.
         nodes = list(out.effects.send)
-        for group in written_groups:
+        for group in chain(written_groups, _groups_with_votes(out)):
             replica = self._replicas.by_id(group)
             if replica is not None:
                 nodes += self._witnesses_of(replica.voters)
@@ -104,3 +105,8 @@ class DiskWrites:
             replica = self._replicas.touch(group)
             if replica is not None:
                 replica.on_slice_done(out)
+
+
+def _groups_with_votes(out: StepOutput) -> list[GroupId]:
+    """Return the groups in which a vote leaves. After a rollback, any other voter could get a second one."""
+    return [group for outbox in out.effects.send.values() for group, message in outbox if type(message) is VoteReply]

@@ -5,7 +5,7 @@ from typing import Any
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true
 from kvstore.core.ids import Index, Millis
 from kvstore.core.voter_status import VoterStatus
-from kvstore.node import peer_frames
+from kvstore.node import disk_writes, peer_frames
 from kvstore.node.disk_writes import DiskWrites
 from kvstore.node.members import liveness
 from kvstore.node.members.identity import Identity
@@ -68,6 +68,11 @@ RULES = (
         "replicas-learn-disk-positions",
         "Soon after a write, the other replicas of its group know how far the disk is written.",
         replace_with(DiskWrites, "_witnesses_of", lambda self, replicas: ()),
+    ),
+    Rule(
+        "voters-learn-of-votes",
+        "Soon after a vote, all voters of its group know how far the disk is written.",
+        replace_with(disk_writes, "_groups_with_votes", lambda out: ()),
     ),
     Rule(
         "lone-replicas-report-disk-positions",

@@ -43,7 +43,8 @@ Limits:
   stop. If all nodes are killed, a disk is not detected that lacks only the writes of the last second, or only the last
   write.
 * The loss of writes after the last heartbeat that a peer received is not detected. These are some 10 ms of work,
-  because the peers that rely on a write get a heartbeat soon after it (`members/position_reports.py`).
+  because the peers that rely on a write get a heartbeat soon after it (`members/position_reports.py`). If
+  none of those can be reached later, they are up to five heartbeat intervals (`members/heartbeat_pauses.py`).
 * Requests that need no other replica wait for the first heartbeats of the peers. If none arrives within the timeout,
   the node answers from its older data, and a leaderless write that only this replica has is lost when it is detected.
 * A machine that is resumed from a snapshot while the process runs keeps its boot number. Peers see its position go back

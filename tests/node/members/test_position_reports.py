@@ -1,8 +1,9 @@
 """The position of a disk reaches the nodes that rely on a write long before the next heartbeat, and no others."""
 
 import pytest
-from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk
 
+from kvstore.core.ids import METADATA_GROUP
+from kvstore.faults import CopyDisk, LeaderTransfer, NetworkFaults, Restart, RestoreDisk, Weather, between
 from kvstore.testing import SimCluster
 
 RARE_HEARTBEATS = {"raft": {"heartbeat_ms": 1_000, "election_timeout_ms_min": 2_000, "election_timeout_ms_max": 3_000}}
@@ -59,3 +60,24 @@ def test_a_rollback_is_noticed_after_a_write_that_no_other_replica_has():
         cluster.sleep(REPORT_S)
 
         assert is_noticed(cluster, cluster._cluster.machines[name])
+
+
+@pytest.mark.detects("voters-learn-of-votes")
+def test_a_vote_is_reported_also_to_the_voter_that_did_not_ask_for_it():
+    with SimCluster(3, seed=1, settings=RARE_HEARTBEATS) as cluster:
+        cluster.sleep(6)
+        machines = cluster._cluster.machines.values()
+        rafts = {machine: machine.node.replicas.by_id(METADATA_GROUP).raft for machine in machines}
+        leader, candidate, voter = sorted(machines, key=lambda machine: not rafts[machine].is_leader)
+        term = rafts[voter].term
+
+        # The first entry of the new term, which would be reported anyway, arrives long after the vote.
+        slow = NetworkFaults(delay_us_min=100_000, delay_us_max=101_000)
+        cluster.inject(Weather(slow, between([candidate.name], [leader.name, voter.name])))
+        cluster.inject(LeaderTransfer(METADATA_GROUP, candidate.name))
+        while rafts[voter].term == term and cluster.now < 60:
+            cluster.sleep(0.005)
+        cluster.sleep(REPORT_S)
+
+        assert rafts[voter].term > term
+        assert known_position(leader, voter) == voter.node.history.persisted
