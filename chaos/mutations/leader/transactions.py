@@ -6,7 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
-from kvstore.client.transactions import attempt
+from kvstore.client.transactions import attempt, requests
 from kvstore.client.transactions.requests import SharedCall, TransactionEnd
 from kvstore.core.commands import Result, Status, StoredValue
 from kvstore.core.errors import TransactionConflict
@@ -254,6 +254,11 @@ RULES = (
         "first-reads-await-their-keys",
         "The snapshot of a serializable transaction begins after the decisions about the keys of its first read.",
         wrap_with(reads, "_awaits_decision", _skip_wait_of_validated_reads),
+    ),
+    _rule(
+        "later-single-reads-are-validated",
+        "The only read of a transaction is validated, unless it has begun the snapshot.",
+        replace_with(requests, "_is_one_fresh_read", lambda attempt: attempt.read_write_set.operations <= 1),
     ),
     _rule(
         "unvalidated-snapshots-await-all-decisions",

@@ -139,6 +139,8 @@ class Attempt:
         self._is_repeated = earlier is not FIRST_ATTEMPT
         self.as_of = 0
         """Timestamp of the snapshot for reads without a lock; 0: not chosen yet."""
+        self.first_key: RoutedKey | None = None
+        """The key whose read has chosen the snapshot."""
         self.covered: Route | None = None
         """The keyspace of which the snapshot is one instant in real time, if the leader has stated that."""
         self.covered_partition: GroupId | None = None
@@ -350,6 +352,7 @@ class Attempt:
             self.started = self.started or stamp
             if not locks:
                 self.as_of = stamp
+                self.first_key = (route, key)
                 if stamp < known:  # that node's clock is behind: the client has already seen a later stamp
                     self.as_of = known
                     return await self._read(route, key, deadline, False, False)

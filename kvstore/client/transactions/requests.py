@@ -309,7 +309,7 @@ class Commits(SharedCall[Shares]):
 async def validate_reads(attempt: "Attempt", deadline: float) -> None:
     """Raise TransactionConflict if anything that was read has changed."""
     read = attempt.read_write_set
-    if read.operations <= 1 and not (read.ranges and attempt.reads_snapshot):
+    if _is_one_fresh_read(attempt):
         return
     if attempt.reads_snapshot and _is_ordered_by_one_log(attempt):
         return
@@ -326,6 +326,18 @@ async def validate_reads(attempt: "Attempt", deadline: float) -> None:
             raise TransactionConflict(
                 "keys that the transaction has read changed during the commit; nothing was written"
             ) from None
+
+
+def _is_one_fresh_read(attempt: "Attempt") -> bool:
+    """Return whether the attempt has at most one read, and that has seen all commits from before the attempt."""
+    read = attempt.read_write_set
+    if read.operations > 1:
+        return False
+    if not attempt.reads_snapshot:
+        return True
+
+    # A snapshot may lack the commits of any key besides the one with which it began.
+    return not read.ranges and all(key == attempt.first_key for key in read.checks)
 
 
 def _is_ordered_by_one_log(attempt: "Attempt") -> bool:

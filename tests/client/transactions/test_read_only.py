@@ -193,3 +193,22 @@ def test_a_single_read_has_a_commit_whose_decision_is_on_its_way():
 def test_the_level_snapshot_has_a_commit_of_other_keys_whose_decision_is_on_its_way():
     values, _, attempts = read_before_a_decision_arrives(["other", "written"], level="snapshot")
     assert (values, attempts) == ([None, b"new"], 1)
+
+
+@pytest.mark.detects("later-single-reads-are-validated")
+def test_a_single_read_is_validated_if_another_request_has_begun_the_snapshot():
+    def read(tx):
+        assert list(tx.scan(start="same", end="same")) == []  # it chooses the snapshot, but leaves nothing to validate
+        return tx.keyspace("far").get("written")
+
+    with SimCluster(seed=1, partitions=1) as cluster:
+        writer = cluster.client()
+        reader = cluster.client()
+        writer.create_keyspace("far", partitions=1)
+        far = writer.keyspace("far")
+        assert far.where("any").leader != reader.where("any").leader
+
+        cluster.inject(ClockJump(far.where("any").leader, 2_000))
+        far.put("written", b"new")
+
+        assert reader.run_transaction(read) == b"new"
