@@ -159,7 +159,7 @@ def test_alter(cluster, kvstore):
         kvstore("put", key, "x" * 100)
     cluster.sleep(8)
     assert "writes may not add data" in kvstore("status").text
-    assert "raise it with `kvstore keyspace alter`" in kvstore("put", "a", "1").err
+    assert "raise it with `kvstore keyspace alter`" in kvstore("put", "new", "1").err
     changed = document(kvstore, "keyspace", "alter", "default", "--ttl", "0", "--quota", "0")
     assert (changed["ttl_ms"], changed["quota_bytes"], changed["history_seconds"]) == (None, None, 3600)
     for words, message in [
