@@ -223,6 +223,7 @@ def test_a_few_deletes_work_on_a_full_disk_beside_the_puts_of_another_caller(clu
 def test_a_leader_does_not_hold_a_large_value_of_each_partition(cluster, calls):
     keys = list(ROWS)
     cluster.run(cluster.db.put_many(dict.fromkeys(keys, bytes(200_000))))
+    cluster.sleep(10)  # until the flush; a merge copies no value that is still in a memory table
     calls.clear()
     assert cluster.run(rows_of(cluster.db, limit=1, keys_only=True)) == keys[:1]
     assert calls[:2] == ["merged", "page"]

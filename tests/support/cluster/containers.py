@@ -165,7 +165,7 @@ class Engine:
     @contextmanager
     def writers(self, spec):
         """Write in all modes meanwhile, and then check that every acknowledged write is there."""
-        command = ["python", "-m", "tests.support.cluster.writers"]
+        command = ["python", "-m", "tests.support.cluster.writers", "0"]
         with self._spawn(spec, command, stdin=PIPE, stdout=PIPE) as process:
             try:
                 assert process.stdout.readline() == "writing\n"
