@@ -127,7 +127,7 @@ def test_a_commit_during_a_drop_is_refused_or_stays(monkeypatch, is_abandoned):
 
     with SimCluster(3) as cluster:
         db = cluster.client(timeout=20)
-        for name in "ab":
+        for name in "ba":  # in this order the participant is not the metadata leader, which the drop needs
             db.create_keyspace(name, partitions=1, replicas=1)
         cluster.sleep(1)
         anchor, participant = (db.keyspace(name).partitions()[0].leader for name in "ab")
