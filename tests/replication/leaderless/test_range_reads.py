@@ -5,6 +5,7 @@ import pytest
 from kvstore.core.causality import decode
 from kvstore.core.errors import QuorumNotMet
 from kvstore.faults import FullDisk
+from kvstore.replication.leaderless.range_reads import Pages
 from kvstore.testing import SimCluster
 from tests.support.leaderless.cluster import LeaderlessCluster
 
@@ -56,7 +57,15 @@ def test_equal_pages_wait_for_the_disk_of_the_coordinator_and_send_nothing():
     assert not cluster.in_flight
 
 
-def test_a_scan_succeeds_without_filling_the_reserve_of_a_full_disk():
+def test_a_scan_succeeds_without_filling_the_reserve_of_a_full_disk(monkeypatch):
+    """The coordinator with the full disk refuses the page. Repairs from peers have a limit of their own."""
+    coordinators = []
+    repairers = []
+    begin = Pages._begin
+    repair = Pages._repair
+    monkeypatch.setattr(Pages, "_begin", lambda *args: coordinators.append(args[1].me) or begin(*args))
+    monkeypatch.setattr(Pages, "_repair", lambda *args: repairers.append(args[1].me) or repair(*args))
+
     with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
         cluster.pause_repair()
         cluster.kill("n1")
@@ -70,4 +79,5 @@ def test_a_scan_succeeds_without_filling_the_reserve_of_a_full_disk():
         (host,) = cluster._cluster.machines["n1"].node.replicas.leaderless_partitions()
         assert not any(host.state.records(list(rows)))
         assert dict(cluster.client(zone=cluster.zone_of("n1")).scan()) == rows
-        assert not any(host.state.records(list(rows)))
+        assert coordinators[0] == "n1"
+        assert repairers and "n1" not in repairers

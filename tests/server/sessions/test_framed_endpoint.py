@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvstore.core.errors import ConfigError, MalformedFrame, RequestTooLarge
+from kvstore.core.errors import ConfigError, MalformedFrame, NotReady, RequestTooLarge
 from kvstore.local.ports import free_ports
 from kvstore.node.config import FramedConfig
 from kvstore.server.sessions import framed_endpoint
@@ -121,6 +121,10 @@ async def test_a_stopping_node_answers_the_open_calls(cluster: InProcessCluster)
     await until(lambda: runtime.node.operations["read"] == 12, "the calls did not arrive")
     _, replies = await asyncio.gather(cluster.stop("n1"), session.answers(*range(2, 14)))
     assert all(values_of(reply) == [bytes(1 << 20)] for reply in replies)
+
+    if session.refused is None:  # the dismissal may have come with the last replies
+        assert await session.receive()
+    assert isinstance(session.refused, NotReady)
     assert not await session.receive()
 
 
