@@ -9,6 +9,7 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.placement.cluster_plan import ClearPlan, Leave, Rebalance, Replace, SetReplicas, SetWeight
 from kvstore.placement.disk_room import DiskUsage, room_on
 from tests.support.node.model_cluster import MB, ModelCluster
+from tests.support.seeds import heavy_after
 
 MODES = ("leader", "leaderless", "multileader")
 
@@ -79,7 +80,7 @@ def test_moves_wait_while_another_program_fills_the_disk():
     assert cluster.states()["n3"] == "gone"
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", heavy_after(7, range(20)))
 @pytest.mark.parametrize("has_large_tags", [False, True])
 def test_random_plans_end_and_overfill_no_disk(seed, has_large_tags):
     rng = Random(seed)

@@ -10,6 +10,7 @@ from kvstore.core.errors import InvalidRequest, KvError, WrongTimeline
 from kvstore.node.effects import Stopping
 from kvstore.placement.recovery_plan import Loss
 from kvstore.testing import SimCluster
+from tests.support.seeds import heavy_after
 
 MODES = ("leader", "leaderless", "multileader")
 VALUES = {f"key {number}".encode(): b"%d" % number for number in range(40)}
@@ -187,7 +188,7 @@ async def write_until_disaster(cluster, rng, victims):
     return acknowledged
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", heavy_after(1, range(2)))
 def test_random_disasters_lose_only_what_the_plan_names(seed):
     rng = Random(seed)
     with SimCluster(rng.choice((3, 4, 5)), seed=seed) as cluster:

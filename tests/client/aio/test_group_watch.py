@@ -18,6 +18,7 @@ from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.testing import SimCluster
 from tests.support.client import virtual_client
 from tests.support.client.fake_feeds import FeedCluster
+from tests.support.seeds import heavy_after
 
 Scenario = Callable[[FeedCluster, AsyncClient], Awaitable[Any]]
 LEASE_S = AsyncGroupWatch.lease_s
@@ -176,7 +177,7 @@ def test_a_release_that_fails_is_written_again(monkeypatch: pytest.MonkeyPatch) 
     play(scenario)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", heavy_after(1, range(4)))
 def test_a_consumer_that_is_cut_off_stops_before_its_successor_begins(seed: int) -> None:
     handled_at: dict[int, list[float]] = {1: [], 2: []}
 

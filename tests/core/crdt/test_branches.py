@@ -7,6 +7,7 @@ import pytest
 from kvstore.core.crdt import branches, deltas, maps
 from kvstore.core.crdt.state import EMPTY_STATE, applied, decode, emptied, encode, merged
 from kvstore.core.crdt.updates import Type, Update, Verb
+from tests.support.seeds import heavy_after
 
 ELEMENTS = [*range(8), *"abcdefgh", b"a", b"b"]
 
@@ -25,7 +26,7 @@ def plain(store):
     return {name: plain(each) for name, each in store.items()} if isinstance(store, dict) else store
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", heavy_after(7, range(20)))
 def test_incremental_packing_and_contexts_give_the_same_results(seed, monkeypatch):
     rng, states = Random(seed), [EMPTY_STATE] * 3
     monkeypatch.setattr(branches, "LARGE_NAMES", rng.randint(1, 4))

@@ -22,6 +22,7 @@ from kvstore.node.requests.messages import (
 from kvstore.placement.keyspaces import Settings
 from tests.support.node.causal_feeds import N1, N2, N3, events, values
 from tests.support.node.three_nodes import SteppedCluster
+from tests.support.seeds import heavy_after
 
 
 class Carts:
@@ -84,7 +85,7 @@ def test_a_restarted_replica_continues_its_feed() -> None:
     assert values(carts.request(N1, carts.begun[N1])) == [(b"a", [b"1"]), (b"b", [b"2"])]
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", heavy_after(1, range(4)))
 def test_a_watch_of_all_replicas_ends_with_the_value_of_each_key(seed: int) -> None:
     """By the rule of clients: a record is delivered if it covers more than the last one."""
     carts, rng = Carts(), Random(seed)

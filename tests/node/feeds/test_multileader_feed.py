@@ -25,6 +25,7 @@ from kvstore.node.requests.messages import (
 from kvstore.placement.keyspaces import Settings
 from tests.support.node.causal_feeds import N1, N2, N3, events, values
 from tests.support.node.three_nodes import SteppedCluster
+from tests.support.seeds import heavy_after
 
 KIB = 1 << 10
 
@@ -105,7 +106,7 @@ def test_a_watch_that_moves_to_a_lagging_leader_still_gets_both_siblings() -> No
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", heavy_after(1, range(4)))
 def test_at_every_leader_the_last_event_of_a_key_has_its_final_value(seed: int, conflicts: str) -> None:
     notes, rng = Notes(conflicts), Random(seed)
     cluster, reported = notes.cluster, dict[bytes, list[bytes]]()

@@ -10,6 +10,7 @@ from kvstore.replication.leaderless import replica, writes
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Store
 from tests.support.leaderless.cluster import LeaderlessCluster
+from tests.support.seeds import heavy_after
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEYS = [b"k%d" % number for number in range(12)]
@@ -58,7 +59,7 @@ class Writers(LeaderlessCluster):
 
 
 @pytest.mark.parametrize("lww", [False, True])
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", heavy_after(8, range(25)))
 def test_by_columns_and_one_by_one_have_the_same_effect(seed: int, lww: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     fast = Writers(seed, lww=lww)
     fast.play(60)

@@ -21,14 +21,14 @@ def judge(run: CausalRun) -> list[str]:
     return [str(verdict) for verdict in verdicts if verdict.answer is not Answer.VALID]
 
 
-@pytest.mark.parametrize("seed", range(80))
+@pytest.mark.parametrize("seed", heavy_after(27, range(80)))
 def test_siblings_are_the_concurrent_writes_and_nothing_is_lost(seed: int) -> None:
     run = CausalRun(seed)
     run.go(200)
     assert judge(run) == []
 
 
-@pytest.mark.parametrize("seed", heavy_after(50, range(100)))
+@pytest.mark.parametrize("seed", heavy_after(17, range(100)))
 def test_deleted_keys_are_collected_and_do_not_come_back(seed: int) -> None:
     run = CausalRun(seed, collects=True)
     run.go(300)

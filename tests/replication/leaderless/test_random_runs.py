@@ -119,7 +119,7 @@ class RandomRun:
         return everything
 
 
-@pytest.mark.parametrize("seed", range(150))
+@pytest.mark.parametrize("seed", heavy_after(50, range(150)))
 def test_what_was_acknowledged_stays_until_it_is_replaced(seed: int) -> None:
     run = RandomRun(seed)
     run.go(150)
@@ -131,7 +131,7 @@ def test_what_was_acknowledged_stays_until_it_is_replaced(seed: int) -> None:
     assert not found & replaced, f"replaced and back: {found & replaced}"
 
 
-@pytest.mark.parametrize("seed", heavy_after(100, range(200)))
+@pytest.mark.parametrize("seed", heavy_after(33, range(200)))
 def test_what_was_acknowledged_with_hints_stays_too(seed: int) -> None:
     """Only two of five nodes may have it, one of them a fallback node."""
     run = RandomRun(seed, fallback_nodes=2)

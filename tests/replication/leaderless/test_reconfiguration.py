@@ -13,6 +13,7 @@ from kvstore.replication.leaderless.effects import ReadDone, WriteDone
 from kvstore.replication.leaderless.messages import PageFetched, Store
 from kvstore.replication.leaderless.reconfiguration import unfinished_work
 from tests.support.leaderless.changing_cluster import ChangingCluster
+from tests.support.seeds import heavy_after
 
 MAJORITY = 0
 END = ChangeStep.NONE
@@ -306,7 +307,7 @@ def test_no_tombstone_is_collected_during_a_change_and_the_next_collector_goes_o
 CHANGES = [("123", "234"), ("123", "345"), ("123", "456"), ("1", "123"), ("123", "2"), ("1", "2"), ("12345", "135")]
 
 
-@pytest.mark.parametrize("seed", range(14))
+@pytest.mark.parametrize("seed", heavy_after(5, range(14)))
 def test_reads_find_what_was_acknowledged_or_read_before(seed):
     """Messages are lost and late, replicas restart, and each learns of a step at a time of its own."""
     rng, cluster = Random(seed), ChangingCluster(*CHANGES[seed % len(CHANGES)], seed=seed)

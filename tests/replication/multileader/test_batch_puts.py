@@ -12,6 +12,7 @@ from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_
 from kvstore.replication.multileader.effects import WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.multileader.log import decode_step
 from tests.support.multileader.cluster import MultileaderCluster
+from tests.support.seeds import heavy_after
 
 KEYS = [b"key%d" % number for number in range(8)]
 
@@ -46,7 +47,7 @@ def played(seed: int, policy: Policy) -> tuple[MultileaderCluster, list[WriteDon
 
 
 @pytest.mark.parametrize("policy", [SIBLINGS, LAST_WRITER_WINS])
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", heavy_after(3, range(10)))
 def test_by_columns_and_one_by_one_have_the_same_effect(
     seed: int, policy: Policy, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -44,7 +44,7 @@ def test_offline_leaders_converge_with_the_replicas(seed: int) -> None:
 
 
 @pytest.mark.parametrize("topology", [RING, STAR])
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", heavy_after(5, range(15)))
 def test_offline_leaders_converge_in_every_topology(topology: str, seed: int) -> None:
     run = OfflineLeaderRun(seed, topology=topology, log_bytes_max=Random(seed).choice((500, 1 << 20)))
     run.go(300)
@@ -52,7 +52,7 @@ def test_offline_leaders_converge_in_every_topology(topology: str, seed: int) ->
 
 
 @pytest.mark.parametrize("policy", [LAST_WRITER_WINS, CRDT])
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", heavy_after(7, range(20)))
 def test_offline_leaders_converge_with_last_writer_wins_and_with_crdts(policy: Policy, seed: int) -> None:
     run = OfflineLeaderRun(seed, policy=policy, log_bytes_max=Random(seed).choice((500, 1 << 20)), collect_after_ms=0)
     run.go(300)
@@ -62,7 +62,7 @@ def test_offline_leaders_converge_with_last_writer_wins_and_with_crdts(policy: P
         assert not any(decode(record).is_deleted for record in rows), "a tombstone stays"
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", heavy_after(7, range(20)))
 def test_offline_leaders_converge_when_disks_of_the_cluster_are_lost(seed: int) -> None:
     run = OfflineLeaderRun(seed, wipes=True, log_bytes_max=500)
     run.go(300)

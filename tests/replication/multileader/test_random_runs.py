@@ -13,9 +13,10 @@ from kvstore.core.causality import covers, decode
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, Policy
 from tests.support.multileader.cluster import MultileaderCluster
 from tests.support.multileader.random_run import KEYS, RandomRun, check_end, check_once
+from tests.support.seeds import heavy_after
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", heavy_after(8, range(25)))
 def test_leaders_converge(seed: int) -> None:
     run = RandomRun(seed)
     run.go(400)
@@ -48,7 +49,7 @@ def check_lost(cluster: MultileaderCluster) -> None:
             assert is_overwritten or dot in cluster.lost, f"{dot} is gone without a word"
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", heavy_after(8, range(25)))
 def test_leaders_converge_when_logs_are_short_and_messages_small(seed: int) -> None:
     run = RandomRun(
         seed, log_bytes_max=500, batch_bytes=100, page_records=1, kept_bytes_max=Random(seed).choice((0, 300, 1 << 20))

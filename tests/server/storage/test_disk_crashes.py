@@ -183,7 +183,7 @@ def _fit(history: BatchHistory, hot: int, cold: int) -> bool:
     return all(history.for_journal[number] or history.beside[number] for number in between)
 
 
-@pytest.mark.parametrize("seed", heavy_after(3, range(6)))
+@pytest.mark.parametrize("seed", heavy_after(1, range(6)))
 async def test_a_crash_at_any_moment_leaves_what_was_reported(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,6 +7,7 @@ import pytest
 from kvstore.core.transaction_messages import digest_of
 from kvstore.node.leader.rows import gaps, mvcc_store
 from tests.support.node.modelled_partition import Partition
+from tests.support.seeds import heavy_after
 
 
 @pytest.fixture
@@ -23,7 +24,7 @@ def examined(monkeypatch):
     return keys
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", heavy_after(7, range(20)))
 def test_gaps_change_no_result(seed, monkeypatch):
     rng, partition, keys = Random(seed), Partition(), [b"%02d" % number for number in range(60)]
     monkeypatch.setattr(gaps, "GAP_KEYS_MIN", rng.choice((1, 3)))

@@ -14,6 +14,7 @@ from kvstore.replication.merkle import Tree
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix
 from tests.support.node.carts import N1, N2, N3, Carts
+from tests.support.seeds import heavy_after
 
 LATER_MS = 12_000
 """Each pair is compared in between."""
@@ -155,7 +156,7 @@ def disturb(carts: Carts, rng: Random) -> None:
     carts.run(rng.choice([10, 50, 300, 1_500]))
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", heavy_after(1, range(4)))
 def test_replicas_converge_and_trees_match_their_records_after_any_faults(seed: int) -> None:
     rng = Random(seed)
     carts = Carts(write_quorum=rng.choice([1, 2]), read_quorum=1, conflicts=rng.choice(["siblings", "lww"]))
