@@ -28,12 +28,6 @@ MOVED: Final = {
     "kvstore.sim.conditions": "kvstore.faults.conditions",
     "kvstore.sim.distances": "kvstore.faults.distances",
     "kvstore.sim.faults": "kvstore.faults",
-    "kvstore.tls.channels": "kvstore.transport.channels",
-    "kvstore.tls.credentials": "kvstore.transport.credentials",
-    "kvstore.tls.fork_handlers": "kvstore.transport.fork_handlers",
-    "kvstore.tls.grpc_check": "kvstore.transport.grpc_check",
-    "kvstore.tls.http2": "kvstore.transport.http2",
-    "kvstore.tls.python_channel": "kvstore.transport.python_channel",
 }
 """Former path → today's."""
 

@@ -10,7 +10,9 @@ A row or log entry that needs a later level begins with byte 0xC1 and that level
 version that does not know the level refuses the record with VersionSkew and does not misread it.
 """
 
+# ruff: noqa: PIE796 (see `Feature.__new__`)
 from enum import Enum
+from typing import Self
 
 from kvstore.core.errors import NotYetAvailable, VersionSkew
 
@@ -29,39 +31,48 @@ _HOW_TO_RISE = "`kvstore cluster level` shows what it waits for; in an embedded 
 
 
 class Feature(Enum):
-    """What a cluster has only from some level on: that level, and the message that refuses it below."""
+    """What a cluster has only from some level on: that level, and the message that refuses it below.
+
+    A feature without a message is never refused: below its level, nodes and clients do without it.
+    """
 
     ALTERING_KEYSPACES = (
         2,
         "changing a keyspace needs format level 2: `kvstore cluster level` shows what it waits for",
     )
     BACKUPS = (2, "backups need format level 2: `kvstore cluster level` shows what it waits for")
-    BRIEF_WAITS = (4, f"a brief wait for a position needs format level 4: {_HOW_TO_RISE}")
+    BRIEF_WAITS = 4
     CAUSAL_TRANSACTIONS = (4, f"the level causal needs format level 4: {_HOW_TO_RISE}")
     CRDT_EDITS = (5, f"expiry and increment of leaderless and multileader CRDTs need format level 5: {_HOW_TO_RISE}")
     EDITS = (2, "edits of keys need format level 2: upgrade all nodes, and do not hold the level back")
     EXPIRING_READS = (5, f"a commit that depends on a leaderless value's expiry needs format level 5: {_HOW_TO_RISE}")
     EXPIRY_EVENTS = (2, "expirations need format level 2: upgrade all nodes, and do not hold the level back")
     FINGERPRINTS = (4, f"fingerprints of operations need format level 4: {_HOW_TO_RISE}")
-    FORGOTTEN_SESSIONS = (4, f"a record of forgotten offline leaders needs format level 4: {_HOW_TO_RISE}")
+    FORGOTTEN_SESSIONS = 4
     HASH_TAGS = (3, f"hash tags need format level 3: {_HOW_TO_RISE}")
-    HEARTBEAT_PAUSES = (5, f"pauses between heartbeats need format level 5: {_HOW_TO_RISE}")
+    HEARTBEAT_PAUSES = 5
     JOINING = (2, "a node can join from format level 2 on: `kvstore cluster level` shows what the cluster waits for")
     KEPT_EXPIRY = (4, f"an update that keeps the expiry needs format level 4: {_HOW_TO_RISE}")
     KEYSPACE_LIMITS = (2, "a ttl or a quota needs format level 2: `kvstore cluster level` shows what it waits for")
     LEADERLESS_TRANSACTIONS = (4, f"transactions in a leaderless keyspace need format level 4: {_HOW_TO_RISE}")
     MEMBER_CHANGES = (2, "changes of members need format level 2: `kvstore cluster level` shows what it waits for")
     PLANS = (2, "a cluster can change from format level 2 on: see `cluster level`")
-    PUBLICATION_DEADLINES = (5, f"collecting the tombstones of transactions needs format level 5: {_HOW_TO_RISE}")
+    PUBLICATION_DEADLINES = 5
     RECOVERY = (2, "a recovery needs format level 2: restore a copy of the lost data directories, or a backup")
     REPLICA_CHANGES = (2, "replicas can change from format level 2 on: see `cluster level`")
-    SHARED_GROUPS = (2, "groups of many partitions need format level 2: see `cluster level`")
+    SHARED_GROUPS = 2
     SPLITS = (3, f"more partitions need format level 3: {_HOW_TO_RISE}")
     STAGED_RESTORES = (4, f"a restore beside the present keyspace needs format level 4: {_HOW_TO_RISE}")
     USERS = (2, "users and roles need format level 2: `kvstore cluster level` shows what it waits for")
     WHOLE_KEYSPACES = (5, f"keeping a keyspace in one group needs format level 5: {_HOW_TO_RISE}")
 
-    def __init__(self, level: int, refusal: str) -> None:
+    def __new__(cls, level: int, refusal: str = "") -> Self:
+        # With equal values, the features of one level that have no message would be aliases of each other.
+        feature = object.__new__(cls)
+        feature._value_ = len(cls.__members__)
+        return feature
+
+    def __init__(self, level: int, refusal: str = "") -> None:
         self.level = level
         self.refusal = refusal
 
