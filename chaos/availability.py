@@ -90,7 +90,8 @@ def recoveries(recording: Recording) -> tuple[FaultImpact, ...]:
     found = []
     for interval in recording.faults:
         ended = recording.seconds if interval.ended is None else interval.ended
-        first, last = bisect_left(instants, interval.began), bisect_right(instants, ended)
+        first = bisect_left(instants, interval.began)
+        last = bisect_right(instants, ended)
         again_after = (
             None
             if interval.ended is None
@@ -177,7 +178,8 @@ class _Waits:
 
     def longest(self, began: float, ended: float) -> float:
         """Return the longest wait that overlaps the interval, counted from `began` at the earliest."""
-        first, last = bisect_left(self._begins, began - self._longest), bisect_right(self._begins, ended)
+        first = bisect_left(self._begins, began - self._longest)
+        last = bisect_right(self._begins, ended)
         overlaps = (until - max(since, began) for since, until in self._all[first:last] if until >= began)
         return max(overlaps, default=0.0)
 
@@ -248,7 +250,8 @@ class _Writes:
             late = write.invoked_at > until
             if late and not waiting:
                 break
-            place, is_answered = self._partition_of(write), write.known_outcome is Outcome.OK
+            place = self._partition_of(write)
+            is_answered = write.known_outcome is Outcome.OK
             if write.invoked_at < healed and not (is_answered and _returned_at(write) >= healed):
                 continue
             if is_answered and _UNKNOWN_PARTITION in waiting:
@@ -261,7 +264,8 @@ class _Writes:
                 served[place] = _returned_at(write) - (healed if tries.failed else tries.since)
                 del waiting[place]
             else:
-                tries.failed, tries.last = True, write.invoked_at
+                tries.failed = True
+                tries.last = write.invoked_at
         never = (tries.last - healed for tries in waiting.values())  # a lower bound
         return max((*served.values(), *never), default=None)
 

@@ -36,7 +36,9 @@ def intervals_of(injected: Iterable[ScheduledFault]) -> tuple[FaultInterval, ...
     """Return each fault once, in order of its beginning. A fault that reverts another one ends that one's interval
     and gets none.
     """
-    numbers, found, active = count(), dict[int, FaultInterval](), list[_ActiveFault]()
+    numbers = count()
+    found = dict[int, FaultInterval]()
+    active = list[_ActiveFault]()
 
     def end(each: _ActiveFault, at: float | None) -> None:
         found[each.number] = _interval(each.fault, each.began, at)

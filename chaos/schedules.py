@@ -114,7 +114,8 @@ def parse(text: str, file: str = "schedule") -> Schedule:
     except (ValueError, RecursionError) as error:
         raise ConfigError(f"{file}: not TOML: {error}") from error
     tables.pop("simulator", None)  # only `chaos/shrinking/case.py` uses this table
-    seconds, rows = tables.pop("seconds", 0.0), tables.pop("fault", [])
+    seconds = tables.pop("seconds", 0.0)
+    rows = tables.pop("fault", [])
     if tables:
         raise ConfigError(f"{file}: {next(iter(tables))}: expected only seconds and [[fault]]")
     if not _is_time(seconds):
@@ -134,7 +135,8 @@ def parse(text: str, file: str = "schedule") -> Schedule:
 
 def _planned(row: Mapping[str, Any]) -> Iterator[ScheduledFault]:
     """Yield the fault of a table, and the fault that reverts it. Raises ConfigError."""
-    at, until = row.get("at"), row.get("until")
+    at = row.get("at")
+    until = row.get("until")
     if not _is_time(at):
         raise ConfigError(f"at: expected seconds, a number from 0 on, got {at!r}")
     fault = _fault(row)

@@ -107,7 +107,8 @@ if TYPE_CHECKING:
     from kvstore.core.versions import Version as Version
     from kvstore.embedded import database as embedded
 
-    open, open_async = embedded.open_database, embedded.open_database_async
+    open = embedded.open_database
+    open_async = embedded.open_database_async
 
 __version__: str
 

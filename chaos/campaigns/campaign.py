@@ -67,7 +67,8 @@ class Campaign:
     """One campaign. `figures` are its own totals; `report` receives every line worth printing."""
 
     def __init__(self, plan: CampaignPlan, report: Callable[[str], None]) -> None:
-        self.plan, self._report = plan, report
+        self.plan = plan
+        self._report = report
         self.figures = CampaignTotals(campaigns=1)
         self.runs_without_verdict = 0
         corpus = read_corpus(plan.corpus) if plan.include_seeds else []

@@ -23,10 +23,12 @@ class CampaignProgress(ProgressDisplay):
     def __init__(self, seconds: float) -> None:
         super().__init__(seconds)
         self.figures = CampaignTotals()
-        self._since, self._duration_s = monotonic(), seconds
+        self._since = monotonic()
+        self._duration_s = seconds
 
     def line(self) -> str:
-        figures, minutes = self.figures, (monotonic() - self._since) / 60
+        figures = self.figures
+        minutes = (monotonic() - self._since) / 60
         return " · ".join((
             f"{minutes:.0f}/{self._duration_s / 60:.0f} min",
             f"{sum(figures.seeds.values()):,} seeds, {figures.virtual_seconds / HOUR:.1f} virtual hours",
@@ -77,7 +79,8 @@ def print_summary(active: Campaign, totals: CampaignTotals, file: Path) -> None:
     click.echo(f"ever ({totals.campaigns} campaigns, {file}):")
     for line in totals.lines():
         click.echo(f"  {line}")
-    seeds, runs = sum(active.figures.seeds.values()), sum(active.figures.live_runs.values())
+    seeds = sum(active.figures.seeds.values())
+    runs = sum(active.figures.live_runs.values())
     runs_so_far = f"{seeds:,} seeds and {runs:,} live runs"
     if active.figures.bugs:
         click.echo(f"invalid: {len(active.figures.bugs)} of {runs_so_far} violated a guarantee")

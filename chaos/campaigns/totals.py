@@ -55,7 +55,8 @@ class CampaignTotals(msgspec.Struct):
 
     def lines(self) -> list[str]:
         """Format the totals for the terminal."""
-        seeds, runs = sum(self.seeds.values()), sum(self.live_runs.values())
+        seeds = sum(self.seeds.values())
+        runs = sum(self.live_runs.values())
         faults = sorted(self.faults.items(), key=lambda item: -item[1])
         minutes = {mode: int(seconds / 60) for mode, seconds in self.live_client_seconds.items()}
         return [

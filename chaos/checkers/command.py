@@ -147,7 +147,8 @@ def check(model_name: str | None, initial: str | None, level_name: str, time_lim
     elif model_name in WORKLOAD_CHECKERS:
         verdict = _run_checker(name, reading, lambda operations: WORKLOAD_CHECKERS[model_name](operations, start))
     else:
-        checker, level = TRANSACTION_CHECKERS[model_name], LEVELS[level_name]
+        checker = TRANSACTION_CHECKERS[model_name]
+        level = LEVELS[level_name]
         verdict = _run_checker(
             name, reading, lambda operations: checker(operations, level, complete=reading.is_complete)
         )

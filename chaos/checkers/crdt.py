@@ -46,7 +46,9 @@ class Sums:
     def with_more(self, amounts: Iterable[int]) -> Self:
         """Return a copy with more amounts."""
         more = type(self)()
-        more.count, more._least, more._bits = self.count, self._least, self._bits
+        more.count = self.count
+        more._least = self._least
+        more._bits = self._bits
         more.add(amounts)
         return more
 
@@ -78,7 +80,9 @@ def _check_in_order(history: KeyHistory, reads: list[Operation], missed: int) ->
     reads.sort(key=_return_time)
     first_begun = list(accumulate((read.invoked_at for read in reversed(reads)), min))[::-1]
     counts = deque(sorted(history.counts, key=lambda count: count.invoked_at))
-    certain, unsure, strict = 0, Sums(), list[Operation]()
+    certain = 0
+    unsure = Sums()
+    strict = list[Operation]()
     for read, earliest_start in zip(reads, first_begun, strict=True):
         while counts and counts[0].invoked_at <= _return_time(read):
             count = counts.popleft()
@@ -164,7 +168,9 @@ def _read_errors(history: KeyHistory, replicas: int) -> Iterator[str]:
         assert isinstance(read.input, int) and read.returned_at is not None, (
             "the input of a read is its quorum, and it was acknowledged"
         )
-        begun, ended, quorum = read.invoked_at, read.returned_at, read.input
+        begun = read.invoked_at
+        ended = read.returned_at
+        quorum = read.input
 
         def is_seen(write: Operation, begun: float = begun, quorum: int = quorum) -> bool:
             assert isinstance(write.input, tuple), "the input of a write is a tuple"

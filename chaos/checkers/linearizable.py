@@ -36,7 +36,8 @@ def find_counterexample(
     """
     fails = len(timeline.moments) if impossible_at is None else impossible_at + 1
     works = min(works, fails - 1)
-    stride, steps = 1, 0
+    stride = 1
+    steps = 0
     while fails - works > 1 and steps < _STEPS_ALL_MAX:
         # Start at the end that is better known and double the stride; after overshooting, bisect.
         probe = max(works + 1, fails - stride) if impossible_at is not None else min(works + stride, fails - 1)

@@ -14,7 +14,9 @@ from chaos.recording import CheckResult
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Millis
 
-FENCES, ONE_HOLDER, LATE_WRITES = "fences grow", "a lock has one holder", "late holders write nothing"
+FENCES = "fences grow"
+ONE_HOLDER = "a lock has one holder"
+LATE_WRITES = "late holders write nothing"
 
 
 class Resource:

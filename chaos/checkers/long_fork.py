@@ -28,6 +28,7 @@ def check(operations: Iterable[Operation]) -> Verdict:
         # In this order each must contain the one before: if all neighbours agree, all do.
         for (less, first_read), (more, other) in pairwise(reads):
             if not less <= more:
-                first, second = next(iter(less - more)), next(iter(more - less))
+                first = next(iter(less - more))
+                second = next(iter(more - less))
                 findings.append(f"{first!r} came before {second!r} for {first_read}, after it for {other}")
     return verdict_of(tuple(findings))

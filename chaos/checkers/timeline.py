@@ -221,7 +221,8 @@ class Timeline:
 
     def _create_moments(self) -> None:
         """Process invocations and returns in order, and create a moment at each return."""
-        changers, debtors = _BitAllocator(1), _BitAllocator(1 + sum(pool.field for pool in self.pools))
+        changers = _BitAllocator(1)
+        debtors = _BitAllocator(1 + sum(pool.field for pool in self.pools))
         pool_entries = {pool.low_bit: pool.low_bit for pool in self.pools}
         available = fresh_debt = 0
         required: dict[int, bool] = {}  # open calls that must happen -> whether the bit is in `done`
@@ -249,10 +250,12 @@ class Timeline:
         earlier_twins: dict[int, int] = {}  # by action
         idle = 0
         for other, changes in sorted(required.items(), key=self._return_of):
-            call, bit = self.calls[other], self.bit_of[other]
+            call = self.calls[other]
+            bit = self.bit_of[other]
             action = self._number_of_action(call)
             if changes or (other == index and other in self._idle):
-                own, before = bit if changes else 0, earlier_twins.get(action, 0)
+                own = bit if changes else 0
+                before = earlier_twins.get(action, 0)
                 choices.append(Choice(other, action, call.effect is Effect.OVERWRITE, own, before if changes else 0))
                 earlier_twins[action] = before | own
             if other in self._idle:

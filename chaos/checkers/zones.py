@@ -101,9 +101,11 @@ def _clusters(timeline: Timeline) -> list[_Cluster]:
         cluster = clusters.get(call.demands)
         if cluster is not None and call.produces != call.demands:
             if moment < cluster.first_return:
-                cluster.first_return, cluster.first_call = moment, index
+                cluster.first_return = moment
+                cluster.first_call = index
             if timeline.first_moment[index] > cluster.last_invocation:
-                cluster.last_invocation, cluster.last_call = timeline.first_moment[index], index
+                cluster.last_invocation = timeline.first_moment[index]
+                cluster.last_call = index
             if call.effect is Effect.UPDATE:
                 cluster.updates.append(index)
     return list(clusters.values())

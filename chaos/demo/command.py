@@ -80,14 +80,16 @@ def demo(report: Path | None, drawn: int, seed: int | None) -> None:
 
     Exit status: 0 if every guarantee held, 1 if not, or if the run failed.
     """
-    status, why = 1, ""
+    status = 1
+    why = ""
     try:
         seed = Random().randrange(1 << 16) if seed is None else seed
         status = 0 if run_demo(seed, drawn, report or temporary_file(), Console()) else 1
     except* KvError as errors:
         why = "; ".join(dict.fromkeys(map(format_error, single_errors(errors))))
     except* KeyboardInterrupt:
-        status, why = INTERRUPTED, "interrupted"
+        status = INTERRUPTED
+        why = "interrupted"
     if why:
         print(f"FAILED: {why}")
     sys.exit(status)

@@ -71,12 +71,14 @@ class Names(UniqueKeys):
 
     async def turn(self, me: RecordingClient) -> None:
         """Import a chunk of names. The client sends one message per partition."""
-        chunk, self._failed = [*self._failed, *islice(self._rows, CHUNK)], []
+        chunk = [*self._failed, *islice(self._rows, CHUNK)]
+        self._failed = []
         await asyncio.gather(*(self._import(me, row) for row in chunk))
 
     async def _import(self, me: RecordingClient, row: tuple[str, str]) -> None:
         """Write one name; if that fails, it is repeated in the next turn."""
-        name, value = row[0], encode_character(row[1])
+        name = row[0]
+        value = encode_character(row[1])
 
         async def write() -> CallResult:
             receipt = (await me.db.write(name, value.encode())).receipt

@@ -82,7 +82,9 @@ class Demo:
     """One run on a cluster that is up."""
 
     def __init__(self, cluster: ProcessCluster, progress: ProgressDisplay, seed: int) -> None:
-        self.cluster, self.progress, self.seed = cluster, progress, seed
+        self.cluster = cluster
+        self.progress = progress
+        self.seed = seed
         self.testbed = LiveTestbed(cluster)
         self.carts = Shoppers(self._terms(MULTILEADER))
         workloads: tuple[Workload, ...] = (
@@ -103,7 +105,8 @@ class Demo:
 
     async def play(self, drawn: int) -> Recording:
         """Execute the run and return its recording with the verdict."""
-        began_at, report = time.time(), self.progress.print_line
+        began_at = time.time()
+        report = self.progress.print_line
         async with AsyncClient(self.cluster.url, timeout=REQUEST_TIMEOUT_S) as db:
             judgements = await Showcase(self.cluster, db, report).play()
         async with AsyncExitStack() as stack:
@@ -117,7 +120,8 @@ class Demo:
                 victim = await self.kill_a_leader(store)
                 await self.inject_for_a_while(Pause(next(node for node in self.testbed.nodes if node != victim)))
                 await self.wait_ready()
-                url, keyspace = self.cluster.url, self.carts.keyspace
+                url = self.cluster.url
+                keyspace = self.carts.keyspace
                 joined = await open_database_async(folder, join=url, keyspace=keyspace, name="laptop")
                 self.laptop = await stack.enter_async_context(joined)
                 await self.cut_the_network()
@@ -129,7 +133,8 @@ class Demo:
                 report("a pause without faults; then everything is read back")
 
             for workload in (run.workload for run in self.runs):
-                mode, settings = workload.config.mode, workload.settings
+                mode = workload.config.mode
+                settings = workload.settings
                 await store.create_keyspace(
                     workload.keyspace, mode=cast(ReplicationMode, mode), if_absent=True, **settings
                 )
@@ -236,7 +241,8 @@ class Demo:
         reads.
         """
         await self.laptop.sync(timeout=SEARCH_TIMEOUT_S)
-        carts, findings = self.laptop.keyspace(self.carts.keyspace), []
+        carts = self.laptop.keyspace(self.carts.keyspace)
+        findings = []
         for key, read in final_reads(played.history).items():
             found = tuple(sorted(map(str, await carts.set(str(key)).value())))
             if found != read.output:

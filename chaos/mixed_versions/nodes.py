@@ -89,7 +89,8 @@ class OtherNode:
         return self._ring[1]
 
     def step(self, now: Instant, events: Sequence[Event]) -> Effects:
-        package, frames = self._package, self._package.frames
+        package = self._package
+        frames = self._package.frames
         encoded = [_encode_event(event) for event in events]
         with package.active():
             translated = [one for pair in zip(events, encoded, strict=True) for one in self._translate_event(*pair)]
@@ -105,7 +106,8 @@ class OtherNode:
                 setattr(effects, name, attribute(theirs, name))
         effects.founding = msgspec.convert(msgspec.to_builtins(theirs.founding), ClusterFormation | None)
         effects.send = {peer: _decode(data) for peer, data in sent.items()}
-        effects.batch, effects.rows = _copy_batch(theirs.batch), _copy_batch(theirs.rows)
+        effects.batch = _copy_batch(theirs.batch)
+        effects.rows = _copy_batch(theirs.rows)
         effects.replies = [(handle, _decode_answer(data)) for handle, data in answers]
         return effects
 
@@ -172,7 +174,8 @@ def _copy_batch(theirs: Any) -> DiskBatch | None:
     if theirs is None:
         return None
     ours = DiskBatch(urgent=theirs.urgent)
-    ours.operations, ours.size_bytes = theirs.operations, theirs.size_bytes
+    ours.operations = theirs.operations
+    ours.size_bytes = theirs.size_bytes
     if hasattr(theirs, "log_writes"):
         ours.log_writes = theirs.log_writes
     else:

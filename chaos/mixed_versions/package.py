@@ -72,7 +72,8 @@ class Package:
         """Use a separate descriptor pool. Generated code registers its messages in the default one, which rejects
         duplicates.
         """
-        ours, pool = descriptor_pool.Default, descriptor_pool.DescriptorPool()
+        ours = descriptor_pool.Default
+        pool = descriptor_pool.DescriptorPool()
         descriptor_pool.Default = lambda: pool
         try:
             yield

@@ -5,7 +5,7 @@
 `mutex`           acquire and release
 `multi_register`  several registers read and written by one operation
 
-Keys without a single leader have no sequential model. These modules define what the recorded operations mean:
+Leaderless and multi-leader keys have no sequential model. These modules define what the recorded operations mean:
 
 `causal_register`  registers, and for each write the versions that its client had seen
 `crdt`             counters and sets

@@ -7,7 +7,8 @@ from chaos.checkers.model import REFUSED, Call, Effect
 from chaos.checkers.reachable_states import ReachableStates, SwapLineage
 from chaos.history import Operation, Outcome
 
-FREE, HELD = "free", "held"
+FREE = "free"
+HELD = "held"
 _MOVES = {"acquire": (FREE, HELD), "release": (HELD, FREE)}
 
 

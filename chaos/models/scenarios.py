@@ -94,7 +94,9 @@ class AnomalyCondition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return all(self._conditions(results))
 
     def _conditions(self, results: ScenarioResults) -> Iterator[bool]:
-        reads, scans, final = results.reads, results.scans, results.final
+        reads = results.reads
+        scans = results.scans
+        final = results.final
         yield results.committed >= {*self.committed}
         yield _agree(self.all_reads_equal, reads)
         yield all(name in scans and len(scans[name]) == length for name, length in self.scan_lengths.items())

@@ -50,7 +50,8 @@ def _skip_later_entries(self: RaftGroup, out: StepOutput) -> None:
 
 def _ignore_unopened(on_first_message: Function) -> Function:
     def broken(self: HintStores, *args: Any) -> None:
-        unopened, self.unopened = self.unopened, {}
+        unopened = self.unopened
+        self.unopened = {}
         on_first_message(self, *args)
         self.unopened = unopened
 
@@ -59,7 +60,8 @@ def _ignore_unopened(on_first_message: Function) -> Function:
 
 def _commit_while_installing(follow_leader_commit: Function) -> Function:
     def broken(replica: RaftReplica, *args: Any) -> None:
-        installing, replica.installing = replica.installing, None
+        installing = replica.installing
+        replica.installing = None
         follow_leader_commit(replica, *args)
         replica.installing = installing
 

@@ -76,7 +76,8 @@ class FaultLimits:
         return self.node_with_bit_rot == node and self._others_have_all(node)
 
     def _others_have_all(self, node: NodeId) -> bool:
-        ring, earlier = self._cluster.ring, self._cluster.machines[node].earlier_ring
+        ring = self._cluster.ring
+        earlier = self._cluster.machines[node].earlier_ring
         if ring is not None and earlier is not None:
             unknown = (each for each in earlier.keyspaces if each.id >= ring.next_keyspace)
             if any(each.settings.mode != "leader" for each in unknown):

@@ -34,7 +34,8 @@ def draw_move(
 ) -> MoveReplicas | None:
     """Return a change of a group that has these replicas; None if the mode has none that is possible."""
     spare = [node for node in nodes if node not in replicas]
-    spare, after = rng.sample(spare, len(spare)), list(replicas)
+    spare = rng.sample(spare, len(spare))
+    after = list(replicas)
     is_possible = {
         "replace": bool(spare),
         "replace several": len(spare) > 1 and len(replicas) > 1,

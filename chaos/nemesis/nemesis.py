@@ -141,8 +141,12 @@ class Nemesis:
         pause_clients: PauseClients | None = None,
     ) -> None:
         """`pause_clients`: pauses the clients. Without it no disk is wiped."""
-        self.injector, self.choices, self.rng, self._leaders = injector, choices, rng, leaders
-        self._timing, self._pause_clients = timing, pause_clients
+        self.injector = injector
+        self.choices = choices
+        self.rng = rng
+        self._leaders = leaders
+        self._timing = timing
+        self._pause_clients = pause_clients
         self._active = 0
         self._untried = list(choices)
 
@@ -224,7 +228,8 @@ class Nemesis:
 
 async def follow_schedule(injector: FaultInjector, schedule: Schedule) -> None:
     """Inject the faults of a schedule at their times."""
-    began, undelivered = injector.testbed.now(), list[Fault]()
+    began = injector.testbed.now()
+    undelivered = list[Fault]()
     for at, fault in schedule.faults:
         await asyncio.sleep(max(0.0, began + at - injector.testbed.now()))
         undelivered = await injector.inject(*undelivered, fault)

@@ -63,7 +63,9 @@ class FaultRecorder:
     """Applies faults and requests to a cluster and its keyspace, and records them."""
 
     def __init__(self, cluster: Simulator, traffic: Traffic, events: EventBus) -> None:
-        self._cluster, self._traffic, self._events = cluster, traffic, events
+        self._cluster = cluster
+        self._traffic = traffic
+        self._events = events
         self.began: Micros = 0
         self.actions: list[RecordedFault] = []
 
@@ -119,7 +121,8 @@ class FaultReplayer:
 
     def __init__(self, cluster: Simulator, traffic: Traffic, events: EventBus, faults: Iterable[RecordedFault]) -> None:
         self.recorder = FaultRecorder(cluster, traffic, events)
-        self._cluster, self._actions = cluster, tuple(faults)
+        self._cluster = cluster
+        self._actions = tuple(faults)
         self._limits = FaultLimits(cluster)
         self._is_stopped = False
 

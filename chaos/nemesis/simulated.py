@@ -49,8 +49,8 @@ from kvstore.faults.conditions import Conditions, counterpart
 from kvstore.faults.units import MILLI, SECOND, Micros
 
 BIT_ROT_TABLES: Final = (b"v", b"v", b"h", b"o", b"m", b"l", b"b", b"g", b"vhomlbg")
-"""Tables in which bits flip. Without a single leader only values (`v`) are damaged: other replicas have them, and
-must repair them.
+"""Tables in which bits flip. In leaderless and multi-leader mode only values (`v`) are damaged: other replicas have
+them, and must repair them.
 """
 
 TRIGGER_TIMEOUT: Final = 2 * SECOND
@@ -105,8 +105,12 @@ class SimNemesis(Nemesis):
     """Injects faults between `begin` and `stop`. Faults that are active at the end are undone by Heal."""
 
     def __init__(self, testbed: SimTestbed, config: RunConfig, invariants: Invariants, traffic: Traffic) -> None:
-        self._testbed, self._cluster, self._config = testbed, testbed.cluster, config
-        self._events, self._traffic, self._placement = invariants.events, traffic, invariants.placement
+        self._testbed = testbed
+        self._cluster = testbed.cluster
+        self._config = config
+        self._events = invariants.events
+        self._traffic = traffic
+        self._placement = invariants.placement
         self._limits = FaultLimits(self._cluster)
         self.recorder = FaultRecorder(self._cluster, traffic, invariants.events)
         kinds = [kind for kind in config.fault_kinds if kind not in SIMULATED_FAULTS]
@@ -226,7 +230,8 @@ class SimNemesis(Nemesis):
         """
         for fault in faults:
             if isinstance(fault, Restart):
-                nodes, is_staggered = fault.nodes, len(fault.nodes) > 1 and self.rng.random() < 0.6
+                nodes = fault.nodes
+                is_staggered = len(fault.nodes) > 1 and self.rng.random() < 0.6
                 for node in nodes:
                     if self._cluster.machines[node].is_stopping:
                         self.recorder.inject(Crash((node,), torn=self.rng.random() < 0.5))
@@ -263,13 +268,15 @@ class SimNemesis(Nemesis):
         """Copy a machine's disk; the next time, let it go back to the copy. Then no other fault begins until the node
         has noticed.
         """
-        machines, copied = self._cluster.machines, self._copied
+        machines = self._cluster.machines
+        copied = self._copied
         if copied is None:
             self._copied = state.victim()
             self.recorder.inject(CopyDisk(self._copied))
         elif self._active <= 1 and self._limits.may_restore(copied):
             self.recorder.inject(RestoreDisk(copied))
-            self._copied, self._rolled_back = None, (copied, machines[copied].incarnation)
+            self._copied = None
+            self._rolled_back = (copied, machines[copied].incarnation)
             self.recorder.inject(Restart((copied,)))
 
     def may_inject(self) -> bool:
@@ -287,7 +294,8 @@ class SimNemesis(Nemesis):
 
     async def _move_replicas(self) -> None:
         """Change the replicas of any group, mostly one that the clients use, whatever other faults are active."""
-        rng, pause_s = self._cluster.streams.stream("moves"), self._config.move_pause_ms / 1000
+        rng = self._cluster.streams.stream("moves")
+        pause_s = self._config.move_pause_ms / 1000
         while True:
             await asyncio.sleep(rng.expovariate(1 / pause_s))
             move = self._draw_move(rng)
@@ -304,12 +312,14 @@ class SimNemesis(Nemesis):
         if ring is None or not self._traffic.groups or not others:
             return None
         number = rng.choice(rng.choices((self._traffic.groups, others, [METADATA_GROUP]), (7, 1, 2))[0])
-        place, group = ring.place_of(number), ring.keyspaces.carrier_of(number) or number
+        place = ring.place_of(number)
+        group = ring.keyspaces.carrier_of(number) or number
         replicas = ring.replica_set(group)
         if replicas is None:
             return None
         mode = "leader" if place is None else place.keyspace.settings.mode
-        config, nodes = self._config, [node.id for node in ring.nodes.values() if node.may_hold_replicas]
+        config = self._config
+        nodes = [node.id for node in ring.nodes.values() if node.may_hold_replicas]
         if mode == "multileader":  # clients may ask for as many disks as the keyspace was created with
             limits = (config.keyspace.replicas, config.keyspace.replicas + config.extra_leaders)
             return draw_move(rng, mode, group, replicas.replicas, nodes, *limits)
@@ -320,7 +330,8 @@ class SimNemesis(Nemesis):
 
     async def _change_members(self) -> None:
         """Let nodes join, leave, be lost and replaced, and be drained, whatever other faults are active."""
-        rng, config = self._cluster.streams.stream("members"), self._config
+        rng = self._cluster.streams.stream("members")
+        config = self._config
         while True:
             await asyncio.sleep(rng.expovariate(1 / config.member_pause_ms) / 1000)
             ring = self._placement.ring
@@ -353,8 +364,11 @@ class SimNemesis(Nemesis):
 
     def _on_trigger(self, event: StepEvent) -> None:
         """Inject a fault into the node that is about to do what the trigger waited for."""
-        self._trigger_ends_at, node = 0, event.node
-        inject, rng, names = self.recorder.inject, self.rng, self._cluster.names
+        self._trigger_ends_at = 0
+        node = event.node
+        inject = self.recorder.inject
+        rng = self.rng
+        names = self._cluster.names
         self._cluster.injected["Triggered fault"] += 1
         match rng.choice(("crash", "crash", "power cut", "isolate", "pause", "slow crash")):
             case "crash":

@@ -18,7 +18,8 @@ CLIENTS: Final = NodeId("clients")
 ADDRESS_RANGE: Final = "198.18.0.0/15"
 """Address range for network benchmarks (RFC 2544), which no other host should use. A run takes 256 addresses of it."""
 SUBNETS: Final = tuple(f"198.{18 + number // 256}.{number % 256}" for number in range(512))
-_ROUTER, _CLIENTS = 253, 254
+_ROUTER = 253
+_CLIENTS = 254
 
 
 @dataclass(frozen=True, slots=True)

@@ -127,10 +127,12 @@ class NamespaceNetwork:
 
     def _apply(self, fault: Partition | Mend | Weather | ClientWeather | None) -> None:
         """Apply a fault; None heals everything."""
-        before, after = self._conditions, deepcopy(self._conditions)
+        before = self._conditions
+        after = deepcopy(self._conditions)
         after.heal_network() if fault is None else after.change(fault)
         self._run("ip", rule_commands(self._layout, cut_links(before), cut_links(after)))
-        old, new = queue_commands(self._layout, before), queue_commands(self._layout, after)
+        old = queue_commands(self._layout, before)
+        new = queue_commands(self._layout, after)
         changed = [end for end in {**old, **new} if old.get(end) != new.get(end)]
         self._run("tc", [f"qdisc del dev {end} root" for end in changed if end in old])
         self._run("tc", [line for end in changed for line in new.get(end, ())])

@@ -64,7 +64,8 @@ def netem_options(network: NetworkFaults) -> str:
     """Return the options of netem; empty without faults."""
     options = []
     if network.delay_us_max > REAL_DELAY_US:
-        low, high = network.delay_us_min, network.delay_us_max
+        low = network.delay_us_min
+        high = network.delay_us_max
         options += [f"delay {(low + high) // 2}us {(high - low) // 2}us"]
     if network.loss_per_mille:
         options += [f"loss {network.loss_per_mille / 10:g}%"]

@@ -60,7 +60,8 @@ def read_cases(text: str) -> list[ChangeCase]:
 
 def _blocks(text: str) -> Iterator[tuple[int, list[str]]]:
     """Yield each command with its input and result, and the number of its first line."""
-    first, block = 0, list[str]()
+    first = 0
+    block = list[str]()
     for number, line in enumerate((*map(str.strip, text.splitlines()), ""), 1):
         if line and not line.startswith("#"):
             first = first if block else number

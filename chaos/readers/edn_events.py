@@ -48,7 +48,8 @@ def add_event(pairing: Pairing, event: dict[Hashable, object], line: int) -> Non
     for wanted in (":type",) if is_transaction else (":process", ":type", ":f"):
         if wanted not in event:
             raise MalformedHistory(line, f"an event needs {wanted}")
-    process, type_ = _process(event.get(":process", 0), line), event[":type"]
+    process = _process(event.get(":process", 0), line)
+    type_ = event[":type"]
     if not _is_client(process) or (isinstance(process, str) and type_ == ":info" and not pairing.is_busy(process)):
         pairing.skip("events of processes that are not clients", line)
         return

@@ -19,10 +19,12 @@ _BETWEEN = re.compile(r"[\s,\[\]]*")
 def documents(text: str) -> Iterator[tuple[int, object]]:
     """Each value, and the line where it begins. Raises MalformedHistory where the text is no JSON, or is cut."""
     decoder = json.JSONDecoder()
-    line, counted = 1, 0
+    line = 1
+    counted = 0
     offset = _after_space(text, 0)
     while offset < len(text):
-        line, counted = line + text.count("\n", counted, offset), offset
+        line = line + text.count("\n", counted, offset)
+        counted = offset
         try:
             value, end = decoder.raw_decode(text, offset)
         except json.JSONDecodeError as error:
@@ -131,7 +133,8 @@ def operation_from(fields: dict[str, object]) -> Operation:
 def _completed(operation: Operation, fields: dict[str, object]) -> Operation:
     outcome = Outcome(fields["event"])
     returned_at = None if outcome is Outcome.UNKNOWN else _instant(fields["at"])
-    output, receipt = decoded(fields.get("output")), decoded(fields.get("receipt"))
+    output = decoded(fields.get("output"))
+    receipt = decoded(fields.get("receipt"))
     return replace(operation, output=output, returned_at=returned_at, outcome=outcome, receipt=receipt)
 
 

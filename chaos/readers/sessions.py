@@ -104,7 +104,8 @@ def _parse_dbcop(content: bytes) -> Iterator[tuple[int, list[_Part]]]:
 
 
 def _parse_cobra(log: bytes) -> Iterator[list[_Part]]:
-    offset, kind = 0, b"C"
+    offset = 0
+    kind = b"C"
     parts: list[_Part] = []
     while offset < len(log):
         kind = log[offset : offset + 1]

@@ -47,7 +47,8 @@ class LogAxis:
     @classmethod
     def around(cls, smallest: float, largest: float, top: float, bottom: float) -> "LogAxis":
         """Return an axis of whole decades that contains these values above 0."""
-        low, high = math.floor(math.log10(smallest)), math.ceil(math.log10(largest))
+        low = math.floor(math.log10(smallest))
+        high = math.ceil(math.log10(largest))
         return cls(low, max(high, low + 1), top, bottom)
 
     def y(self, value: float) -> float:

@@ -13,7 +13,9 @@ from chaos.reporting.markup import Markup, element, join
 from chaos.reporting.statistics import Figures, Latency, OutcomeCounts, step_for
 
 ALL_NODES = "all"
-_ROW, _GAP, _PADDING = 18.0, 3.0, 4.0
+_ROW = 18.0
+_GAP = 3.0
+_PADDING = 4.0
 _MIN_WIDTH = 3.0
 """Minimum width in pixels, so that instantaneous faults are visible."""
 _NAME_LENGTH = 7
@@ -90,8 +92,11 @@ def _label(number: int, band: FaultInterval, room: float) -> str:
     return next(fits, "")
 
 
-_LEFT, _RIGHT = 58.0, 34.0
-_TITLE, _PANEL, _AXIS = 32.0, 120.0, 26.0
+_LEFT = 58.0
+_RIGHT = 34.0
+_TITLE = 32.0
+_PANEL = 120.0
+_AXIS = 26.0
 OUTCOMES: tuple[tuple[str, Callable[[OutcomeCounts], int]], ...] = (
     ("ok", lambda tally: tally.ok),
     ("failed", lambda tally: tally.failed),
@@ -182,7 +187,8 @@ def _throughput(figures: Figures, axis: TimeAxis, top: float, width: int) -> Ite
             if not (rate := count(tally) / figures.step):
                 continue
             left, right = (axis.x((place + edge) * figures.step) for edge in (0, 1))
-            low, below[place] = below[place], below[place] + rate
+            low = below[place]
+            below[place] = below[place] + rate
             path.append(f"M{left:.1f} {y(low):.1f}V{y(below[place]):.1f}H{right:.1f}V{y(low):.1f}z")
         if path:
             yield element("path", d="".join(path), class_=name)
@@ -200,10 +206,8 @@ def _latency(figures: Figures, axis: TimeAxis, top: float) -> Iterator[Markup]:
     scale = LogAxis.around(shortest, max(shortest, *(latency.longest for latency in known)), top + 6, top + _PANEL)
     for value in scale.ticks():
         yield _rule(axis, scale.y(value), f"{value:g} s" if value >= 1 else f"{value * 1000:g} ms")
-    taken, end = (
-        top - 10,
-        axis.x(max(place for place, each in enumerate(latencies) if each) * figures.step + figures.step),
-    )
+    taken = top - 10
+    end = axis.x(max(place for place, each in enumerate(latencies) if each) * figures.step + figures.step)
     for name, part in LATENCY_PARTS:
         heights = [None if latency is None else scale.y(max(part(latency), shortest)) for latency in latencies]
         yield element("path", d=_line(heights, axis, figures.step), class_=f"wait {name}")
@@ -214,7 +218,8 @@ def _latency(figures: Figures, axis: TimeAxis, top: float) -> Iterator[Markup]:
 
 def _line(heights: Sequence[float | None], axis: TimeAxis, step: float) -> str:
     """Return a step line with one step per interval, and a gap where no operation was acknowledged."""
-    path, is_down = [], False
+    path = []
+    is_down = False
     for place, height in enumerate(heights):
         if height is not None:
             path.append(f"{'L' if is_down else 'M'}{axis.x(place * step):.1f} {height:.1f}")

@@ -17,7 +17,8 @@ from chaos.reporting.statistics import Figures, statistics_of
 from chaos.reporting.violations import violations_of
 
 _HERE = Path(__file__).parent
-_WIDE, _NARROW = 1040, 340
+_WIDE = 1040
+_NARROW = 340
 """Widths in pixels; the style sheet shows the chart that fits."""
 
 

@@ -15,10 +15,15 @@ from chaos.reporting.formatting import format_request, format_result, format_val
 from chaos.reporting.markup import Markup, element, join
 from chaos.reporting.violations import ViolationContext
 
-_STEP, _BREAK = 14.0, 30.0
+_STEP = 14.0
+_BREAK = 30.0
 _CHARACTER = 7.3
-_ROW, _BAR, _TOP, _BOTTOM = 32.0, 24.0, 8.0, 28.0
-_NAME_LENGTH, _LABEL_LENGTH = 15, 34
+_ROW = 32.0
+_BAR = 24.0
+_TOP = 8.0
+_BOTTOM = 28.0
+_NAME_LENGTH = 15
+_LABEL_LENGTH = 34
 _INSTANT_WIDTH = 76.0
 _LONG = 600.0
 
@@ -87,7 +92,10 @@ def _place_operations(violation: ViolationContext) -> tuple[list[_Placed], list[
     widths = [len(label) * _CHARACTER + 14 for label in labels]
     events = [(one.invoked_at, 0, place) for place, one in enumerate(operations)]
     events += [(one.returned_at, 1, place) for place, one in enumerate(operations) if one.returned_at is not None]
-    x, begins, ends, breaks = 0.0, dict[int, float](), dict[int, float](), []
+    x = 0.0
+    begins = dict[int, float]()
+    ends = dict[int, float]()
+    breaks = []
     for _, is_end, place in sorted(events):
         x += _STEP
         if is_end:

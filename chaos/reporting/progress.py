@@ -33,7 +33,9 @@ class ProgressDisplay:
             from rich.console import Console  # the import takes 30 ms, which only callers without a console pay
 
             console = Console()
-        self._console, self._clock, self._seconds = console, clock, seconds
+        self._console = console
+        self._clock = clock
+        self._seconds = seconds
         self._began = clock()
         self._outcomes: Counter[Outcome] = Counter()
         self._errors: Counter[str] = Counter()

@@ -101,7 +101,8 @@ def live(
         raise click.UsageError("--broken: the nodes of a running cluster cannot be changed; leave out --cluster")
     if cluster and below_tcp:
         raise click.UsageError("--below-tcp: the network of a running cluster cannot be changed; leave out --cluster")
-    files, console = OutputFiles(report, save_history, save_schedule), Console()
+    files = OutputFiles(report, save_history, save_schedule)
+    console = Console()
     click.echo(plan.command_line)
     try:
         recording, result = run_live(plan, files.history, console, cluster or "")

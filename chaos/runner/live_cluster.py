@@ -24,7 +24,8 @@ class LiveTestbed:
     """Notes for the reader of the recording."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
-        self._cluster, self._began = cluster, time.monotonic_ns()
+        self._cluster = cluster
+        self._began = time.monotonic_ns()
         self.machines: Sequence[NodeId] = [NodeId(node) for node in cluster.nodes]
 
     @property

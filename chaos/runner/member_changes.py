@@ -74,7 +74,8 @@ class MemberChanges:
         present = {GroupId(each.group): tuple(map(NodeId, each.replicas)) for each in partitions}
         present[METADATA_GROUP] = tuple(member.node for member in members if member.is_voter)
         self.ended["partitions moved"] += sum(self._replicas.get(each, now) != now for each, now in present.items())
-        self._replicas, group = present, rng.choice(list(present))
+        self._replicas = present
+        group = rng.choice(list(present))
         mode = LEADER if group == METADATA_GROUP else run.workload.config.mode
         nodes = [member.node for member in members if member.state is MembershipState.UP]
         if (move := draw_move(rng, mode, group, present[group], nodes)) is not None:

@@ -12,7 +12,8 @@ async def run_together(runs: Sequence[Run], disturb: Callable[[], Awaitable[None
     """Execute the runs up to the last reads. `disturb` starts when all clients are at work, and must undo its
     faults.
     """
-    at_work, is_over = asyncio.Barrier(len(runs) + 1), asyncio.Event()
+    at_work = asyncio.Barrier(len(runs) + 1)
+    is_over = asyncio.Event()
 
     async def wait(_: Run) -> None:
         await at_work.wait()

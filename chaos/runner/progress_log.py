@@ -27,7 +27,8 @@ class ProgressLog:
     """Receives every injected fault. The effects on clients are also kept in `notes`."""
 
     def __init__(self, progress: ProgressDisplay, runs: Sequence[Run]) -> None:
-        self._progress, self._runs = progress, runs
+        self._progress = progress
+        self._runs = runs
         self._active: list[ScheduledFault] = []
         self.notes: list[str] = []
 
@@ -53,7 +54,8 @@ class ProgressLog:
         for run in self._runs:
             gap = longest_write_gap(run.calls.history.since(over.at - HISTORY_WINDOW_S), over.at, run.cluster.now())
             if gap is not None:
-                mode, found = run.workload.config.mode, (gap, run.workload.keyspace)
+                mode = run.workload.config.mode
+                found = (gap, run.workload.keyspace)
                 longest[mode] = max(longest.get(mode, found), found, key=lambda each: each[0].seconds)
         if longest:
             text = ", ".join(_format_gap(mode, *found) for mode, found in longest.items())

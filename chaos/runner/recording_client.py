@@ -106,7 +106,8 @@ class RecordingClient:
         `unordered`: each is recorded for another process, because the checker orders all operations of one.
         """
         names = [f"{self.name}.{nth}" if unordered and nth else self.name for nth in range(len(requests))]
-        invoke, at = self.calls.history.invoke, self.calls.now()
+        invoke = self.calls.history.invoke
+        at = self.calls.now()
         handles = [
             invoke(name, *request, at, is_final=self.is_final) for name, request in zip(names, requests, strict=True)
         ]

@@ -1,6 +1,6 @@
 """Retry log: follows the messages of a client, to learn which writes it had a reason to send again.
 
-Without a single leader, a write that is sent twice may be executed twice. That cannot be avoided after a broken
+A leaderless or multi-leader write that is sent twice may be executed twice. That cannot be avoided after a broken
 connection, after an error that leaves the outcome open, or when half of the time has passed without an answer. The
 checkers excuse only such writes. A client that duplicates a write because its node is merely slow gets no excuse,
 whatever its receipt says.
@@ -32,7 +32,7 @@ class Attempt:
 
 
 class RetryLog:
-    """The attempts of one client's writes to keyspaces without a single leader."""
+    """The attempts of one client's writes to leaderless and multi-leader keyspaces."""
 
     def __init__(self) -> None:
         self._attempts: dict[int, list[Attempt]] = {}

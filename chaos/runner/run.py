@@ -91,12 +91,15 @@ class Run:
 
     def __post_init__(self) -> None:
         self.calls = Calls(self.cluster.now, HistoryRecorder(self.on_line))
-        self.injector, self.member_changes = FaultInjector(self.cluster), MemberChanges(self)
+        self.injector = FaultInjector(self.cluster)
+        self.member_changes = MemberChanges(self)
 
     async def execute(self, disturb: Callable[["Run"], Awaitable[None]]) -> RunResult:
         """Execute the run up to the last reads. `disturb` injects the faults and returns after the last one."""
-        testbed, workload = self.cluster, self.workload
-        mode, keyspace = workload.config.mode, workload.keyspace
+        testbed = self.cluster
+        workload = self.workload
+        mode = workload.config.mode
+        keyspace = workload.keyspace
         async with AsyncExitStack() as clients:
 
             async def caller(name: str, number: int = 0, *, takes_turns: bool = False) -> RecordingClient:
@@ -214,7 +217,8 @@ class Run:
 
     async def hand_over_partitions(self, seconds: float) -> None:
         """Hand random partitions over to the groups of other nodes, during this time."""
-        testbed, rng = self.cluster, Random(f"{self.seed} hand-overs")
+        testbed = self.cluster
+        rng = Random(f"{self.seed} hand-overs")
         end = testbed.now() + seconds
         while (left := end - testbed.now()) > 0:
             await self.clients_active.wait()
@@ -230,7 +234,8 @@ class Run:
     @asynccontextmanager
     async def pause_clients(self) -> AsyncIterator[bool]:
         """Pause the clients inside the context. Yield whether all replicas have everything."""
-        keyspace, mode = self.workload.keyspace, self.workload.config.mode
+        keyspace = self.workload.keyspace
+        mode = self.workload.config.mode
         async with self._pausing:
             if await self.member_changes.has_unreplaced_node() or not await is_healthy(self.observer, keyspace):
                 yield False

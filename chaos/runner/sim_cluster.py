@@ -31,7 +31,8 @@ class SimTestbed:
     timeout_s = TIMEOUT_S
 
     def __init__(self, cluster: Simulator) -> None:
-        self.cluster, self.loop = cluster, VirtualLoop(cluster.scheduler)
+        self.cluster = cluster
+        self.loop = VirtualLoop(cluster.scheduler)
         self.machines: Sequence[NodeId] = cluster.names
         self._clients = 0
 

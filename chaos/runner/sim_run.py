@@ -74,7 +74,8 @@ def run_all(plans: Sequence[RunPlan], saved: str | None) -> int:
 
     `saved`: the path of the schedule of injected faults. Raises ConfigError if git does not have the other revision.
     """
-    worst, previous = Answer.VALID, plans[0].previous
+    worst = Answer.VALID
+    previous = plans[0].previous
     excused: Counter[str] = Counter()
     with package_of(previous) if previous else nullcontext() as package:
         for plan in plans:

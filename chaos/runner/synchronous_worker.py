@@ -81,7 +81,8 @@ class _AsyncAdapter:
         self._handle = handle
 
     def __getattr__(self, name: str) -> Any:
-        worker, handle = self._worker, self._handle
+        worker = self._worker
+        handle = self._handle
         original = getattr(handle._inner, name)
         if not ismethod(original):
             return original

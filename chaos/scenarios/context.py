@@ -45,7 +45,10 @@ class ScenarioContext:
     def __init__(
         self, cluster: Simulator, config: RunConfig, limits: FaultLimits, rng: Random, recorder: FaultRecorder
     ) -> None:
-        self.cluster, self.rng, self._limits, self._recorder = cluster, rng, limits, recorder
+        self.cluster = cluster
+        self.rng = rng
+        self._limits = limits
+        self._recorder = recorder
         self.inject = recorder.inject
         raft = config.cluster.raft
         self.heartbeat_interval: Micros = raft.heartbeat_ms * MILLI
@@ -54,9 +57,11 @@ class ScenarioContext:
         self.election_timeout_max: Micros = raft.election_timeout_ms_max * MILLI
         self.undo: list[Callable[[], None]] = []
         self.set_group(self._some_group())
-        self._client, self._writes = rng.getrandbits(62), 0
+        self._client = rng.getrandbits(62)
+        self._writes = 0
         self._client_network = config.load.behavior.network
-        self._fsync_us, self._suspends = config.cluster.fsync_us, config.suspends
+        self._fsync_us = config.cluster.fsync_us
+        self._suspends = config.suspends
 
     def _some_group(self) -> GroupId:
         ring = self.cluster.ring
@@ -68,7 +73,8 @@ class ScenarioContext:
     def set_group(self, group: GroupId) -> None:
         """Run the scenario on this group."""
         place = self.cluster.ring.place_of(group) if self.cluster.ring is not None else None
-        self.group, self._place = group, place
+        self.group = group
+        self._place = place
         self.voters = list(place.partition.replicas) if place is not None else self.cluster.names
 
     @property

@@ -90,7 +90,8 @@ class KeyScenarioContext(ScenarioContext):
 
 def missed_delete(context: KeyScenarioContext) -> ScenarioSteps:
     """A replica misses a delete. When it is back, a replica that has the tombstone loses its disk."""
-    rng, count = context.rng, len(context.voters)
+    rng = context.rng
+    count = len(context.voters)
     away, *others = context.shuffled_replicas()
     context.perform("write", others[0], count)
     yield context.after_request()
@@ -114,7 +115,8 @@ def missed_delete(context: KeyScenarioContext) -> ScenarioSteps:
 
 def late_hint(context: KeyScenarioContext) -> ScenarioSteps:
     """Hints for a replica that was down are delayed until their value has been deleted everywhere."""
-    rng, count = context.rng, len(context.voters)
+    rng = context.rng
+    count = len(context.voters)
     away, writer, *others = context.shuffled_replicas()
     recover = context.crash(away)
     yield context.after(1, 3)  # until it is considered dead, and fallback nodes take its writes
@@ -142,7 +144,9 @@ def delayed_write(context: KeyScenarioContext) -> ScenarioSteps:
 
 def late_repair(context: KeyScenarioContext) -> ScenarioSteps:
     """Values are deleted while anti-entropy sends them to a replica, because a message is lost or delayed."""
-    rng, count, keys = context.rng, len(context.voters), [context.key, *context.neighbours]
+    rng = context.rng
+    count = len(context.voters)
+    keys = [context.key, *context.neighbours]
     writer, *_, away = sorted(context.voters)  # the replica with the smaller name begins an exchange
     recover = context.one_way([(node, away) for node in context.others(away)], holds=False)
     for key in keys:

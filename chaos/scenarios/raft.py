@@ -30,7 +30,8 @@ def vote_lost_in_power_cut(context: ScenarioContext) -> ScenarioSteps:
     The participants restart one after the other, and the old leader comes back: a vote that was sent before it was on
     disk could be given a second time.
     """
-    rng, leader = context.rng, context.leader
+    rng = context.rng
+    leader = context.leader
     if leader is None:
         return
     # these nodes receive nothing of the next term
@@ -83,12 +84,14 @@ def short_terms(context: ScenarioContext) -> ScenarioSteps:
         if before is not None and rng.random() < 0.3:
             yield Trigger(context.round_trip_max + int(rng.uniform(0, 0.5) * context.election_timeout_max))
             context.crash(before)()
-        recover, before = again, node
+        recover = again
+        before = node
 
 
 def paused_leader(context: ScenarioContext) -> ScenarioSteps:
     """A leader is paused with responses in its inbox, and resumes, isolated, when another leader has been elected."""
-    rng, leader = context.rng, context.leader
+    rng = context.rng
+    leader = context.leader
     if leader is None:
         return
     yield context.when("heartbeat sent", 1, by=leader)
@@ -104,7 +107,8 @@ def paused_leader(context: ScenarioContext) -> ScenarioSteps:
 
 def delayed_responses(context: ScenarioContext) -> ScenarioSteps:
     """Responses to a leader are delayed; they arrive when it has been isolated and another leader elected."""
-    rng, leader = context.rng, context.leader
+    rng = context.rng
+    leader = context.leader
     if leader is None:
         return
     if rng.random() < 0.25:
@@ -147,7 +151,8 @@ def campaign_without_link(context: ScenarioContext) -> ScenarioSteps:
     The clients are held off, so that the follower's log stays up to date: only the lease forbids a vote for it. Its
     vote requests arrive when the leader has just been isolated.
     """
-    rng, leader = context.rng, context.leader
+    rng = context.rng
+    leader = context.leader
     if leader is None:
         return
     rival, *others = context.others(leader)
@@ -201,7 +206,8 @@ def isolated_leader(context: ScenarioContext) -> ScenarioSteps:
 def disk_lost_after_commit(context: ScenarioContext) -> ScenarioSteps:
     """A minority misses a committed entry; of the nodes that have it, one loses its disk and the others fail."""
     context.set_group(METADATA_GROUP)  # the only group that a node with an empty disk knows
-    rng, leader = context.rng, context.leader
+    rng = context.rng
+    leader = context.leader
     if leader is None or len(context.voters) < 3:
         return
     if len(context.voters) == 5 and rng.random() < 0.6:
@@ -330,8 +336,12 @@ class ScenarioRunner:
         traffic: Traffic,
         recorder: FaultRecorder,
     ) -> None:
-        self._cluster, self._config, self._events, self._limits = cluster, config, events, limits
-        self._traffic, self._recorder = traffic, recorder
+        self._cluster = cluster
+        self._config = config
+        self._events = events
+        self._limits = limits
+        self._traffic = traffic
+        self._recorder = recorder
         self._rng = cluster.streams.stream("scenarios")
         self._is_stopped = False
 
@@ -377,7 +387,10 @@ class _RunningScenario:
     def __init__(
         self, runner: ScenarioRunner, context: ScenarioContext, act: ScenarioSteps, over: Callable[[], None]
     ) -> None:
-        self._runner, self._context, self._steps, self._on_end = runner, context, act, over
+        self._runner = runner
+        self._context = context
+        self._steps = act
+        self._on_end = over
 
     def proceed(self, event: StepEvent | None) -> None:
         try:

@@ -34,7 +34,8 @@ def minimize(items: Sequence[T], still_does_it: Callable[[Sequence[T]], bool]) -
         while end > 0:
             rest = kept[: max(0, end - size)] + kept[end:]
             if still_does_it(rest):
-                kept, removed = rest, True
+                kept = rest
+                removed = True
             end -= size
         if size == 1 and not removed:
             break

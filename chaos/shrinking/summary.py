@@ -70,7 +70,8 @@ def _format_end(band: FaultInterval, began: float) -> str:
 
 def _relevant_operations(run: SimulationRun) -> list[Operation]:
     """Return the last operations on the keys that the message names, or else on those of its group."""
-    message, operations = run.report.message, run.traffic.operations
+    message = run.report.message
+    operations = run.traffic.operations
     keys = {operation.key for operation in operations if re.search(rf"\b{re.escape(str(operation.key))}\b", message)}
     group = re.search(r"group (\d+)", message)
     if not keys and group is not None:

@@ -66,8 +66,10 @@ def draw_settings(rng: Random, config: RunConfig, nodes: Sequence[str]) -> dict[
 
 async def keep_altering(traffic: "Traffic") -> None:
     """Change settings until the run is closed. The cluster may refuse any change, or never get it."""
-    cluster, config = traffic.cluster, traffic.config
-    rng, replicas = cluster.streams.stream("alterations"), config.keyspace.replicas
+    cluster = traffic.cluster
+    config = traffic.config
+    rng = cluster.streams.stream("alterations")
+    replicas = config.keyspace.replicas
     extra_replicas = 2 if config.keyspace.mode == "leader" and config.moves_replicas else config.extra_leaders
     while True:
         await asyncio.sleep(rng.expovariate(1 / config.alter_pause_ms) / 1000)

@@ -63,7 +63,8 @@ class AnomalyTransaction:
 
     def __init__(self, run: "AnomalyRun", name: str, client: AsyncClient) -> None:
         runner = run.runner
-        self.name, self.is_ending = name, False
+        self.name = name
+        self.is_ending = False
         self.happened: bool | None = False
         self.unknown: KvError | None = None
         """The error of a commit of unknown outcome."""
@@ -102,12 +103,15 @@ class AnomalyTransaction:
         except KvError as error:
             self._is_over = True
             if step.op.startswith("commit") and error.maybe_applied:
-                self.happened, self.unknown = None, error
+                self.happened = None
+                self.unknown = error
             else:
                 await self.transaction.rollback()
 
     async def _execute(self, step: ScenarioStep) -> None:
-        transaction, results, key = self.transaction, self._run.results, self._run.prefix + step.key
+        transaction = self.transaction
+        results = self._run.results
+        key = self._run.prefix + step.key
         if step.key:
             self._first_key = self._first_key or key
         match step.op:
@@ -150,7 +154,8 @@ class AnomalyRun:
     """One run of a scenario."""
 
     def __init__(self, runner: "AnomalyRunner", scenario: Scenario, number: int) -> None:
-        self.runner, self.scenario = runner, scenario
+        self.runner = runner
+        self.scenario = scenario
         self.prefix = f"{number}/"
         self.results = ScenarioResults(scenario.initial)
         self._rng = Random(f"{runner.config.seed}/{number}")
@@ -185,7 +190,8 @@ class AnomalyRun:
                         await each.idle.wait()
                 if any(each.happened is None for each in transactions):
                     return False  # it is unknown whether this transaction begins after that commit
-            transaction, wait_ms = self.transactions[step.txn], self._wait_ms(step)
+            transaction = self.transactions[step.txn]
+            wait_ms = self._wait_ms(step)
             transaction.add_step(step)
             if wait_ms is None:
                 await transaction.idle.wait()
@@ -239,7 +245,8 @@ class AnomalyRunner(Traffic):
         locks: bool,
     ) -> None:
         super().__init__(testbed, config, invariants.placement)
-        self.level, self.locks = config.transactions, locks
+        self.level = config.transactions
+        self.locks = locks
         self.finished_runs: list[AnomalyRun] = []
         self._events = invariants.events
         self._waiting = deque(scenarios)
@@ -269,7 +276,8 @@ class AnomalyRunner(Traffic):
 
     def crash_leader_soon(self, key: str) -> None:
         """Cut the power of the leader of a key at one of its next steps, and restart it a little later."""
-        leader, left = self.cluster.leader_of(self.group_of(key)), self._rng.randint(1, 12)
+        leader = self.cluster.leader_of(self.group_of(key))
+        left = self._rng.randint(1, 12)
 
         def fits(event: StepEvent) -> bool:
             nonlocal left
@@ -300,7 +308,8 @@ def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks
     invariants = Invariants()
     cluster = Simulator(config.cluster, invariants)
     invariants.set_cluster(cluster)
-    testbed, order = SimTestbed(cluster), list(scenarios)
+    testbed = SimTestbed(cluster)
+    order = list(scenarios)
     runner = AnomalyRunner(testbed, config, invariants, rng.sample(order, len(order)), locks=locks)
     nemesis = SimNemesis(testbed, config, invariants, runner)
     try:

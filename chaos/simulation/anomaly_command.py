@@ -92,7 +92,8 @@ def scenarios(
     ways = [TransactionStyle(*way) for way in ((a, b) for a in LEVELS for b in STRATEGIES) if level in (None, way[0])]
     ways = [way for way in ways if strategy in (None, way.strategy)]
     configs = configs_of(ways, runs or (10 if file is None else 200), first)
-    tally, broken = AnomalyCounts(chosen, ways), 0
+    tally = AnomalyCounts(chosen, ways)
+    broken = 0
     for config, results in zip(configs, run_all(configs, chosen, processes), strict=True):
         if isinstance(results, str):
             broken += 1
@@ -109,7 +110,8 @@ class AnomalyCounts:
     """Counts anomalies and committed transactions, by scenario and way."""
 
     def __init__(self, scenarios: list[Scenario], modes: list[TransactionStyle]) -> None:
-        self._scenarios, self._modes = scenarios, modes
+        self._scenarios = scenarios
+        self._modes = modes
         self._happened: Counter[tuple[str, TransactionStyle]] = Counter()
         self._all_committed: Counter[tuple[str, TransactionStyle]] = Counter()
         self._any_committed: Counter[tuple[str, TransactionStyle]] = Counter()

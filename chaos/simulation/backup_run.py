@@ -96,13 +96,16 @@ class Chain:
     """One client that writes a keyspace, in a session. A key holds the number of its last put, or a set of all."""
 
     def __init__(self, mode: str, settings: dict[str, Any], rng: Random) -> None:
-        self.mode, self.settings, self._rng = mode, settings, rng
+        self.mode = mode
+        self.settings = settings
+        self._rng = rng
         self.operations: list[Operation] = []
 
     async def write(self, space: AsyncSpace[bytes], is_running: Callable[[], bool]) -> None:
         session = space.session()
         while is_running():
-            number, key = len(self.operations), b"key%02d" % self._rng.randrange(CHAIN_KEYS)
+            number = len(self.operations)
+            key = b"key%02d" % self._rng.randrange(CHAIN_KEYS)
             adds = self.settings.get("conflicts") == "crdt" or (self.mode == "leader" and key < b"key08")
             self.operations.append(Operation(key, not adds and self._rng.random() < 0.2, _now()))
             if adds:
@@ -161,7 +164,9 @@ class BackupSimulation:
     """The source cluster of one seed, its clients and its faults."""
 
     def __init__(self, seed: int, cluster: SimCluster, rng: Random, target: Path) -> None:
-        self._cluster, self._rng, self._target = cluster, rng, target
+        self._cluster = cluster
+        self._rng = rng
+        self._target = target
         self.report = BackupReport(seed)
         self.skew_s = SKEW_MS / 1000 if rng.random() < 0.3 else 0.0
         self.chains = [self._draw_chain(mode) for mode in CHAINS]
@@ -173,7 +178,8 @@ class BackupSimulation:
         return Chain(mode, self._rng.choice(choices), Random(self._rng.getrandbits(64)))
 
     async def run(self) -> None:
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         db = cluster.async_client(timeout=PATIENCE_S)
         for name in BANKS:
             await db.create_keyspace(name, partitions=PARTITIONS, history_versions=rng.choice((0, 2, 16)))
@@ -202,7 +208,8 @@ class BackupSimulation:
             with suppress(KvError):
                 async with db.transaction() as transaction:
                     for change in (amount, -amount):
-                        bank, number = transaction.keyspace(rng.choice(BANKS)), rng.randrange(ACCOUNTS)
+                        bank = transaction.keyspace(rng.choice(BANKS))
+                        number = rng.randrange(ACCOUNTS)
                         if number % 2:
                             await bank.counter(f"counter{number}").add(change)
                         else:
@@ -215,7 +222,8 @@ class BackupSimulation:
         rng = self._rng
         for _ in range(3):
             await asyncio.sleep(rng.uniform(0.2, 1))
-            follow, rate = rng.choice((0, 1, 6)), rng.choice((1_500, 3_000))
+            follow = rng.choice((0, 1, 6))
+            rate = rng.choice((1_500, 3_000))
             try:
                 info = await db.backup(self._target, incremental=True, follow=follow, rate=rate, timeout=PATIENCE_S)
             except Unavailable:  # the faults have ended too many attempts
@@ -236,11 +244,14 @@ class BackupSimulation:
                 self.report.splits += 1
 
     async def _inject_faults(self, db: AsyncClient) -> None:
-        cluster, rng = self._cluster, Random(self._rng.getrandbits(64))
+        cluster = self._cluster
+        rng = Random(self._rng.getrandbits(64))
         kinds = rng.sample(FAULTS, rng.randint(1, 3))
         while self._is_running:
             await asyncio.sleep(rng.uniform(0.3, 2))
-            kind, node, duration = rng.choice(kinds), rng.choice(cluster.nodes), rng.choice((0.1, 0.5, 1.5, 4))
+            kind = rng.choice(kinds)
+            node = rng.choice(cluster.nodes)
+            duration = rng.choice((0.1, 0.5, 1.5, 4))
             self.report.faults += 1
             if kind == "kill all" and self.report.faults > OUTAGE_FAULTS_MAX:
                 kind = "kill"
@@ -288,7 +299,8 @@ class BackupSimulation:
 
 def _state_in_files(catalog: Catalog, name: str, instant_ms: int) -> State:
     """Return what a restore would write."""
-    manifest, state = catalog.get(name), State()
+    manifest = catalog.get(name)
+    state = State()
     for keyspace in manifest.keyspaces:
         found = state[keyspace.name] = {}
         for number in range(len(keyspace.partitions)):
@@ -302,7 +314,9 @@ def _state_in_files(catalog: Catalog, name: str, instant_ms: int) -> State:
 
 async def _restored_state(cluster: SimCluster, target: Path, rng: Random) -> State:
     """Restore the newest backup while a node restarts."""
-    db, state, has_begun = cluster.async_client(), State(), asyncio.Event()
+    db = cluster.async_client()
+    state = State()
+    has_begun = asyncio.Event()
     restoring = asyncio.create_task(db.restore(target, progress=lambda _: has_begun.set()))
     await has_begun.wait()
     await asyncio.sleep(rng.uniform(0, 0.05))

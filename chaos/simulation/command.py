@@ -130,7 +130,8 @@ def sim(
         raise click.UsageError("no nodes join or leave in these seeds")
     if trace:
         sys.exit(_trace_seed(seeds[0], seconds, mode))
-    begun, used = time.perf_counter(), time.process_time()
+    begun = time.perf_counter()
+    used = time.process_time()
     total = Total(mode, seconds)
     for report in reports(seeds, seconds, processes, mode):
         if verbose:
@@ -179,7 +180,8 @@ class Total:
     """Totals of all seeds."""
 
     def __init__(self, mode: str, seconds: int) -> None:
-        self.mode, self.seconds = mode, seconds
+        self.mode = mode
+        self.seconds = seconds
         self.seeds = self.events = self.elections = self.installs = self.hand_overs = self.unchecked = 0
         self.virtual = 0.0
         self.broken: list[Report] = []

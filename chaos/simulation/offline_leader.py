@@ -28,7 +28,8 @@ class OfflineLeaderInvariants(NullObserver):
 
     def __init__(self, invariants: MultileaderInvariants, groups: list[GroupId]) -> None:
         """`groups` are the cluster's numbers of the keyspace's partitions, in their order."""
-        self._invariants, self._groups = invariants, groups
+        self._invariants = invariants
+        self._groups = groups
 
     def started(self, machine: Machine) -> None:
         self._check(machine)
@@ -49,14 +50,16 @@ class OfflineLeaderDriver:
     """Writes to the offline leader, and connects, disconnects, crashes and restarts it."""
 
     def __init__(self, traffic: "Traffic") -> None:
-        self._traffic, self._rng = traffic, traffic.cluster.streams.stream(NAME)
+        self._traffic = traffic
+        self._rng = traffic.cluster.streams.stream(NAME)
         invariants = traffic.cluster.observer
         assert isinstance(invariants, MultileaderInvariants), "only multileader keyspaces have offline leaders"
         self._machine = OfflineMachine(traffic.cluster, NAME, OfflineLeaderInvariants(invariants, traffic.groups))
 
     async def run(self) -> None:
         """Use the offline leader until the run is closed; then connect it."""
-        traffic, machine = self._traffic, self._machine
+        traffic = self._traffic
+        machine = self._machine
         machine.start()
         if not await self._join():
             return
@@ -80,14 +83,16 @@ class OfflineLeaderDriver:
         """Join as soon as both sides are up. Return False if the run ends first."""
         while not self._traffic.closed:
             await self._pause()
-            node, ring = self._machine.node, self._traffic.cluster.ring
+            node = self._machine.node
+            ring = self._traffic.cluster.ring
             if node is not None and node.is_ready and ring is not None and ring.keyspaces.get(KEYSPACE) is not None:
                 self._machine.join(KEYSPACE)
                 return True
         return False
 
     async def _take_turn(self, workload: CausalRegisters, me: "RecordingClient") -> None:
-        machine, rng = self._machine, self._rng
+        machine = self._machine
+        rng = self._rng
         what = rng.random()
         if machine.node is None:
             if what < 0.2:

@@ -138,9 +138,11 @@ class SimulationRun:
             with replaced(format_levels, "NEWEST_LEVEL", first_level), checked_decisions():
                 self._execute(seconds, ending)
         except Violation as violation:
-            report.check, report.message = violation.check, str(violation)
+            report.check = violation.check
+            report.message = str(violation)
         except NodeFailed as broken:
-            report.check, report.message = "no node crashes", f"{broken}\n{_traceback_tail(broken.__cause__)}"
+            report.check = "no node crashes"
+            report.message = f"{broken}\n{_traceback_tail(broken.__cause__)}"
         except Exception as error:
             report.check = "no simulator error"
             report.message = f"{report.check}: {type(error).__name__}: {error}\n{_traceback_tail(error)}"
@@ -150,7 +152,8 @@ class SimulationRun:
         return report
 
     def _execute(self, seconds: float, ending: bool) -> None:
-        traffic, nemesis = self.traffic, self.nemesis
+        traffic = self.traffic
+        nemesis = self.nemesis
         self.cluster.start()
         traffic.begin()
         if self.config.faults_from_start:
@@ -182,9 +185,11 @@ class SimulationRun:
         report.seconds = cluster.now / SECOND
         report.events = cluster.scheduler.events
         report.digest = cluster.trace.digest()
-        report.faults, report.frames = cluster.injected, cluster.network.counts
+        report.faults = cluster.injected
+        report.frames = cluster.network.counts
         report.outcomes = self.traffic.outcomes
-        report.elections, report.installs = self.invariants.elections, self.invariants.installs
+        report.elections = self.invariants.elections
+        report.installs = self.invariants.installs
         report.hand_overs = self.invariants.oracle.hand_overs
         report.changes = self.invariants.placement.changes
         report.excused = count_by_reason(self.invariants.excused | self.traffic.excused)

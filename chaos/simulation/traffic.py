@@ -99,7 +99,9 @@ class Traffic:
     """All clients of a run."""
 
     def __init__(self, testbed: SimTestbed, config: RunConfig, placement: PlacementHistory) -> None:
-        self.testbed, self.config, self.cluster = testbed, config, testbed.cluster
+        self.testbed = testbed
+        self.config = config
+        self.cluster = testbed.cluster
         self.closed = self.is_set_up = False
         self.admin: AsyncClient
         """Creates keyspaces, and sends the requests of the final checks."""
@@ -120,7 +122,8 @@ class Traffic:
         )
         self.repeats_requests = config.load.behavior.repeat_per_mille > 0 or "client-storm" in config.fault_kinds
         self.workloads = [kind(workload_config) for kind in workloads_of(config)]
-        self._sessions, self._locks = Sessions(workload_config), Locks(workload_config)
+        self._sessions = Sessions(workload_config)
+        self._locks = Locks(workload_config)
         self._pairs = AtomicPairs(workload_config)
         self._watches = Watches(workload_config)
         self.watcher: asyncio.Task[None] | None = None
@@ -217,7 +220,8 @@ class Traffic:
         )
 
     def _start_clients(self) -> None:
-        load, nodes = self.config.load, self.cluster.names
+        load = self.config.load
+        nodes = self.cluster.names
         for number in range(1, load.clients + 1):
             is_pinned = self._rng.random() * 1000 < load.behavior.pinned_per_mille
             client = self._client(f"c{number}", self._any_node(), is_pinned=is_pinned)
@@ -295,7 +299,9 @@ class Traffic:
 
         The client pauses after each response, as the others do, so that changes accumulate, and may be compacted.
         """
-        cursor, db, paused_until = "", client.keyspace(KEYSPACE), 0.0
+        cursor = ""
+        db = client.keyspace(KEYSPACE)
+        paused_until = 0.0
         while not self.closed:
             try:
                 watch = db.watch(prefix=prefix, since=cursor or None)
@@ -328,7 +334,8 @@ class Traffic:
 
     async def _hand_over(self) -> None:
         """Ask any node to hand any partition over to the group of any other, until the run is closed."""
-        rng, cluster = self.cluster.streams.stream("hand-overs"), self.cluster
+        rng = self.cluster.streams.stream("hand-overs")
+        cluster = self.cluster
         while True:
             await asyncio.sleep(rng.expovariate(1 / self.config.hand_over_pause_ms) / 1000)
             if self.closed:

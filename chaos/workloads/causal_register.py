@@ -1,4 +1,4 @@
-"""Registers without a single leader: a write replaces the versions that its client has seen, and nothing else.
+"""Leaderless and multi-leader registers: a write replaces the versions that its client has seen, and nothing else.
 
 Clients read, write and delete with the context of what they read, or write without a context, which creates siblings.
 `chaos.models.causal_register` defines the meaning of the operations. A reader does not see tombstones, so the checkers
@@ -85,7 +85,8 @@ class CausalRegisters(Workload):
 
     async def turn(self, me: RecordingClient) -> None:
         self._turns += 1
-        kind, key = "read" if me.is_read_only else self.draw_kind(me), me.rng.choice(self.keys)
+        kind = "read" if me.is_read_only else self.draw_kind(me)
+        key = me.rng.choice(self.keys)
         match kind:
             case "read":
                 await self.read_key(me, key)
@@ -123,7 +124,8 @@ class CausalRegisters(Workload):
 
     async def _scan(self, me: RecordingClient) -> None:
         """Scan from some key on. The history has a read for each key that the scan covers."""
-        quorum, limit = self.draw_read_quorum(me), me.rng.choice((None, None, 1, 2, 10))
+        quorum = self.draw_read_quorum(me)
+        limit = me.rng.choice((None, None, 1, 2, 10))
         keys = sorted(self.keys)
         keys = keys[me.rng.randrange(len(keys)) :]
         prefix = PREFIX
@@ -166,7 +168,8 @@ class CausalRegisters(Workload):
         if kind == "blind write" or (kind == "delete" and seen.context is None):
             kind = "write"
         chosen = self.draw_write_quorum(me, quorum)
-        name, ttl_ms = self._new_name(me), self.draw_ttl_ms(me) if kind == "write" else 0
+        name = self._new_name(me)
+        ttl_ms = self.draw_ttl_ms(me) if kind == "write" else 0
         send = self._write(me, key, name, seen, chosen, ttl_ms) if kind == "write" else self._delete(
             me, kind, key, name, seen, chosen
         )  # fmt: skip
@@ -229,7 +232,8 @@ class CausalRegisters(Workload):
         writes = [(key, self._new_name(me), self._seen.pop((me.name, key), NOTHING)) for key in keys]
 
         async def send() -> Sequence[CallResult | KvError]:
-            batch, failure = me.db.batch(**quorum.options), None
+            batch = me.db.batch(**quorum.options)
+            failure = None
             for key, name, seen in writes:
                 batch.put(key, self.encoded(name), context=seen.context)
             try:
@@ -265,7 +269,8 @@ class CausalRegisters(Workload):
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)
-        histories, copies = self.key_histories(history), self.config.copies
+        histories = self.key_histories(history)
+        copies = self.config.copies
         yield CheckResult(check="scans are in order", verdict=verdict_of(tuple(self._wrong_scans)))
         yield CheckResult(check="siblings are concurrent", verdict=siblings.check(histories, lww=self.is_lww))
         yield CheckResult(check="quorum reads are fresh", verdict=regular.check(histories, copies, lww=self.is_lww))

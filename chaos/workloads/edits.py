@@ -22,7 +22,8 @@ from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.core import typed_values
 
 COUNTERS: Final = ("n0", "n1")
-TOKEN, MEMBERS = "token", "members"
+TOKEN = "token"
+MEMBERS = "members"
 TTL: Final = "30d"
 REFUSED: Final = "refused"
 
@@ -48,7 +49,9 @@ class Edits(Workload):
             await _read(me, key)
 
     async def turn(self, me: RecordingClient) -> None:
-        kind, key, unique = self.draw_kind(me), me.rng.choice(COUNTERS), b"%d" % next(self._numbers)
+        kind = self.draw_kind(me)
+        key = me.rng.choice(COUNTERS)
+        unique = b"%d" % next(self._numbers)
         if kind == "swap":
             await me.call(kind, TOKEN, unique, _result(me.db.swap(TOKEN, unique)))
         elif kind == "add":
@@ -111,7 +114,8 @@ def _answered(history: Iterable[Operation], kind: str) -> list[Operation]:
 
 def _wrong_sums(history: Sequence[Operation], final: Operation) -> Iterator[str]:
     own = [each for each in history if each.key == final.key and each.kind == "increment"]
-    outcomes, total = Counter(each.outcome for each in own), int(_state_of(final)[0] or 0)
+    outcomes = Counter(each.outcome for each in own)
+    total = int(_state_of(final)[0] or 0)
     if not 0 <= total - outcomes[Outcome.OK] <= outcomes[Outcome.UNKNOWN]:
         yield f"{final.key} is {total} after {outcomes[Outcome.OK]} increments and {outcomes[Outcome.UNKNOWN]} unknown"
     for first, second in pairwise(sorted(_answered(own, "increment"), key=lambda each: int(str(each.output)))):

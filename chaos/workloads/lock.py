@@ -48,7 +48,8 @@ class Locks(Workload):
 
     async def turn(self, me: RecordingClient) -> None:
         ttl_ms = me.rng.choice(TTLS_MS)
-        lock, latest = me.db.lock(LOCK, ttl=ttl_ms / 1000), self.checker.latest
+        lock = me.db.lock(LOCK, ttl=ttl_ms / 1000)
+        latest = self.checker.latest
 
         async def acquire() -> CallResult:
             return CallResult(await lock.acquire())

@@ -51,7 +51,8 @@ class Lists(MergedValues):
         return (self.key_name("list", number) for number in range((self._added // (count * ELEMENTS_MAX) + 1) * count))
 
     async def turn(self, me: RecordingClient) -> None:
-        kind, key = self.draw_kind(me), me.rng.choice(list(self.all_keys())[-self.key_count :])
+        kind = self.draw_kind(me)
+        key = me.rng.choice(list(self.all_keys())[-self.key_count :])
         match kind:
             case "blind":
                 await self._add(me, key, None)

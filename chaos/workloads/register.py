@@ -88,7 +88,8 @@ class Registers(Workload):
         self._draw_new_keys()
 
     def _draw_new_keys(self) -> None:
-        first, profile = len(self._all_keys), self.config.profile
+        first = len(self._all_keys)
+        profile = self.config.profile
         self.keys = [self.key_name("r", number) for number in range(first, first + (profile.keys or KEYS))]
         self.pairs = [self._pair(f"p{first}.{number}") for number in range(profile.pairs)]
         self._all_keys += [*self.keys, *(key for pair in self.pairs for key in pair)]
@@ -108,7 +109,8 @@ class Registers(Workload):
         self._turns += 1
         if self._turns % ((self.config.profile.keys or KEYS) * TURNS_MAX) == 0:
             self._draw_new_keys()
-        kind, key = self.draw_kind(me), me.rng.choice(self.keys)
+        kind = self.draw_kind(me)
+        key = me.rng.choice(self.keys)
         if me.is_read_only:
             kind = "pair read" if self.pairs and me.rng.random() < 0.25 else "get"
         match kind:
@@ -214,8 +216,10 @@ class Registers(Workload):
 
     async def _write_pair(self, me: RecordingClient) -> None:
         """Write the same value to both keys of a pair, atomically; sometimes only if both are unchanged."""
-        pair, kind = me.rng.choice(self.pairs), me.rng.choice(("put", "put", "cas", "delete"))
-        value, ttl_ms = self._new_value(me), self.draw_ttl_ms(me)
+        pair = me.rng.choice(self.pairs)
+        kind = me.rng.choice(("put", "put", "cas", "delete"))
+        value = self._new_value(me)
+        ttl_ms = self.draw_ttl_ms(me)
         changes = [self._change(me, kind, key, value, ttl_ms) for key in pair]
         await me.call_many([change.request for change in changes], self._send_batch(me, changes, atomic=True))
 
@@ -230,7 +234,8 @@ class Registers(Workload):
     async def _send_batch(
         self, me: RecordingClient, changes: Sequence[RegisterWrite], *, atomic: bool
     ) -> Sequence[CallResult | KvError]:
-        batch, failure = me.db.batch(atomic=atomic, acks=self._acks(me)), None
+        batch = me.db.batch(atomic=atomic, acks=self._acks(me))
+        failure = None
         for change in changes:
             if change.value is None:
                 batch.delete(change.key)

@@ -18,7 +18,7 @@ from chaos.workloads.session import Sessions
 from chaos.workloads.transactions import Appends, Bank
 from chaos.workloads.unique_keys import Deletes, SloppyPuts
 from chaos.workloads.watch import Watches
-from chaos.workloads.workload import MODES, Workload, WorkloadConfig
+from chaos.workloads.workload import MODES, Workload
 
 WORKLOADS: tuple[type[Workload], ...] = (
     Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, SloppyPuts,
@@ -43,8 +43,3 @@ def kind_for(name: str, mode: str) -> type[Workload]:
             return kind
     modes = " or ".join(each for each in MODES if any(each in kind.modes for kind in kinds))
     raise ValueError(f"{name} is for mode {modes}; for mode {mode} there are: {fitting}")
-
-
-def workload_for(name: str, config: WorkloadConfig) -> Workload:
-    """Create the workload. Raises ValueError, as `kind_for`."""
-    return kind_for(name, config.mode)(config)

@@ -35,7 +35,8 @@ class User:
     """One client, with its session and its key."""
 
     def __init__(self, me: RecordingClient) -> None:
-        self.name, self._keys = me.name, 0
+        self.name = me.name
+        self._keys = 0
         self.begin_session(me)
         self.use_new_key()
 
@@ -48,7 +49,8 @@ class User:
 
     def use_new_key(self) -> None:
         self._keys += 1
-        self.key, self.number = f"user {self.name}.{self._keys}", 0
+        self.key = f"user {self.name}.{self._keys}"
+        self.number = 0
 
 
 class Sessions(Workload):
@@ -80,7 +82,8 @@ class Sessions(Workload):
 
     async def _write(self, me: RecordingClient, user: User) -> None:
         user.number += 1
-        key, number = user.key, user.number
+        key = user.key
+        number = user.number
         quorum = {"write": "quorum"} if self.config.mode == LEADERLESS else {}
 
         async def write() -> CallResult:

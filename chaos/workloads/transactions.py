@@ -42,7 +42,8 @@ class Transactions(Workload):
         self, me: RecordingClient, work: Callable[[AsyncTransaction[bytes]], Awaitable[Hashable]]
     ) -> CallResult:
         """Run `work` in a transaction and commit it."""
-        strategy, level = me.rng.choice(self.strategies), self.config.isolation
+        strategy = me.rng.choice(self.strategies)
+        level = self.config.isolation
         is_repeated = strategy == "pessimistic" and me.rng.random() < 0.5
 
         async def attempt(tx: AsyncTransaction[bytes], tries: Iterator[int]) -> Hashable:
@@ -86,7 +87,8 @@ class Appends(Transactions):
         return self.keyspace
 
     async def turn(self, me: RecordingClient) -> None:
-        draw, appends = me.rng.random(), me.rng.choice((0.0, 0.5, 0.7))
+        draw = me.rng.random()
+        appends = me.rng.choice((0.0, 0.5, 0.7))
         if draw < self.single_key_share:
             part = self._part(me, 1.0)
             await me.call("txn", None, (part,), self._append_alone(me, part))
@@ -136,7 +138,8 @@ class Appends(Transactions):
 
     async def _read_and_append_many(self, me: RecordingClient) -> None:
         """Use calls that span partitions, beside the locks of running and prepared transactions."""
-        keys, records = self.lists, dict[str, Record[bytes]]()
+        keys = self.lists
+        records = dict[str, Record[bytes]]()
 
         async def read() -> Sequence[CallResult]:
             if me.rng.random() < 0.3:
@@ -159,7 +162,8 @@ class Appends(Transactions):
         batch = me.db.batch()
         for _, key, element in parts:
             record = records[str(key)]
-            value, condition = _encoded((*_elements(record.value), element)), record if record.exists else None
+            value = _encoded((*_elements(record.value), element))
+            condition = record if record.exists else None
             batch.put(str(key), value, if_version=condition, if_absent=condition is None)
         try:
             await batch.send()

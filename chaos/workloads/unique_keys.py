@@ -3,8 +3,8 @@
     hints     a sloppy quorum takes writes for unreachable replicas: what fallback nodes kept must not be lost
     deletes   deleted values stay deleted, whichever replica missed the delete
 
-Operations are those of `chaos.models.register`. The output of a put says whether it was tried again: without a single
-leader it may then exist twice, and a client that deletes one of the two need not have seen the other.
+Operations are those of `chaos.models.register`. The output of a put says whether it was tried again. A leaderless or
+multi-leader put may then exist twice, and a client that deletes one of the two need not have seen the other.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
@@ -108,8 +108,8 @@ class Deletes(UniqueKeys):
         key, written = done
 
         async def delete() -> CallResult:
-            """Delete the key. Without a single leader, the version that was put is deleted, whether or not the
-            replica has it.
+            """Delete the key. In leaderless and multi-leader mode, the version that was put is deleted, whether or
+            not the replica has it.
             """
             context = None if self.config.mode == LEADER else written.version
             return CallResult(None, (await me.db.erase(key, context=context)).receipt)

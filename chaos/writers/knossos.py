@@ -21,7 +21,8 @@ def lines(operations: Sequence[Operation], start: Hashable = None) -> Iterator[s
 
 
 def _line(event: CallEvent) -> str:
-    operation, type_ = event.operation, ":ok" if event.is_return else ":invoke"
+    operation = event.operation
+    type_ = ":ok" if event.is_return else ":invoke"
     if event.is_return and (operation.outcome is Outcome.FAILED or operation.output is False):
         type_ = ":fail"
     value = (operation.output if event.is_return else None) if operation.kind == "read" else operation.input

@@ -24,7 +24,8 @@ def string_lines(operations: Sequence[Operation], start: Hashable = None) -> Ite
             raise NotExpressible(f"strings support get, put and append, not {operation.kind!r}: {operation}")
     relevant = (one for one in operations if one.outcome is Outcome.OK or _may_have_written(one))
     for event in to_events(relevant):
-        one, type_ = event.operation, ":ok" if event.is_return else ":invoke"
+        one = event.operation
+        type_ = ":ok" if event.is_return else ":invoke"
         value = (one.output or "" if event.is_return else None) if one.kind == "get" else one.input
         fields = f":key {to_edn(str(one.key))}, :value {to_edn(value)}"
         yield f"{{:process {event.process}, :type {type_}, :f :{one.kind}, {fields}}}"
@@ -43,7 +44,8 @@ def register_lines(operations: Sequence[Operation], start: Hashable = None) -> I
 
 
 def _register_line(event: CallEvent) -> str:
-    operation, type_ = event.operation, "ok" if event.is_return else "invoke"
+    operation = event.operation
+    type_ = "ok" if event.is_return else "invoke"
     if operation.kind == "cas" and event.is_return and operation.output is False:
         type_ = "fail"  # it ran, and found another value
     value = (operation.output if event.is_return else None) if operation.kind == "read" else operation.input

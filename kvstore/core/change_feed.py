@@ -154,7 +154,8 @@ def session_position(position: bytes, mode: str) -> Context:
 _TOKEN_BYTES_MAX: Final = 4 << 20
 """Largest size of an unpacked token."""
 _CURSOR: Final = 4
-_HEAD, _CHECKSUM = Struct(">BI"), Struct(">I")
+_HEAD = Struct(">BI")
+_CHECKSUM = Struct(">I")
 _BODY = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, str, bytes]], bytes | None])
 
 Source = tuple[GroupId, str]
@@ -217,7 +218,8 @@ class Cursor(NamedTuple):
         """Decode a token. Raises InvalidRequest for anything else."""
         try:
             packed = token_bytes(token)
-            body, checksum = packed[: -_CHECKSUM.size], packed[-_CHECKSUM.size :]
+            body = packed[: -_CHECKSUM.size]
+            checksum = packed[-_CHECKSUM.size :]
             kind, timeline = _HEAD.unpack_from(body)
             if kind != _CURSOR or _CHECKSUM.pack(zlib.crc32(body)) != checksum:
                 raise ValueError("another kind of token, or a damaged one")
@@ -280,12 +282,14 @@ class Sources:
         """Adopt the present replicas of all partitions. Former ones that have a position stay, as lost sources, until
         another one replaces them. Return the former ones, whose requests must be cancelled.
         """
-        groups, known = {group for group, _ in present}, set(self.all)
+        groups = {group for group, _ in present}
+        known = set(self.all)
         for source in dict.fromkeys([*present, *(each for each in positioned if each[0] in groups)]):
             if source not in known:
                 self.add(source)
         former = set(self.all).difference(present)
-        self.lost, self.departed = (self.lost - self.departed) | former, set(former)
+        self.lost = (self.lost - self.departed) | former
+        self.departed = set(former)
         for source in former.difference(positioned):
             self.remove(source)
         return former

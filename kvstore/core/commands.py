@@ -85,8 +85,12 @@ class Status(IntEnum):
     REUSED = 10  # the operation id is known with another fingerprint; the first answer stays
 
 
-_PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)  # members of an enum are slow to look up
-_EDIT, _PUT_UNTIL = int(Kind.EDIT), int(Kind.PUT_UNTIL)
+# Members of an enum are slow to look up.
+_PUT = int(Kind.PUT)
+_DELETE = int(Kind.DELETE)
+_UPDATE = int(Kind.UPDATE)
+_EDIT = int(Kind.EDIT)
+_PUT_UNTIL = int(Kind.PUT_UNTIL)
 _WRITTEN: Final = int(Status.WRITTEN)
 
 
@@ -225,7 +229,9 @@ class PutBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
 
     def part(self, start: int, end: int) -> "PutBatch":
         """Return the puts from `start` to before `end`."""
-        keys, values, contexts = self.keys[start:end], self.values[start:end], self.contexts[start:end]
+        keys = self.keys[start:end]
+        values = self.values[start:end]
+        contexts = self.contexts[start:end]
         return PutBatch(self.client, self.answered_below, self.first + start, keys, values, contexts)
 
     def check(self, value_bytes_max: int) -> None:
@@ -262,7 +268,7 @@ class Result(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class StoredResult(Result, frozen=True):
-    """The response to a query for an outcome. Only replicas without a single leader add the fingerprint."""
+    """The response to a query for an outcome. Only leaderless and multi-leader replicas add the fingerprint."""
 
     fingerprint: int = 0
 
@@ -335,7 +341,8 @@ def batch_of(client: int, answered_below: int, commands: Sequence[Command], *, a
     for sequence, command in enumerate(commands, first):
         if atomic or command != Command(sequence, _PUT, command.key, command.value, context=command.context):
             return CommandBatch(client, answered_below, atomic, list(commands))
-    keys, values = [command.key for command in commands], [command.value for command in commands]
+    keys = [command.key for command in commands]
+    values = [command.value for command in commands]
     contexts = [command.context for command in commands]
     return PutBatch(client, answered_below, first, keys, values, contexts if any(contexts) else [])
 

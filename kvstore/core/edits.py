@@ -30,7 +30,8 @@ from kvstore.core.errors import (
 from kvstore.core.limits import TTL_MS_MAX
 from kvstore.core.typed_values import Container, check_type, entries_of, with_entries
 
-INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1
+INTEGER_MIN = -(1 << 63)
+INTEGER_MAX = (1 << 63) - 1
 _Integer = Annotated[int, msgspec.Meta(ge=INTEGER_MIN, le=INTEGER_MAX)]
 _Time = Annotated[int, msgspec.Meta(ge=0, le=INTEGER_MAX)]
 
@@ -172,7 +173,8 @@ def apply_edit(
     (b'42', 5000)
     """
     if value is None or 0 < expires <= now:
-        value, expires = None, 0
+        value = None
+        expires = 0
     default = default_ttl_ms and now + default_ttl_ms
     match edit:
         case Assign():
@@ -211,7 +213,8 @@ def _assign(value: bytes | None, expires: int, new_expires: int, edit: Assign) -
 
 def _expire(value: bytes | None, expires: int, new_expires: int, edit: Expire) -> Edited:
     returned = _string(value) if edit.returns_value else None
-    old, new = expires or INTEGER_MAX, new_expires or INTEGER_MAX
+    old = expires or INTEGER_MAX
+    new = new_expires or INTEGER_MAX
     is_refused = (
         value is None
         or not (expires or new_expires)

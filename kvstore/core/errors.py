@@ -63,7 +63,9 @@ class KvError(Exception):
         """Details beyond the message: plain values (str, int, bytes, None) that are sent with the error."""
 
     def __init_subclass__(cls, *, definite: bool, retryable: bool = False, exit_code: int = 1) -> None:
-        cls.definite, cls.retryable, cls.exit_code = definite, retryable, exit_code
+        cls.definite = definite
+        cls.retryable = retryable
+        cls.exit_code = exit_code
         cls.code = cls.__name__
         BY_CODE[cls.__name__] = cls
 
@@ -199,7 +201,8 @@ class QuorumNotMet(Unavailable, definite=False, retryable=True, exit_code=5):
 
 def _format_replicas(facts: dict[str, Any]) -> str:
     """Format `got` (a number) and `replicas` (their names), the details of errors about quorums."""
-    got, names = facts.get("got"), facts.get("replicas") or "none"
+    got = facts.get("got")
+    names = facts.get("replicas") or "none"
     return f"{got} ({names}) {'is' if got == 1 else 'are'}"
 
 

@@ -74,7 +74,7 @@ class HybridClock:
             self._latest = stamp
 
     def expiry_time(self, wall: Millis) -> Millis:
-        """Return the time by which values expire, and from which a time to live counts, without a single leader.
+        """Return the time by which leaderless and multi-leader values expire, and from which their time to live counts.
 
         Stamps that are far ahead come from a wrong clock. They order writes, but do not tell the time.
 

@@ -18,7 +18,8 @@ MERGED_PARTITIONS_MAX = 64
 """A leader merges a page of a scan from at most this many partitions, so that its step stays short."""
 MERGED_VALUES_BYTES_MAX = 1 << 20
 """It does so only if their first values together have at most this size."""
-MERGED_PAGE_ROWS, MERGED_PAGE_BYTES = 500, 64 << 10
+MERGED_PAGE_ROWS = 500
+MERGED_PAGE_BYTES = 64 << 10
 """The size of the first page of a scan, over all its partitions."""
 RECORD_BYTES_MAX = 3 * REQUEST_BYTES_MAX
 """The largest size of one key's siblings in a response: each side of a partitioned network may have accepted up to

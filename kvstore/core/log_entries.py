@@ -241,7 +241,8 @@ def shares_of(payload: bytes, group: GroupId, is_wanted: Callable[[GroupId], boo
     for share in logged:
         if not share.runs and is_wanted(share.partition):
             shares.append(share)
-        start, batch = 0, None
+        start = 0
+        batch = None
         for partition, count in share.runs:
             if is_wanted(partition):
                 batch = batch or decode_batch(share.batches[0])
@@ -266,7 +267,8 @@ class SplitEntry:
         """Decoded only if a reader wants the writes of some partition."""
         parts = defaultdict(list)
         for share in self._logged:
-            start, batch = 0, decode_batch(share.batches[0]) if share.runs else None
+            start = 0
+            batch = decode_batch(share.batches[0]) if share.runs else None
             for partition, count in share.runs or [(share.partition, 0)]:
                 parts[partition].append((share, batch, start, start + count))
                 start += count

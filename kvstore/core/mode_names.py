@@ -5,7 +5,7 @@ MODE_ALIASES = {"leader-follower": "leader", "single-leader": "leader", "multi-l
 
 
 def transaction_advice(mode: str) -> str:
-    """Return how to get transactions and conditional writes without a single leader, for the message of a refusal."""
+    """Return the advice for a transaction or conditional write that a leaderless or multi-leader keyspace refuses."""
     if mode == "multileader":
         return (
             'ask for level="causal" (not with conflicts=lww), at which two leaders may both succeed during a fault, or '

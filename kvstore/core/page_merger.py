@@ -48,7 +48,9 @@ class PageMerger(Generic[V]):
 
     def pop_rows(self) -> list[tuple[bytes, V]]:
         """Remove and return the rows up to the horizon, in order."""
-        pages, horizon, self.used_up = self._pages, None, []
+        pages = self._pages
+        horizon = None
+        self.used_up = []
         if self._horizons:
             horizon, partition = heappop(self._horizons)
             self.used_up.append(partition)

@@ -9,7 +9,8 @@ _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 def split_words(line: bytes) -> list[bytes]:
     """Return the words of a stripped line. Raises ValueError."""
-    found, at = [], 0
+    found = []
+    at = 0
     while at < len(line):
         word = _WORD.match(line, at)
         if word is None:

@@ -43,7 +43,8 @@ UNKNOWN_WRITES: Final = (
 _SESSION: Final = 3
 _ZLIB_LEVEL: Final = 4
 """With thousands of partitions, level 9 takes ten times as long and saves a quarter."""
-_HEAD, _CHECKSUM = Struct(">BI"), Struct(">I")
+_HEAD = Struct(">BI")
+_CHECKSUM = Struct(">I")
 
 
 KeyName = tuple[int, int]
@@ -165,7 +166,8 @@ class SessionState:
         """Parse a token. Raises InvalidRequest for anything else."""
         try:
             packed = token_bytes(token)
-            body, checksum = packed[: -_CHECKSUM.size], packed[-_CHECKSUM.size :]
+            body = packed[: -_CHECKSUM.size]
+            checksum = packed[-_CHECKSUM.size :]
             kind, timeline = _HEAD.unpack_from(body)
             if kind != _SESSION or _CHECKSUM.pack(zlib.crc32(body)) != checksum:
                 raise ValueError("another kind of token, or a damaged one")
@@ -175,7 +177,8 @@ class SessionState:
         except (ValueError, TypeError, StructError, zlib.error, msgspec.DecodeError):
             raise InvalidRequest(f"{_shortened(token)} is not a session token: take one from `session.token`") from None
         state = cls(timeline)
-        state.keys_evicted, state._copies_needed = keys_evicted, more.copies_needed
+        state.keys_evicted = keys_evicted
+        state._copies_needed = more.copies_needed
         state.positions = {group: dict(position) for group, position in positions}
         state.keys = {(group, key_hash): KeySeen(dict(seen), copies) for group, key_hash, copies, seen in keys}
         state._recent = OrderedDict.fromkeys(state.keys)

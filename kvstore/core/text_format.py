@@ -104,9 +104,11 @@ def seconds_from(text: str) -> float:
     text = text.strip()
     if re.fullmatch(_NUMBER, text):
         return float(text)
-    total_ms, at = 0.0, 0
+    total_ms = 0.0
+    at = 0
     while part := _PART.match(text, at):
-        total_ms, at = total_ms + float(part[1]) * _MS[part[2]], part.end()
+        total_ms = total_ms + float(part[1]) * _MS[part[2]]
+        at = part.end()
     if not text or at < len(text):
         raise ValueError(f"{text!r} is not a duration such as 200ms, 2s, 5min, 1h30m or 7d")
     return total_ms / 1000

@@ -159,7 +159,8 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
     def check(self, value_bytes_max: int) -> None:
         """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""
-        checks, commands = self.checks, self.commands
+        checks = self.checks
+        commands = self.commands
         check_size(self.operations)
         for command in commands:
             check_command(command, value_bytes_max)
@@ -274,7 +275,8 @@ class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8)
         if not 1 <= len(self.transactions) <= OPERATIONS_MAX or not all(self.transactions):
             raise InvalidRequest(f"a batch has 1 to {OPERATIONS_MAX} transactions, and each has a share")
         for shares in self.transactions:
-            first, operations = next(iter(shares.values())), 0
+            first = next(iter(shares.values()))
+            operations = 0
             check_operation(first.client, first.sequence)
             for share in shares.values():
                 if share.client != first.client or share.sequence != first.sequence:

@@ -28,7 +28,8 @@ _ESCAPED: Final = MARK + b"t"
 _HEADS: Final[dict[Container, bytes]] = {"hash": MARK + b"h", "set": MARK + b"s"}
 _TYPES: Final = {head: kind for kind, head in _HEADS.items()}
 _HEAD_BYTES: Final = len(_ESCAPED)
-_ENTRY, _VALUE = b"\xff", b"\xfe"
+_ENTRY = b"\xff"
+_VALUE = b"\xfe"
 SEARCHES_MAX: Final = 8
 """For more names than this, it is faster to split all entries than to search for each."""
 

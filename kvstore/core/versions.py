@@ -28,7 +28,8 @@ from kvstore.core.text_format import quoted
 from kvstore.core.token_text import token_bytes, token_text
 from kvstore.core.vector_clocks import NO_NAMES, ActorNames, VectorClock
 
-_LEADER_MODE, _LEADERLESS = 1, 2
+_LEADER_MODE = 1
+_LEADERLESS = 2
 _LAYOUT = Struct(">BIIQ")
 _KEYED_LAYOUT = Struct(">BIIQQ")
 _CHECKSUM = Struct(">I")
@@ -203,7 +204,8 @@ def _unpack(packed: bytes) -> Version | None:
 
 
 def _unpack_causal(packed: bytes) -> CausalVersion:
-    body, checksum = packed[: -_CHECKSUM.size], packed[-_CHECKSUM.size :]
+    body = packed[: -_CHECKSUM.size]
+    checksum = packed[-_CHECKSUM.size :]
     if _CHECKSUM.pack(crc32(body)) != checksum:
         raise ValueError("wrong checksum")
     _, timeline, group, stamp, hashed = _KEYED_LAYOUT.unpack_from(body)

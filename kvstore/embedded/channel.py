@@ -68,7 +68,8 @@ class EmbeddedChannel:
             runtime.submit_request(request, deadline_ms, exchange.on_answer)
 
     def read_late_reply(self) -> None:
-        late, self._late = self._late, None
+        late = self._late
+        self._late = None
         if late is not None:
             late.receiver = partial(self._on_late_answer, late.call_id)
             if not late.answers.empty():

@@ -224,7 +224,8 @@ class EmbeddedTransport(InProcessAdmin):
         """Send the ring to the client whenever it changes. The first one, when the node is ready, comes with a
         welcome.
         """
-        runtime, listener = self._runtime, self._listener
+        runtime = self._runtime
+        listener = self._listener
         if runtime is None or listener is None or not runtime.node.readiness.is_serving:
             return
         ring = runtime.node.ring
@@ -233,7 +234,8 @@ class EmbeddedTransport(InProcessAdmin):
         if not self._writable:
             self._writable = True
             reply.welcome.node = runtime.config.node.id
-            reply.welcome.cluster, reply.welcome.timeline = ring.cluster, ring.timeline
+            reply.welcome.cluster = ring.cluster
+            reply.welcome.timeline = ring.timeline
             runtime.loop.call_soon(listener.on_writable)
         listener.on_reply(reply)
 
@@ -272,7 +274,8 @@ class EmbeddedTransport(InProcessAdmin):
 
     def _send_replies(self) -> None:
         self._is_send_scheduled = False
-        replies, self._replies = self._replies, []
+        replies = self._replies
+        self._replies = []
         if self._listener is not None:
             self._listener.on_reply(pb.SessionReply(replies=replies))
 
@@ -282,7 +285,8 @@ class EmbeddedTransport(InProcessAdmin):
         return self._runtime
 
     async def close(self) -> None:
-        self._listener, self._writable = None, False
+        self._listener = None
+        self._writable = False
         if self._closing is not None:
             await self._closing
         await self._close_runtime()
@@ -290,10 +294,12 @@ class EmbeddedTransport(InProcessAdmin):
     async def _close_runtime(self) -> None:
         self.direct_channel.runtime = None
         if self._home_client is not None:
-            home_links, self._home_client = self._home_client, None
+            home_links = self._home_client
+            self._home_client = None
             await home_links.close()
         if self._runtime is not None:
-            runtime, self._runtime = self._runtime, None
+            runtime = self._runtime
+            self._runtime = None
             try:
                 await runtime.flush()
             finally:

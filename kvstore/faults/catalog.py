@@ -131,7 +131,8 @@ def draw_storm(rng: Random) -> NetworkFaults:
 
 def _some_links(state: ClusterState) -> tuple[Link, ...]:
     """Return one link of a node, or all of its links; in one direction or both."""
-    rng, node = state.rng, state.victim()
+    rng = state.rng
+    node = state.victim()
     others = [name for name in state.nodes if name != node]
     if rng.random() < 0.6:
         others = [rng.choice(others)]

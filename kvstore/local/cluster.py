@@ -155,7 +155,8 @@ class ProcessCluster:
             for node in record.nodes:
                 if node.process is not None and node.process.is_alive:
                     _kill(node.process)
-                    node.put_down, node.since = "killed", time.time()
+                    node.put_down = "killed"
+                    node.since = time.time()
 
     def __enter__(self) -> Self:
         return self
@@ -304,7 +305,8 @@ class ProcessCluster:
             for process in processes:
                 _kill(process)
             for node in found:
-                node.put_down, node.since = "killed", time.time()
+                node.put_down = "killed"
+                node.since = time.time()
 
     def stop(self, n: Node, seconds: float = STOP_S_MAX) -> bool:
         """Send SIGTERM: the node transfers its leaderships and closes. Return False if it took longer than `seconds`
@@ -457,13 +459,16 @@ class ProcessCluster:
         with self._locked_record() as record:
             node = _find(record, n)
             yield _running_process(node)
-            node.put_down, node.since = put_down, time.time()
+            node.put_down = put_down
+            node.since = time.time()
 
     def _start_process(self, record: ClusterRecord, node: NodeRecord) -> None:
         """Start a node's process. The process is recorded before the node's program runs."""
 
         def write_down(process: Process) -> None:
-            node.process, node.put_down, node.since = process, "", time.time()
+            node.process = process
+            node.put_down = ""
+            node.since = time.time()
             cluster_files.save(self.folder, record)
 
         fault_store.on_process_start(self.folder, node.id)

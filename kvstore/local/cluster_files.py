@@ -38,8 +38,12 @@ from kvstore.server.config_file import read_text
 from kvstore.transport.credentials import CallMetadata, own_credentials
 
 FORMAT = 1
-STATE, LOCK, FAULTS, WATCHDOG_LOG = "cluster.json", "cluster.lock", "faults.json", "warden.log"
-CERTIFICATES, CERTIFICATE_DAYS = "certs", 3_650
+STATE = "cluster.json"
+LOCK = "cluster.lock"
+FAULTS = "faults.json"
+WATCHDOG_LOG = "warden.log"
+CERTIFICATES = "certs"
+CERTIFICATE_DAYS = 3_650
 
 
 class NodeRecord(msgspec.Struct):
@@ -103,7 +107,8 @@ class ClusterRecord(msgspec.Struct):
 
     @property
     def url(self) -> str:
-        addresses, ca = ",".join(node.client for node in self.nodes if not node.is_removed), self.nodes[0].ca
+        addresses = ",".join(node.client for node in self.nodes if not node.is_removed)
+        ca = self.nodes[0].ca
         return f"kvs://{addresses}/?ca={quote(ca)}" if ca else f"kv://{addresses}"
 
     @property

@@ -149,7 +149,8 @@ def attach(name: str | None = None) -> ProcessCluster:
         kept = f", `kvstore local up --name {clusters[0].name}` the one with kept data" if clusters else ""
         raise NotConnected(f"no local cluster is running: `kvstore local up` starts a new one{kept}")
     if len(candidates) > 1:
-        names, state = ", ".join(cluster.name for cluster in candidates), "running" if candidates[0].running else "down"
+        names = ", ".join(cluster.name for cluster in candidates)
+        state = "running" if candidates[0].running else "down"
         raise InvalidRequest(f"several local clusters are {state} ({names}): choose one, as in -c {candidates[0].name}")
     return ProcessCluster(candidates[0].folder)
 

@@ -279,7 +279,8 @@ def _restore_data(data: Path) -> None:
     copy = _copy_of(data)
     if not copy.exists():
         return
-    manifest, copied = data / MANIFEST_FILE, copy / MANIFEST_FILE
+    manifest = data / MANIFEST_FILE
+    copied = copy / MANIFEST_FILE
     keep_manifest = manifest.exists() and copied.exists() and manifest.read_bytes() == copied.read_bytes()
     for entry in data.iterdir():
         if entry.is_dir():

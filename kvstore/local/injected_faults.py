@@ -102,7 +102,8 @@ class InjectedFaults(msgspec.Struct):
         """Add, replace or remove a fault. Raises KeyError for a node that does not exist."""
         match fault:
             case Weather(network=network, links=()):
-                self.weather, self.links = network, []
+                self.weather = network
+                self.links = []
             case Weather(network=network, links=links):
                 others = [(link, weather) for link, weather in self.links if link not in links]
                 self.links = others + [(link, network) for link in links]
@@ -187,7 +188,9 @@ class InjectedFaults(msgspec.Struct):
 
     def heal_network(self) -> None:
         """Remove all partitions and network conditions, also between clients and nodes."""
-        self.partitions, self.links, self.weather = [], [], NetworkFaults()
+        self.partitions = []
+        self.links = []
+        self.weather = NetworkFaults()
         self.change(ClientWeather(NetworkFaults()))
 
     def heal(self) -> None:
@@ -198,7 +201,8 @@ class InjectedFaults(msgspec.Struct):
 
     def on_process_start(self, node: NodeId) -> None:
         """Remove the failpoints and pending disk errors of a node whose process starts."""
-        self.nodes[node].failpoints, self.nodes[node].failing_fsync = [], 0
+        self.nodes[node].failpoints = []
+        self.nodes[node].failing_fsync = 0
 
     def on_node_added(self, node: NodeId, zone: str) -> None:
         self.distances.zone_of[node] = zone

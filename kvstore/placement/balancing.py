@@ -152,7 +152,9 @@ class AssignmentTable:
         """Return whether one node of a complete row may be replaced by another."""
         if partition in self.held[arriving]:
             return False
-        counts, from_zone, to_zone = self._counts[partition], self.zone_of[leaving], self.zone_of[arriving]
+        counts = self._counts[partition]
+        from_zone = self.zone_of[leaving]
+        to_zone = self.zone_of[arriving]
         if from_zone == to_zone:
             return True
         return counts[from_zone] > self.spread.least[from_zone] and counts[to_zone] < self.spread.most[to_zone]

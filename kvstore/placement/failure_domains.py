@@ -99,7 +99,8 @@ def _divide(total: float, parts: Sequence[_Bounds]) -> list[float]:
     def at(level: float) -> list[float]:
         return [min(part.most, max(part.least, level * part.weight)) for part in parts]
 
-    low, high = 0.0, float(total)
+    low = 0.0
+    high = float(total)
     for _ in range(_BISECTIONS):
         middle = (low + high) / 2
         low, high = (middle, high) if sum(at(middle)) < total else (low, middle)

@@ -70,7 +70,9 @@ def _leaderless(settings: Settings) -> list[Guarantee]:
 
 
 def _fresh(settings: Settings) -> Guarantee:
-    n, r, w = settings.replicas, settings.r, settings.w
+    n = settings.replicas
+    r = settings.r
+    w = settings.w
     if r + w <= n:
         return Guarantee(
             "freshness", False, f"Stale reads are possible: r + w = {r + w} is not more than n = {n}, so the "
@@ -89,7 +91,8 @@ def _fresh(settings: Settings) -> Guarantee:
 
 
 def _monotonic(settings: Settings) -> Guarantee:
-    n, r = settings.replicas, settings.r
+    n = settings.replicas
+    r = settings.r
     if r < majority_of(n):
         repaired = "" if r > 1 else " A read of one replica repairs nothing."
         return Guarantee(
@@ -105,7 +108,8 @@ def _monotonic(settings: Settings) -> Guarantee:
 
 
 def _durable(settings: Settings) -> Guarantee:
-    n, w = settings.replicas, settings.w
+    n = settings.replicas
+    w = settings.w
     if n == 1:
         return Guarantee("durability", False, "There is one replica: when its disk is lost, so is everything.")
     if w == 1:
@@ -126,7 +130,9 @@ def _durable(settings: Settings) -> Guarantee:
 
 
 def _available(settings: Settings) -> Guarantee:
-    n, r, w = settings.replicas, settings.r, settings.w
+    n = settings.replicas
+    r = settings.r
+    w = settings.w
     reads = f"Reads go on while {_down(n - r, n)}"
     if settings.sloppy and n > 1:
         return Guarantee(
@@ -140,7 +146,8 @@ def _available(settings: Settings) -> Guarantee:
 
 def _hedged(settings: Settings) -> list[Guarantee]:
     """Empty where reads ask a single replica, or all of them."""
-    n, r = settings.replicas, settings.r
+    n = settings.replicas
+    r = settings.r
     if not 1 < r < n:
         return []
     return [
@@ -223,7 +230,8 @@ def _retries(settings: Settings) -> Guarantee:
 
 
 def _multileader(settings: Settings) -> list[Guarantee]:
-    n, w = settings.replicas, settings.w
+    n = settings.replicas
+    w = settings.w
     reads = "Writes and reads go on while one replica is up, or reachable"
     return [
         Guarantee(

@@ -21,7 +21,9 @@ from kvstore.placement.keyspaces import Keyspace, Partition
 
 PAGE_IDS: Final = 128
 NAME_BUCKETS: Final = 256
-_ID, _NUMBER, _FIRST_PARTITION = attrgetter("id"), attrgetter("number"), attrgetter("first_partition")
+_ID = attrgetter("id")
+_NUMBER = attrgetter("number")
+_FIRST_PARTITION = attrgetter("first_partition")
 
 
 class Place(NamedTuple):
@@ -160,7 +162,9 @@ class KeyspaceTable:
 
     def _with(self, keyspace: Keyspace, versions: tuple[Keyspace, ...]) -> "KeyspaceTable":
         """Return the table that has one version of a keyspace, or none."""
-        table, number, bucket = copy(self), keyspace.id // PAGE_IDS, hash(keyspace.name) % NAME_BUCKETS
+        table = copy(self)
+        number = keyspace.id // PAGE_IDS
+        bucket = hash(keyspace.name) % NAME_BUCKETS
         index, before = self._page(number)
         after = _replaced(before, keyspace.id, versions)
         page = (KeyspacePage(number, after),) if after else ()
@@ -168,7 +172,8 @@ class KeyspaceTable:
         own = tuple(each for each in versions if each.has_own_replicas)
         table.with_own_replicas = _replaced(self.with_own_replicas, keyspace.id, own)
         table.marked = _replaced(self.marked, keyspace.id, tuple(each for each in versions if each.is_marked))
-        table._count, table._places = self._count + len(after) - len(before), {}
+        table._count = self._count + len(after) - len(before)
+        table._places = {}
         names = dict(self._by_name.get(bucket, ()))
         names.pop(keyspace.name, None)
         table._by_name = {**self._by_name, bucket: names | {each.name: each for each in versions}}
@@ -179,7 +184,8 @@ class KeyspaceTable:
 
         A keyspace that was changed and changed back counts, too: a reader may have the version in between.
         """
-        ours, theirs = set(self.pages), set(older.pages)
+        ours = set(self.pages)
+        theirs = set(older.pages)
         before = {keyspace.id: keyspace for page in theirs - ours for keyspace in page.keyspaces}
         after = {keyspace.id: keyspace for page in ours - theirs for keyspace in page.keyspaces}
         changed = [each for each, keyspace in after.items() if before.get(each) is not keyspace]
@@ -194,5 +200,6 @@ def _replaced(
     keyspaces: tuple[Keyspace, ...], keyspace: KeyspaceId, versions: tuple[Keyspace, ...]
 ) -> tuple[Keyspace, ...]:
     """Return sorted keyspaces with `versions` in the place of an id."""
-    start, end = bisect_left(keyspaces, keyspace, key=_ID), bisect_right(keyspaces, keyspace, key=_ID)
+    start = bisect_left(keyspaces, keyspace, key=_ID)
+    end = bisect_right(keyspaces, keyspace, key=_ID)
     return keyspaces[:start] + versions + keyspaces[end:]

@@ -62,7 +62,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     (`replication/multileader/log_shipping.py`); `hub` is the central node of a `star`, or the first replica if it is
     empty or while that node is down.
 
-    Both modes without a single leader resolve concurrent writes by `conflicts`: `siblings` keeps all of them; `lww`
+    Leaderless and multi-leader mode resolve concurrent writes by `conflicts`: `siblings` keeps all of them; `lww`
     keeps the last writer's; with `crdt` values are counters, sets, maps … that are updated, not put, and merge
     (`crdt:counter` allows that type alone); with `merge:json-union@1` readers get what that merge function returns
     (`core/merge_functions`).
@@ -315,7 +315,7 @@ def _check_transactions(settings: Settings) -> None:
 
 
 def _check_conflict_handling(settings: Settings) -> None:
-    """Check the settings of the modes without a single leader."""
+    """Check the settings of leaderless and multi-leader mode."""
     if settings.conflicts not in CONFLICTS and not settings.types and not IDENTITY.fullmatch(settings.function):
         words = ", ".join(kind.word for kind in VERBS)
         raise InvalidRequest(

@@ -167,7 +167,9 @@ class _Tasks:
     """Collects the tasks of a plan."""
 
     def __init__(self, ring: Ring, goal: Goal, domains: FailureDomains) -> None:
-        self._ring, self._goal, self._domains = ring, goal, domains
+        self._ring = ring
+        self._goal = goal
+        self._domains = domains
         self._nodes = goal.receivers(ring)
         changing = final_replicas(ring)
         self._empty = {group.id: changing.get(group.id, group.replicas) for group in ring.groups if not group.size}
@@ -201,7 +203,8 @@ class _Tasks:
             by_origin.setdefault(bundle.origin, []).append(bundle)
         for origin, parts in by_origin.items():
             parts.sort(key=lambda part: (-len(part.items), tuple(part.row) != part.before))
-            groups[parts[0]], rows = origin, {parts[0]: parts[0].before}
+            groups[parts[0]] = origin
+            rows = {parts[0]: parts[0].before}
             if len(parts) > 1 and self._has_dead_node(parts[0].before):
                 # Its keyspaces need different numbers of replicas. The next plan splits it, when all replicas live.
                 largest = max((tuple(part.row) for part in parts), key=len)

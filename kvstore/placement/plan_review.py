@@ -129,7 +129,8 @@ def less_safe_in_moves(ring: Ring, groups: Iterable[GroupId]) -> tuple[str, ...]
 
 def warnings(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[str, ...]:
     """Return what is weak in the layout after a plan."""
-    nodes, domains = goal.receivers(ring), FailureDomains(ring.nodes.values())
+    nodes = goal.receivers(ring)
+    domains = FailureDomains(ring.nodes.values())
     lines = list(_missing_replicas(ring, goal, plan, len(nodes)))
     if len(nodes) == 2:
         lines.append("a cluster of two nodes stops if either one fails: add a third")

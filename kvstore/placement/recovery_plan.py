@@ -95,7 +95,8 @@ def plan_recovery(ring: Ring, lost: Collection[NodeId], inventories: Mapping[Nod
         refusals.append(f"no answer from {format_names(silent)}: start each, or name it as lost for good")
     remaining = {node: inventories[node] for node in members if node in inventories}
     load = Counter({node: len(each.replicas) for node, each in remaining.items() if ring.nodes[node].may_hold_replicas})
-    found, intact = [], 0
+    found = []
+    intact = 0
     for group, partitions, settings in _groups_of(ring):
         replicas = ring.replica_set(group)
         assert replicas is not None, "the ring names the group"

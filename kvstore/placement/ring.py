@@ -87,7 +87,8 @@ class Ring:
         """Every keyspace so far, dropped or not, has a smaller id; 0: unknown."""
         self.voters = voters or tuple(self.nodes)
         """The voters of group 0. Clients know neither these, nor changes and lineages."""
-        self.changes, self.lineages = changes, lineages
+        self.changes = changes
+        self.lineages = lineages
 
     def replica_set(self, group: GroupId) -> ReplicaSet | None:
         """Return the replicas of group 0, of a shared group, or of a partition that has its own; else None."""
@@ -146,7 +147,8 @@ class Ring:
         found = self.keyspace(keyspace)
         hashed = placement_hash(key, found.settings.hash_tags)
         number = partition_of_hash(hashed, len(found.partitions))
-        group, replicas = found.partitions[number].group, found.partitions[number].replicas
+        group = found.partitions[number].group
+        replicas = found.partitions[number].replicas
         return KeyLocation(
             keyspace=keyspace,
             key=key,

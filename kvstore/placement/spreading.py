@@ -156,7 +156,9 @@ class SpreadPolicy:
         """Return a move, or what the trial in the metadata should be. Called while no hand-over is in progress."""
         self.has_news = False
         if trial != self._trial:
-            self._trial, self._trial_since, self._moved_at = trial, now, now
+            self._trial = trial
+            self._trial_since = now
+            self._moved_at = now
         if trial is None:
             return next(filter(None, (self._new_trial(now, ring, node) for node in sorted(self._reports))), None)
         keyspace = ring.keyspace_by_id(trial.keyspace)
@@ -256,7 +258,8 @@ class UsageCounter:
 
     def take(self, duration_ms: int, used_cores: float, idle_cores: float) -> NodeUsage:
         """Return the usage in the time of a measurement, and begin to count anew."""
-        busiest, self.idle_cores = dict(self.operations.most_common(REPORTED_KEYSPACES_MAX)), idle_cores
+        busiest = dict(self.operations.most_common(REPORTED_KEYSPACES_MAX))
+        self.idle_cores = idle_cores
         self._earlier.update(self.operations)
         self.operations.clear()
         return NodeUsage(duration_ms, used_cores, idle_cores, busiest)

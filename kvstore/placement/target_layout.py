@@ -140,7 +140,9 @@ class Bundle:
     def choose(self, amount: float) -> list[Item]:
         """Return partitions of about this cost, at least one, and of each keyspace in proportion."""
         ordered = sorted(self.items, key=lambda item: -item.cost)
-        fraction, credit, chosen = amount / self.cost, 0.0, []
+        fraction = amount / self.cost
+        credit = 0.0
+        chosen = []
         for item in ordered:
             credit += fraction * item.cost
             if credit + _EPSILON >= item.cost / 2:
@@ -163,8 +165,10 @@ class Bundle:
 
     def split_off(self, items: list[Item]) -> "Bundle":
         """Move some of the partitions to a new bundle with the same nodes."""
-        part, taken = Bundle(self.origin, self.is_shared, self.before, list(self.row), items), set(items)
-        self.items, self.cost = [item for item in self.items if item not in taken], self.cost - part.cost
+        part = Bundle(self.origin, self.is_shared, self.before, list(self.row), items)
+        taken = set(items)
+        self.items = [item for item in self.items if item not in taken]
+        self.cost = self.cost - part.cost
         return part
 
 
@@ -252,7 +256,8 @@ def join_equal_bundles(bundles: list[Bundle]) -> None:
     for bundle in bundles:
         kept = first.setdefault((bundle.origin, frozenset(bundle.row)), bundle)
         if kept is not bundle:
-            kept.items, kept.cost = kept.items + bundle.items, kept.cost + bundle.cost
+            kept.items = kept.items + bundle.items
+            kept.cost = kept.cost + bundle.cost
     bundles[:] = first.values()
 
 
@@ -279,8 +284,12 @@ class _Pool:
         room: DiskRoom,
     ) -> None:
         self._room = room
-        self._ring, self._goal, self._overlap = ring, goal, domains.overlap
-        self._bundles, self._count, self._total = bundles, count, total
+        self._ring = ring
+        self._goal = goal
+        self._overlap = domains.overlap
+        self._bundles = bundles
+        self._count = count
+        self._total = total
         self._nodes = goal.receivers(ring)
         cost = sum(bundle.cost for bundle in bundles)
         self._share = {name: max(1.0, share * cost) for name, share in domains.shares(self._nodes, count).items()}
@@ -426,7 +435,8 @@ class _Pool:
             if pair is None and moves == moves_before:
                 return moves > 0
             if pair is None:
-                failed, moves_before = set(), moves
+                failed = set()
+                moves_before = moves
             elif self._shift(*pair):
                 moves += 1
             else:
@@ -446,7 +456,8 @@ class _Pool:
 
     def _shift(self, giver: NodeId, taker: NodeId) -> bool:
         """Move a bundle, or a part of one, between two nodes. Return False if none makes them more even."""
-        give, take = self._share[giver], self._share[taker]
+        give = self._share[giver]
+        take = self._share[taker]
         amount = min(self._excess(giver), -self._excess(taker))
         fitting = amount + TOLERANCE * min(give, take)
         limit = 2 * (self._load[giver] / give - self._load[taker] / take) / (1 / give + 1 / take)
@@ -473,7 +484,8 @@ class _Pool:
 
     def _may_swap(self, bundle: Bundle, giver: NodeId, taker: NodeId) -> bool:
         """A node that receives copies keeps its own, and the reverse. Otherwise more is copied than it gains."""
-        row, before = bundle.row, bundle.before
+        row = bundle.row
+        before = bundle.before
         if giver not in row or taker in row:
             return False
         if (giver in before and self._copies[giver] > 0) or (taker not in before and self._copies[taker] < 0):

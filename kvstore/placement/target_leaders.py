@@ -23,7 +23,9 @@ class LeaderChoice:
     """Reorders the rows of bundles in place, and may split bundles so that more nodes lead."""
 
     def __init__(self, ring: Ring, goal: Goal, bundles: list[Bundle]) -> None:
-        self._ring, self._goal, self._all = ring, goal, bundles
+        self._ring = ring
+        self._goal = goal
+        self._all = bundles
         self._nodes = goal.receivers(ring)
         self._rates = goal.partition_rates(ring)
         self._load = {bundle: self._load_of(bundle.items) for bundle in bundles if bundle.is_shared}
@@ -65,7 +67,8 @@ class LeaderChoice:
     def choose(self) -> None:
         """Keep the present leaders where that is possible, choose the others, then balance if the goal says so."""
         ordered = sorted(self._load, key=lambda bundle: (set(bundle.row) != set(bundle.before), -bundle.cost))
-        rest, kept = [], set()
+        rest = []
+        kept = set()
         for bundle in ordered:
             leader = self._goal.successors.get(bundle.before[0], bundle.before[0])
             if leader in self._free(bundle) and bundle.origin not in kept:
@@ -89,7 +92,8 @@ class LeaderChoice:
 
     def _move_one(self) -> bool:
         for bundle in sorted(self._load, key=lambda each: (-self._level(each.row[0]), -self._load[each])):
-            leader, load = bundle.row[0], self._load[bundle]
+            leader = bundle.row[0]
+            load = self._load[bundle]
             if better := [node for node in self._free(bundle) if self._is_better(leader, node, load)]:
                 self._led[leader] -= load
                 self._lead(bundle, self._least_loaded(better))
@@ -104,7 +108,8 @@ class LeaderChoice:
         counts = Counter(len(bundle.row) for bundle in self._load)
         average = sum(self._led.values()) / sum(self._ring.nodes[node].weight for node in self._nodes)
         for bundle in sorted(self._load, key=lambda each: (-self._level(each.row[0]), -self._load[each])):
-            leader, size = bundle.row[0], len(bundle.row)
+            leader = bundle.row[0]
+            size = len(bundle.row)
             idle = [node for node in self._free(bundle) if self._level(node) < average / 2]
             if not idle or len(bundle.items) < 2 or size >= len(self._nodes) or bundle in self.merged.values():
                 continue
@@ -116,7 +121,8 @@ class LeaderChoice:
             if len(items) < len(bundle.items) and self._is_better(leader, node, load) and self._may_split(bundle):
                 part = bundle.split_off(items)
                 self._all.append(part)
-                self._load[part], self._load[bundle] = load, self._load[bundle] - load
+                self._load[part] = load
+                self._load[bundle] -= load
                 self._led[leader] -= load
                 self._add(part, node)
                 return True

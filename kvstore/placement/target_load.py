@@ -45,7 +45,8 @@ class _Pool:
     """The bundles of one kind and number of replicas, and how far the cost on each node exceeds its share."""
 
     def __init__(self, bundles: list[Bundle], fractions: dict[NodeId, float]) -> None:
-        self.bundles, cost = bundles, sum(bundle.cost for bundle in bundles)
+        self.bundles = bundles
+        cost = sum(bundle.cost for bundle in bundles)
         self._slack = {node: TOLERANCE * fraction * cost for node, fraction in fractions.items()}
         self.excess = {node: -fraction * cost for node, fraction in fractions.items()}
         for bundle in bundles:
@@ -74,7 +75,9 @@ class _Exchanges:
 
     def __init__(self, ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle], room: DiskRoom) -> None:
         self._room = room
-        self._nodes, self._rates, self._overlap = goal.receivers(ring), goal.partition_rates(ring), domains.overlap
+        self._nodes = goal.receivers(ring)
+        self._rates = goal.partition_rates(ring)
+        self._overlap = domains.overlap
         self._level_max = 1 + max(LOAD_TOLERANCE, goal.tolerance)
         self._load: defaultdict[NodeId, float] = defaultdict(float)
         self._share: defaultdict[NodeId, float] = defaultdict(float)

@@ -1,4 +1,4 @@
-"""Keeps the attempts of one write from undoing later writes, in the modes without a single leader.
+"""Keeps the attempts of one write from undoing later writes, in leaderless and multi-leader mode.
 
 A replica recognises a retry only if it has received the first attempt. So two replicas may each execute one attempt,
 with a dot and a stamp of its own. Two rules limit the harm:

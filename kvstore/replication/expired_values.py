@@ -1,4 +1,4 @@
-"""Frees the space of expired values while their records cannot be removed, in both modes without a single leader.
+"""Frees the space of expired values while their records cannot be removed, in leaderless and multi-leader mode.
 
 A record is removed only with the agreement of all members (`tombstone_gc.py`). While one of them is away, and always in
 a keyspace with transactions, each replica replaces expired values by tombstones with the same dot and stamp. That is

@@ -115,12 +115,15 @@ class Tree:
 
     def change_all(self, hashes: list[int], old: list[int], new: list[int]) -> None:
         """Apply `change` to many keys."""
-        root, leaves, mask = self.root, self._leaves, self._mask
+        root = self.root
+        leaves = self._leaves
+        mask = self._mask
         for hashed, was, becomes in zip(hashes, old, new, strict=True):
             delta = was ^ becomes
             root ^= delta
             leaves[hashed & mask] ^= delta
-        self.root, self._inner = root, {}
+        self.root = root
+        self._inner = {}
         if type(leaves) is defaultdict:
             self._grow(leaves)
 
@@ -131,17 +134,14 @@ class Tree:
             for leaf, digest in leaves.items():
                 self._leaves[leaf] = digest
 
-    def leaf_of(self, hashed: int) -> int:
-        """Return the number of the leaf that covers a key of this hash."""
-        return hashed & self._mask
-
     def hashes(self, depth: int, nodes: Iterable[int]) -> list[int]:
         """Return the hashes of these nodes. Raises InvalidRequest if the tree has no such level or node."""
         if depth == 0:
             return [self.root for _ in nodes]
         if depth not in self.depths:
             raise InvalidRequest(f"a tree of {self.bits} bits has no level at depth {depth}")
-        level, wanted = self._level(depth), list(nodes)
+        level = self._level(depth)
+        wanted = list(nodes)
         if wanted and not 0 <= min(wanted) <= max(wanted) < 1 << depth:
             raise InvalidRequest(f"a node that is not among the {1 << depth} at depth {depth}")
         return [level.get(node, 0) for node in wanted] if isinstance(level, dict) else [level[node] for node in wanted]
@@ -180,7 +180,8 @@ def _fold_level(level: _Level, depth: int) -> _Level:
         for node, digest in level.items():
             above[node % (1 << depth)] ^= digest
         return above
-    packed, size = memoryview(level).cast("B"), _HASH_BYTES << depth
+    packed = memoryview(level).cast("B")
+    size = _HASH_BYTES << depth
     pieces = (int.from_bytes(packed[start : start + size], "little") for start in range(0, len(packed), size))
     return array("Q", reduce(xor, pieces).to_bytes(size, "little"))
 

@@ -63,7 +63,8 @@ class DiskHistory:
 
     def __init__(self, reader: Reader, incarnation: Incarnation, boot: int) -> None:
         """Raises Corruption."""
-        self.incarnation, self.boot = incarnation, boot
+        self.incarnation = incarnation
+        self.boot = boot
         self.opened_at, _, starts = _load(reader)
         self.starts: list[Start] = [*starts[1 - STARTS_KEPT :], (boot, self.opened_at + 1)]
         self.persisted = self._assigned = self.opened_at
@@ -104,7 +105,8 @@ def claim(reader: Reader, batch: DiskBatch, incarnation: Incarnation) -> None:
 
 def _load(reader: Reader) -> tuple[int, int, list[Start]]:
     """Return position, incarnation and starts; zeros for a new disk, or one of a release that kept no history."""
-    position, starts = reader.get(POSITION), reader.get(STARTS)
+    position = reader.get(POSITION)
+    starts = reader.get(STARTS)
     try:
         end = 0 if position is None else _POSITION.unpack(verified_body(position, "the position of the disk"))[0]
         return (end, 0, []) if starts is None else (end, *_DECODER.decode(verified_body(starts, "the list of starts")))

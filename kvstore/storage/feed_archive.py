@@ -78,8 +78,12 @@ class FeedArchive:
     """The archives of the partitions of one group on a node."""
 
     def __init__(self, engine: Engine, group: GroupId, node: NodeArchives, *, rows_max: int, bytes_max: int) -> None:
-        self._engine, self._group, self._node, self._headers = engine, group, node, node.headers
-        self._rows_max, self._bytes_max = rows_max, bytes_max
+        self._engine = engine
+        self._group = group
+        self._node = node
+        self._headers = node.headers
+        self._rows_max = rows_max
+        self._bytes_max = bytes_max
 
     def has(self, partition: GroupId) -> bool:
         return self._header(partition) is not None
@@ -104,12 +108,14 @@ class FeedArchive:
             return
         elif header == self._stored_header(partition):
             header = self._trimmed(batch, partition, header)
-        rows, size_bytes = header.rows, header.size_bytes
+        rows = header.rows
+        size_bytes = header.size_bytes
         for position, first_stamp, shares in writes:
             if position > header.upto:
                 row = with_checksum(_ENCODER.encode((first_stamp, shares)))
                 batch.put(archive_key(partition, position), row)
-                rows, size_bytes = rows + 1, size_bytes + len(row)
+                rows = rows + 1
+                size_bytes = size_bytes + len(row)
         self._put_header(batch, partition, _Header(self._group, header.after, upto, rows, size_bytes))
 
     def begin(self, batch: DiskBatch, partition: GroupId, position: int) -> None:
@@ -187,7 +193,9 @@ class FeedArchive:
         for key, row in self._engine.scan(first, table_range(ARCHIVE, partition)[1]):
             if rows <= self._rows_max and size_bytes - len(row) < self._bytes_max:
                 break
-            after, rows, size_bytes = _position_of(key), rows - 1, size_bytes - len(row)
+            after = _position_of(key)
+            rows = rows - 1
+            size_bytes = size_bytes - len(row)
         if after > header.after:
             batch.delete_range(first, archive_key(partition, after + 1))
         return _Header(self._group, after, upto, rows, size_bytes)
@@ -197,7 +205,8 @@ class FeedArchive:
         batch.put(archive_key(partition), with_checksum(_ENCODER.encode(header)))
 
     def _belongs_to_later_group(self, partition: GroupId) -> bool:
-        header, hand_over_to = self._any_header(partition), self._node.hand_over_to
+        header = self._any_header(partition)
+        hand_over_to = self._node.hand_over_to
         return header is not None and hand_over_to(header.group, partition) > hand_over_to(self._group, partition)
 
     def _header(self, partition: GroupId) -> _Header | None:

@@ -44,24 +44,30 @@ from struct import Struct
 
 from kvstore.core.ids import GroupId, Index
 
-HARD_STATE, GROUP_METADATA, LOG, META, VALUE, HISTORY, OUTCOME, DELETING = (
-    b"b",
-    b"g",
-    b"l",
-    b"m",
-    b"v",
-    b"h",
-    b"o",
-    b"d",
-)
-FLOOR, JOURNAL_POSITION, EXPIRY, TRANSACTION = b"f", b"j", b"e", b"x"
-POSITION, STARTS, PEER_DISKS = b"p", b"ps", b"pp"
+HARD_STATE = b"b"
+GROUP_METADATA = b"g"
+LOG = b"l"
+META = b"m"
+VALUE = b"v"
+HISTORY = b"h"
+OUTCOME = b"o"
+DELETING = b"d"
+FLOOR = b"f"
+JOURNAL_POSITION = b"j"
+EXPIRY = b"e"
+TRANSACTION = b"x"
+POSITION = b"p"
+STARTS = b"ps"
+PEER_DISKS = b"pp"
 COMMITS = b"pc"
 LOSSES = b"pl"
 STOP_SUMMARY = b"pt"
 LEVEL_HOLD = b"u"
 SPLIT = b"y"
-PARTITION, ARCHIVE, OUTCOME_RUNS, EDIT_REPLY = b"s", b"w", b"q", b"r"
+PARTITION = b"s"
+ARCHIVE = b"w"
+OUTCOME_RUNS = b"q"
+EDIT_REPLY = b"r"
 CONFLICT, CONFLICT_INDEX, CONFLICT_TOTALS = CONFLICT_TABLES = (b"c", b"i", b"t")
 STATE_TABLES = (META, VALUE, HISTORY, OUTCOME, EXPIRY, TRANSACTION, OUTCOME_RUNS, EDIT_REPLY)
 """The tables of a state, in the order in which a snapshot sends them."""

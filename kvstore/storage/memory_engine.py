@@ -126,7 +126,8 @@ class MemoryEngine:
     def copy(self) -> "MemoryEngine":
         """Return another engine with the durable rows: a copy of the disk."""
         duplicate = MemoryEngine(self.size_bytes_max, self.reserve_bytes)
-        duplicate._rows, duplicate._size_bytes = self._rows.copy(), self._size_bytes
+        duplicate._rows = self._rows.copy()
+        duplicate._size_bytes = self._size_bytes
         return duplicate
 
     def size_bytes(self) -> int:
@@ -179,7 +180,8 @@ class MemoryEngine:
 
     def _growth(self, plan: Plan) -> int:
         growth = 0
-        unsynced_rows, values = self._unsynced_rows, self._rows.values
+        unsynced_rows = self._unsynced_rows
+        values = self._rows.values
         for key, value in plan.items():
             before = unsynced_rows[key] if key in unsynced_rows else values.get(key)
             growth += _row_bytes(key, value) - _row_bytes(key, before)
@@ -257,8 +259,10 @@ class _Rows:
 
     def copy(self) -> "_Rows":
         duplicate = _Rows()
-        duplicate.values, duplicate._keys = self.values.copy(), self._keys.copy()
-        duplicate._new_keys, duplicate._deleted_keys = self._new_keys.copy(), self._deleted_keys.copy()
+        duplicate.values = self.values.copy()
+        duplicate._keys = self._keys.copy()
+        duplicate._new_keys = self._new_keys.copy()
+        duplicate._deleted_keys = self._deleted_keys.copy()
         return duplicate
 
     def get(self, key: bytes) -> bytes | None:
@@ -267,7 +271,9 @@ class _Rows:
         return self.values.get(key)
 
     def apply(self, plan: Plan) -> None:
-        values, keys, deleted = self.values, self._keys, self._deleted_keys
+        values = self.values
+        keys = self._keys
+        deleted = self._deleted_keys
         for key, value in plan.items():
             if value is None:
                 if values.pop(key, None) is not None:
@@ -291,7 +297,8 @@ class _Rows:
     def scan(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
         self._sort_keys()
         self.views += 1
-        low, high = bisect_left(self._keys, start), bisect_left(self._keys, end)
+        low = bisect_left(self._keys, start)
+        high = bisect_left(self._keys, end)
         return self._walk(range(high - 1, low - 1, -1) if reverse else range(low, high))
 
     def _walk(self, places: range) -> Iterator[Row]:
@@ -306,7 +313,9 @@ class _Rows:
 
     def _sort_keys(self) -> None:
         """Sort the new keys in, and remove the deleted ones unless a view is open: scans would pass them each time."""
-        keys, new, deleted = self._keys, self._new_keys, self._deleted_keys
+        keys = self._keys
+        new = self._new_keys
+        deleted = self._deleted_keys
         if new:
             if len(new) <= len(keys) // FEW_KEYS_SHARE:
                 for key in new:

@@ -17,7 +17,10 @@ if IS_POSIX:
     _FAULTS_OF: Final = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
 
 POLL_S: Final = 0.005
-_STATE, _THREADS, _START_TIME = 0, 17, 19  # fields of /proc/PID/stat after the name, which may contain anything
+# Fields of /proc/PID/stat, counted from after the name, which may contain anything.
+_STATE = 0
+_THREADS = 17
+_START_TIME = 19
 _OPEN_MAX: Final = 10_240
 """The number of open files that macOS always allows."""
 

@@ -49,9 +49,11 @@ def now() -> float:
 
 class Supervisor:
     def __init__(self, control: int, words: list[str]) -> None:
-        self.control, self.words = control, words
+        self.control = control
+        self.words = words
         self.until = self.end_at = inf
-        self.code, self.has_ended = -signal.SIGKILL, False
+        self.code = -signal.SIGKILL
+        self.has_ended = False
         self.was_signalled = False
         self.terminated: set[int] = set()
         """Programs that were sent SIGTERM."""
@@ -121,7 +123,8 @@ class Supervisor:
             if pid != self.command:
                 continue
             if not os.WIFSTOPPED(status):
-                self.code, self.has_ended = os.waitstatus_to_exitcode(status), True
+                self.code = os.waitstatus_to_exitcode(status)
+                self.has_ended = True
             elif os.WSTOPSIG(status) in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
                 self.stop(os.WSTOPSIG(status))
 
@@ -163,7 +166,8 @@ class Supervisor:
         return {pid: running[pid].group for pid in ours if pid != os.getpid()}
 
     def forward(self, number: int) -> None:
-        self.was_signalled, programs = True, self.programs()
+        self.was_signalled = True
+        programs = self.programs()
         if number == signal.SIGTERM:
             self.terminated |= programs.keys()
         for group in set(programs.values()):

@@ -165,7 +165,8 @@ class Cluster(ABC):
 
     def slow(self, n: Node, ms: float) -> None:
         """Delay all messages from and to a node, of nodes and of clients, by this many milliseconds, until `heal`."""
-        slow, late = NodeId(self.name_of(n)), round(ms * MILLI)
+        slow = NodeId(self.name_of(n))
+        late = round(ms * MILLI)
         weather = NetworkFaults(delay_us_min=late, delay_us_max=late + MILLI)
         others = [NodeId(name) for name in self.nodes if name != slow]
         if others:

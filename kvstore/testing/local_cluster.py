@@ -366,6 +366,7 @@ class _PartitionedTransport(GrpcTransport):
             self._client_listener.on_writable()
 
     def on_lost(self, error: KvError) -> None:
-        client_listener, self._client_listener = self._client_listener, None
+        client_listener = self._client_listener
+        self._client_listener = None
         if client_listener is not None:
             client_listener.on_lost(error)

@@ -72,11 +72,14 @@ class AsyncSimClient(AsyncClient):
         transport: type[SimTransport] = SimTransport,
         **options: Any,
     ) -> None:
-        self._loop, self._rng, self._name = loop, cluster.streams.stream(name), name
+        self._loop = loop
+        self._rng = cluster.streams.stream(name)
+        self._name = name
         super().__init__(target, link=partial(transport, cluster, loop, self._rng, name, home), **options)
 
     def _create_runtime(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> ClientRuntime:
-        client, rng = ClientId(self._rng.getrandbits(63)), Random(self._rng.getrandbits(64))
+        client = ClientId(self._rng.getrandbits(63))
+        rng = Random(self._rng.getrandbits(64))
         runtime = ClientRuntime(endpoints, link, client=client, rng=rng, clock=self._loop.time)
         runtime.describe_process = lambda: self._name
         return runtime
@@ -93,7 +96,8 @@ class InlineLoop:
     """Runs coroutines on the caller's thread. No time passes between two calls."""
 
     def __init__(self, loop: VirtualLoop, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        self._loop, self._last = loop, last
+        self._loop = loop
+        self._last = last
         self._is_stopped = False
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
@@ -213,7 +217,8 @@ class SimCluster(Cluster):
         machines = self._cluster.machines.values()
         addresses = ",".join(description_of(each.config).client_address for each in machines if not each.is_removed)
         target = parse_url(f"kv://{addresses}/?zone={zone}" if zone else f"kv://{addresses}/")
-        name, side = f"client {len(self._clients) + 1}", NodeId("") if home is None else home.name
+        name = f"client {len(self._clients) + 1}"
+        side = NodeId("") if home is None else home.name
         return AsyncSimClient(self._cluster, self._loop, name, side, target, **options)
 
     def run(self, work: Coroutine[Any, Any, T], *, patience: Duration = RUN_TIMEOUT_S) -> T:

@@ -46,7 +46,9 @@ class SimSession:
     """
 
     def __init__(self, cluster: Simulator, machine: Machine, send: SendReply, client: str) -> None:
-        self._cluster, self._machine, self._send = cluster, machine, send
+        self._cluster = cluster
+        self._machine = machine
+        self._send = send
         self._client = client
         self._older: OlderSession | None = None
         self._is_open = False
@@ -103,7 +105,8 @@ class SimSession:
         self._replies.append(encode_reply(number, answer))
 
     def _send_replies(self) -> None:
-        replies, self._replies = self._replies, []
+        replies = self._replies
+        self._replies = []
         if not self._is_closed:
             self._send(pb.SessionReply(replies=replies))
 
@@ -148,7 +151,9 @@ class SimHost:
     """
 
     def __init__(self, cluster: Simulator, machine: Machine, loop: VirtualLoop) -> None:
-        self._cluster, self._machine, self._loop = cluster, machine, loop
+        self._cluster = cluster
+        self._machine = machine
+        self._loop = loop
         self._watchers: list[Callable[[], None]] = []
 
     @property
@@ -223,13 +228,17 @@ class SimTransport(InProcessAdmin):
     ) -> None:
         if asyncio.get_running_loop() is not loop:
             raise RuntimeError(f"this client cannot work in another event loop: {PLAIN_TEST_HINT}")
-        self._cluster, self._loop, self._rng = cluster, loop, rng
-        self._home, self._node = home, NodeId(address.partition(":")[0])
+        self._cluster = cluster
+        self._loop = loop
+        self._rng = rng
+        self._home = home
+        self._node = NodeId(address.partition(":")[0])
         self._machine = cluster.machine(self._node)
         self._listener: Listener | None = None
         self._writable = False
         self._welcome_timer: asyncio.TimerHandle | None = None
-        there, back = (name, self._node), (self._node, name)
+        there = (name, self._node)
+        back = (self._node, name)
         self._from_node = _OrderedChannel(
             cluster, rng, home, self._node, back, self._is_cut_from_node, self._on_message, self._on_break
         )
@@ -302,7 +311,8 @@ class SimTransport(InProcessAdmin):
             self._welcome_timer = None
 
     def _disconnect(self) -> None:
-        self._listener, self._writable = None, False
+        self._listener = None
+        self._writable = False
         self._cancel_welcome_timer()
         self._session.quit()
         self._to_node.close()
@@ -355,8 +365,13 @@ class _OrderedChannel(Generic[_T]):
         on_message: Callable[[_T], None],
         on_break: Callable[[], None],
     ) -> None:
-        self._cluster, self._rng, self._node, self._endpoints = cluster, rng, node, endpoints
-        self._is_blocked, self._on_message, self._on_break = is_blocked, on_message, on_break
+        self._cluster = cluster
+        self._rng = rng
+        self._node = node
+        self._endpoints = endpoints
+        self._is_blocked = is_blocked
+        self._on_message = on_message
+        self._on_break = on_break
         self._home = home
         self._latest: Micros = 0
         self._blocked: deque[_T] = deque()

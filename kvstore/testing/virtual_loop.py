@@ -65,7 +65,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
     ) -> asyncio.TimerHandle:
         """Set a timer. Timers of the same microsecond run in the order in which they were set."""
         timer = asyncio.TimerHandle(when, callback, arguments, self, context)
-        at, now = ceil(min(when, NEVER_S) * SECOND - ROUNDING), self._scheduler.now
+        at = ceil(min(when, NEVER_S) * SECOND - ROUNDING)
+        now = self._scheduler.now
         if at <= now:  # time has to pass for a deadline that is later by a rounding error only
             at = now + (when > now / SECOND)
         heappush(self._timers, (at, next(self._timer_numbers), timer))
@@ -78,7 +79,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def _run_once(self) -> None:
         """Let time pass if no callback is ready, and run those that are ready then."""
-        ready, timers, scheduler = self._ready, self._timers, self._scheduler
+        ready = self._ready
+        timers = self._timers
+        scheduler = self._scheduler
         if self._is_frozen:
             self.stop()
         elif not ready and not self._stopping:
@@ -92,7 +95,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def _pass_time(self) -> None:
         """Run the simulation until the next timer, or until one of its events concerns the loop. Raises Stuck."""
-        timers, scheduler = self._timers, self._scheduler
+        timers = self._timers
+        scheduler = self._scheduler
         while timers and timers[0][2]._cancelled:
             heappop(timers)
         if not timers:
@@ -161,7 +165,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         Raises the first exception of a spawned task.
         """
         self._check_free()
-        self._until, self._has_come = until, False
+        self._until = until
+        self._has_come = False
         end = self.call_at((self._scheduler.now + duration) / SECOND, self.stop)
         try:
             self.run_forever()
@@ -169,7 +174,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
             end.cancel()
             self._until = None
         if self._failure is not None:
-            failure, self._failure = self._failure, None
+            failure = self._failure
+            self._failure = None
             raise failure
         return self._has_come or (until is not None and until())
 

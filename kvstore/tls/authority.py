@@ -132,7 +132,8 @@ def _identifier_of(issuer: KeyPair) -> x509.AuthorityKeyIdentifier:
 def _make(
     subject: "list[x509.NameAttribute[str]]", days: float, issuer: KeyPair | None, extensions: list[x509.ExtensionType]
 ) -> KeyPair:
-    key, is_authority = ec.generate_private_key(ec.SECP256R1()), issuer is None
+    key = ec.generate_private_key(ec.SECP256R1())
+    is_authority = issuer is None
     now = datetime.now(UTC)
     end = now + timedelta(days=days)
     if issuer is not None:

@@ -50,7 +50,8 @@ class Certificates:
     """The content of the files at one time. Raises ConfigError if it cannot be used."""
 
     def __init__(self, files: TlsFiles, content: tuple[bytes, ...]) -> None:
-        self.files, self.content = files, content
+        self.files = files
+        self.content = content
         ca, cert, key = content
         self.authorities = "".join(blocks_of(ca, "CERTIFICATE", files.ca)) if files.ca else ""
         self.chain = self.key = ""
@@ -65,7 +66,8 @@ class Certificates:
 
     def _order_chain(self, blocks: list[str]) -> str:
         """Return the certificates, beginning with that of the key."""
-        key_file, reason = self.files.key or self.files.cert, ""
+        key_file = self.files.key or self.files.cert
+        reason = ""
         for first in blocks:
             chain = "".join(dict.fromkeys([first, *blocks]))
             try:
@@ -93,7 +95,8 @@ class Certificates:
 
     def _new_context(self, side: int, mode: ssl.VerifyMode, protocol: str) -> ssl.SSLContext:
         context = ssl.SSLContext(side)
-        context.minimum_version, context.verify_mode = ssl.TLSVersion.TLSv1_2, mode
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.verify_mode = mode
         context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
         if side == ssl.PROTOCOL_TLS_SERVER:
             context.num_tickets = 0  # a resumed session would skip the check of the certificate
@@ -113,7 +116,8 @@ class Certificates:
 
         Raises ssl.SSLError, also if the certificate is not valid for `host`.
         """
-        to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+        to_server = ssl.MemoryBIO()
+        to_client = ssl.MemoryBIO()
         context = self._new_context(ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED, "")
         context.check_hostname = host is not None
         client = context.wrap_bio(to_client, to_server, server_hostname=host)

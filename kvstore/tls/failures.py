@@ -4,7 +4,9 @@ import re
 import ssl
 from typing import Final
 
-_NOT_YET_VALID, _EXPIRED, _WRONG_PURPOSE = 9, 10, 26
+_NOT_YET_VALID = 9
+_EXPIRED = 10
+_WRONG_PURPOSE = 26
 _UNKNOWN_AUTHORITY: Final = (2, 7, 18, 19, 20, 21)
 _WRONG_NAME: Final = (62, 64)
 """Results of OpenSSL's verification (X509_V_ERR_…)."""

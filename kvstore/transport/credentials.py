@@ -80,7 +80,8 @@ class Authorization:
 
     def __init__(self, credentials: ClientCredentials = NO_CREDENTIALS) -> None:
         """Raises ConfigError."""
-        self._credentials, self._metadata = credentials, credentials.metadata()
+        self._credentials = credentials
+        self._metadata = credentials.metadata()
 
     def metadata(self) -> CallMetadata:
         if self._credentials.password_file:

@@ -29,7 +29,8 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.txn.locks import TransactionId
 
-_WRITTEN, _ABORTED = Status.WRITTEN.value, Status.ABORTED.value
+_WRITTEN = Status.WRITTEN.value
+_ABORTED = Status.ABORTED.value
 
 
 class Phase(Enum):

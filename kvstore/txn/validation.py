@@ -21,7 +21,9 @@ SHARE_BYTES_MAX: Final = 2 * REQUEST_BYTES_MAX
 """Limit of the bytes that the writes of one share may have together: small updates can produce large values, and the
 decision is one log entry that contains all of them.
 """
-_DELETE, _UPDATE = int(Kind.DELETE), int(Kind.UPDATE)  # members of an enum are slow to look up
+# Members of an enum are slow to look up.
+_DELETE = int(Kind.DELETE)
+_UPDATE = int(Kind.UPDATE)
 
 
 class Rows(Protocol):

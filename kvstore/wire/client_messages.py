@@ -115,7 +115,9 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.acks = request.acks  # type: ignore[assignment]
             call.write.write_quorum = request.write_quorum
             call.write.sloppy = request.sloppy  # type: ignore[assignment]
-            call.write.after, call.write.spans, call.write.divisible = request.after, request.spans, request.divisible
+            call.write.after = request.after
+            call.write.spans = request.spans
+            call.write.divisible = request.divisible
             call.write.expires_at = request.expires_at
             call.write.age_ms = request.age_ms
             call.write.to_first_leader = request.to_first_leader
@@ -131,33 +133,43 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.read.to_first_leader = request.to_first_leader
             call.read.digests = request.digests
             call.read.is_validated = request.is_validated
-            call.read.after, call.read.divisible = request.after, request.divisible
-            call.read.as_of, call.read.lock, call.read.spans = request.as_of, request.lock, request.spans
+            call.read.after = request.after
+            call.read.divisible = request.divisible
+            call.read.as_of = request.as_of
+            call.read.lock = request.lock
+            call.read.spans = request.spans
         case PageRequest():
             call.page.SetInParent()
-            call.page.start, call.page.end = request.start, request.end
-            call.page.limit, call.page.bytes_max = request.limit, request.bytes_max
-            call.page.keys_only, call.page.max_staleness_ms = (
-                request.keys_only,
-                request.max_staleness_ms,
-            )
+            call.page.start = request.start
+            call.page.end = request.end
+            call.page.limit = request.limit
+            call.page.bytes_max = request.bytes_max
+            call.page.keys_only = request.keys_only
+            call.page.max_staleness_ms = request.max_staleness_ms
             call.page.level = request.level  # type: ignore[assignment]
             call.page.read_quorum = request.read_quorum
             call.page.after = request.after
-            call.page.as_of, call.page.may_be_empty = request.as_of, request.may_be_empty
+            call.page.as_of = request.as_of
+            call.page.may_be_empty = request.may_be_empty
             call.page.spans = request.spans
             call.page.beside.extend(request.beside)
         case HistoryRequest():
             call.history.SetInParent()
-            call.history.key, call.history.limit, call.history.before = request.key, request.limit, request.before
+            call.history.key = request.key
+            call.history.limit = request.limit
+            call.history.before = request.before
             call.history.level = request.level  # type: ignore[assignment]
-            call.history.max_staleness_ms, call.history.after = request.max_staleness_ms, request.after
+            call.history.max_staleness_ms = request.max_staleness_ms
+            call.history.after = request.after
         case OutcomeRequest():
-            call.outcome.client, call.outcome.sequence = request.client, request.sequence
+            call.outcome.client = request.client
+            call.outcome.sequence = request.sequence
         case FeedRequest():
             call.feed.SetInParent()
-            call.feed.after, call.feed.prefix = request.after, request.prefix
-            call.feed.is_key, call.feed.wait_ms = request.is_key, request.wait_ms
+            call.feed.after = request.after
+            call.feed.prefix = request.prefix
+            call.feed.is_key = request.is_key
+            call.feed.wait_ms = request.wait_ms
             call.feed.expirations = request.expirations
     return call
 
@@ -170,18 +182,27 @@ def encode_receipt(receipt: Receipt) -> pb.Receipt:
 
 def _put_receipt(to: pb.Receipt, receipt: Receipt) -> None:
     """Encode a receipt. Setting a field is expensive, so those that are usually empty are skipped then."""
-    to.mode, to.node = receipt.mode, receipt.node
-    to.group, to.partition = receipt.group, receipt.partition
-    to.term, to.index, to.stamp = receipt.term, receipt.index, receipt.stamp
+    to.mode = receipt.mode
+    to.node = receipt.node
+    to.group = receipt.group
+    to.partition = receipt.partition
+    to.term = receipt.term
+    to.index = receipt.index
+    to.stamp = receipt.stamp
     if receipt.acknowledged or receipt.on_disk:
-        to.acknowledged, to.on_disk = receipt.acknowledged, receipt.on_disk
+        to.acknowledged = receipt.acknowledged
+        to.on_disk = receipt.on_disk
     if receipt.by_lease:
         to.by_lease = True
     if receipt.covers_keyspace or receipt.covers_partition:
-        to.covers_keyspace, to.covers_partition = receipt.covers_keyspace, receipt.covers_partition
+        to.covers_keyspace = receipt.covers_keyspace
+        to.covers_partition = receipt.covers_partition
     if receipt.staleness_ms or receipt.sloppy or receipt.siblings or receipt.repaired or receipt.position:
-        to.staleness_ms, to.sloppy, to.position = receipt.staleness_ms, receipt.sloppy, receipt.position
-        to.siblings, to.repaired = receipt.siblings, receipt.repaired
+        to.staleness_ms = receipt.staleness_ms
+        to.sloppy = receipt.sloppy
+        to.position = receipt.position
+        to.siblings = receipt.siblings
+        to.repaired = receipt.repaired
     if receipt.repaired_nodes:
         to.repaired_nodes.extend(receipt.repaired_nodes)
 
@@ -238,12 +259,16 @@ def put_reply(to: pb.Reply, number: int, answer: Answer) -> None:
     elif isinstance(answer, Found):
         to.versions = answer.versions
     elif isinstance(answer, PageFound):
-        to.page.rows, to.page.more, to.page.resume = answer.rows, answer.more, answer.resume
+        to.page.rows = answer.rows
+        to.page.more = answer.more
+        to.page.resume = answer.resume
         to.page.spans = answer.spans
     elif isinstance(answer, OutcomeFound):
         to.outcome = answer.outcome
     elif isinstance(answer, FeedFound):
-        to.feed.feed, to.feed.position, to.feed.behind_ms = answer.feed, answer.position, answer.behind_ms
+        to.feed.feed = answer.feed
+        to.feed.position = answer.position
+        to.feed.behind_ms = answer.behind_ms
     elif isinstance(answer, Failure):
         to.failure.CopyFrom(encode_failure(answer))
         return

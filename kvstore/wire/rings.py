@@ -35,7 +35,8 @@ class RingFeed:
         """
         if not self.wants_deltas:
             return encode_ring(ring, leader_of, only)
-        base, self._sent = self._sent, ring
+        base = self._sent
+        self._sent = ring
         return encode_compact(ring, leader_of, only) if base is None else _encode_delta(base, ring, leader_of)
 
 

@@ -15,7 +15,7 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
-from kvstore.placement.ring_plan import NodeLoad, ReplicaMove, RingPlan, plan_rows, replan
+from kvstore.placement.ring_plan import NodeLoad, ReplicaMove, RingPlan, plan_rows
 
 ROOT = Path(__file__).parents[2]
 POWERS = st.sampled_from([1, 2, 4, 8, 16, 32, 64])
@@ -258,6 +258,20 @@ def test_many_small_keyspaces_are_balanced_together() -> None:
     other_load = NodeLoad([row for space in keyspaces(cluster(5), 25) for row in space.rows()])
     assert sorted(other_load.replicas.values()) == [120] * 5
     assert sorted(other_load.leaders.values()) == [40] * 5
+
+
+def replan(spaces, nodes):
+    """Plan each keyspace anew, against the load of all others."""
+    other_load = NodeLoad([row for space in spaces for row in space.rows()])
+    plans = {}
+    for space in spaces:
+        before = space.rows()
+        other_load.remove(before)
+        replicas = space.settings.replicas
+        plan = plan_rows(nodes, partitions=len(before), replicas=replicas, before=before, other_load=other_load)
+        other_load.add(plan.rows)
+        plans[space.id] = plan
+    return plans
 
 
 def test_replanning_everything_balances_over_all_keyspaces() -> None:

@@ -35,7 +35,8 @@ def anomalies(
 ) -> Iterator[Anomaly]:
     """Yield cycles, each worse or smaller than those before it."""
     classes = CLASSES[: CLASSES.index(level.largest_forbidden) + 1]
-    worst, shortest = len(classes), 0
+    worst = len(classes)
+    shortest = 0
     for order in (level.order_edges[:length] for length in range(len(level.order_edges) + 1)):
         if not _smallest(graph, len(records), level.largest_forbidden, order, steps_max=0):
             continue
@@ -43,7 +44,8 @@ def anomalies(
             steps = _smallest(graph, len(records), cycle_class, order)
             if steps and (index < worst or len(steps) < shortest):
                 yield _describe(steps, records, chains, cycle_class)
-                worst, shortest = min(index, worst), len(steps)
+                worst = min(index, worst)
+                shortest = len(steps)
 
 
 def _smallest(

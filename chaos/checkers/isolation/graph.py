@@ -91,7 +91,9 @@ def link_timeline(graph: Graph, operations: Sequence[Operation]) -> None:
     for returns, number in _events(operations):
         if returns:
             if not is_new:
-                earlier, moment, is_new = moment, graph.add_node(), True
+                earlier = moment
+                moment = graph.add_node()
+                is_new = True
                 if earlier is not None:
                     graph.link(earlier, REALTIME, moment)
             assert moment is not None, "it was just made"
@@ -216,7 +218,8 @@ class CycleSearch:
                     return best
                 found, shorter = self._smallest_through(start, members, length)
                 if found:
-                    best, length = found, shorter
+                    best = found
+                    length = shorter
         return best
 
     def _smallest_through(self, start: int, members: set[int], shorter_than: int) -> tuple[list[int], int]:
@@ -226,14 +229,16 @@ class CycleSearch:
         came_from: dict[int, int] = {}
         depth = {start: 0}
         waiting = deque([start])
-        end, length = start, shorter_than
+        end = start
+        length = shorter_than
         while waiting and depth[waiting[0]] < length:
             point = waiting.popleft()
             for successor in self.points[point]:
                 self.steps += 1
                 further = depth[point] + self._cost(point, successor)
                 if successor == start and further < length:
-                    end, length = point, further
+                    end = point
+                    length = further
                 elif successor in members and further < depth.get(successor, length):
                     came_from[successor] = point
                     depth[successor] = further

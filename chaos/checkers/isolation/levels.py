@@ -71,7 +71,8 @@ class Level:
         return _COMMITTED if WR in self.largest_forbidden.kinds else _UNCOMMITTED
 
 
-_SESSION, _STRICT = (PROCESS,), (PROCESS, REALTIME)
+_SESSION = (PROCESS,)
+_STRICT = (PROCESS, REALTIME)
 LEVELS = {
     level.name: level
     for level in (

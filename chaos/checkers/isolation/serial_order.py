@@ -90,7 +90,9 @@ class _Run:
             self._begin(node)
         if commits:
             for key, version in writes:
-                key.current, key.pending_readers, key.locked = version, len(version.readers), False
+                key.current = version
+                key.pending_readers = len(version.readers)
+                key.locked = False
                 if version in self.chain_by_first_version:
                     key.last_of_chain = self.chain_by_first_version[version][-1]
                 self._unblock(key)

@@ -15,7 +15,9 @@ from dataclasses import dataclass, field
 
 from chaos.history import Operation, Outcome
 
-READ, WRITE, APPEND = "r", "w", "append"
+READ = "r"
+WRITE = "w"
+APPEND = "append"
 _NAMES = {
     name: kind
     for kind, names in {READ: ("r", "read"), WRITE: ("w", "write"), APPEND: ("append",)}.items()

@@ -59,7 +59,8 @@ def _without_bound(on_fetch: Function) -> Function:
 
 def _ignore_change(handler: Function) -> Function:
     def broken(self: TombstoneCollector, replica: LeaderlessReplica, *others: Any) -> None:
-        is_changing, replica.is_changing = replica.is_changing, False
+        is_changing = replica.is_changing
+        replica.is_changing = False
         handler(self, replica, *others)
         replica.is_changing = is_changing
 

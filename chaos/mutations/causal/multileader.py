@@ -124,7 +124,8 @@ def _drop_missing_keys(init: Callable[..., None]) -> Callable[..., None]:
 def _send_before_fsync(end_step: Callable[..., None]) -> Callable[..., None]:
     def broken(self: StepLog, replica: MultileaderReplica, out: Effects) -> None:
         end_step(self, replica, out)
-        persisted, replica.persisted = replica.persisted, replica.log.last
+        persisted = replica.persisted
+        replica.persisted = replica.log.last
         for link in replica.links.values():
             link.send(replica, out)
         replica.persisted = persisted

@@ -1,4 +1,4 @@
-"""Rules that keep the attempts of one write from undoing later writes, in the modes without a single leader."""
+"""Rules that keep the attempts of one write from undoing later writes, in leaderless and multi-leader mode."""
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
 from kvstore.client.rpc.connection import NodeConnection
@@ -12,7 +12,7 @@ from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
 RULES = (
     Rule(
         "writes-are-not-hedged",
-        "Without a single leader, a write stays at a slow node until its attempt has expired.",
+        "A leaderless or multi-leader write stays at a slow node until its attempt has expired.",
         replace_with(NodeConnection, "_time_attempt", do_nothing),
         mode="leaderless",
     ),

@@ -1,4 +1,4 @@
-"""Rules for atomic batches, wrong contexts, imports, scans and expired values in the modes without a single leader."""
+"""Leaderless and multi-leader rules for atomic batches, wrong contexts, imports, scans and expired values."""
 
 from chaos.mutations.patching import Rule, replace_with, return_false, return_true
 from kvstore.core.crdt import imports

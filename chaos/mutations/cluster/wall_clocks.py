@@ -32,7 +32,7 @@ RULES = (
     ),
     Rule(
         "future-stamps-expire-nothing",
-        "Without a single leader, a stamp that is far ahead does not advance the time by which values expire.",
+        "A stamp that is far ahead does not advance the time by which leaderless and multi-leader values expire.",
         replace_with(HybridClock, "expiry_time", lambda self, wall: max(wall, wall_of(self.latest))),
         mode="multileader",
     ),

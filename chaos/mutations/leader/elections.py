@@ -107,7 +107,8 @@ def _round_before_own_entry(begin_round: Callable[..., None]) -> Callable[..., N
     def broken(replica: RaftReplica, now: Millis, out: Effects) -> None:
         leadership = replica.leader_state
         assert leadership is not None, "only a leader has read rounds"
-        kept, leadership.first_index = leadership.first_index, Index(0)
+        kept = leadership.first_index
+        leadership.first_index = Index(0)
         begin_round(replica, now, out)
         leadership.first_index = kept
 
@@ -126,7 +127,8 @@ def _accept_old_terms(original: Callable[..., None]) -> Callable[..., None]:
 
 def _use_time_of_reply(replica: RaftReplica, now: Millis, echo: Millis | None, commit: Index) -> None:
     if echo is not None:
-        replica.follower_state.fresh_at, replica.follower_state.fresh_index = now, commit
+        replica.follower_state.fresh_at = now
+        replica.follower_state.fresh_index = commit
 
 
 RULES = (

@@ -40,7 +40,8 @@ def _unflushed_seal(self: PartitionGroup, partition: GroupId) -> Seal | None:
 
 def _keep_clock(missing_adoption: Callable[..., list[AdoptPartition]]) -> Callable[..., list[AdoptPartition]]:
     def broken(self: SharedPartitionChanges, *args: Any) -> list[AdoptPartition]:
-        clock, self._clock = self._clock, HybridClock()
+        clock = self._clock
+        self._clock = HybridClock()
         try:
             return missing_adoption(self, *args)
         finally:

@@ -24,7 +24,8 @@ def _commit_older_terms(advance: Callable[..., None]) -> Callable[..., None]:
     def broken(replica: RaftReplica, now: Millis, out: Effects) -> None:
         leadership = replica.leader_state
         assert leadership is not None, "only a leader counts"
-        kept, leadership.first_index = leadership.first_index, Index(0)
+        kept = leadership.first_index
+        leadership.first_index = Index(0)
         advance(replica, now, out)
         leadership.first_index = kept
 
@@ -33,7 +34,8 @@ def _commit_older_terms(advance: Callable[..., None]) -> Callable[..., None]:
 
 def _count_unpersisted(advance: Callable[..., None]) -> Callable[..., None]:
     def broken(replica: RaftReplica, now: Millis, out: Effects) -> None:
-        kept, replica.log.persisted = replica.log.persisted, replica.log.last.index
+        kept = replica.log.persisted
+        replica.log.persisted = replica.log.last.index
         advance(replica, now, out)
         replica.log.persisted = kept
 
@@ -92,7 +94,8 @@ class _Live:
     """Reads the engine's current state instead of a snapshot."""
 
     def __init__(self, engine: MemoryEngine) -> None:
-        self.get, self.scan = engine.get, engine.scan
+        self.get = engine.get
+        self.scan = engine.scan
 
     def close(self) -> None:
         """Do nothing."""

@@ -38,7 +38,8 @@ def _count_votes_of_learners(verdict: Callable[..., Any]) -> Callable[..., Any]:
 
 def _ask_learners(campaign: Callable[..., None]) -> Callable[..., None]:
     def broken(replica: RaftReplica, *args: Any, **options: Any) -> None:
-        kept, replica.voters = replica.voters, replica.configuration.members
+        kept = replica.voters
+        replica.voters = replica.configuration.members
         campaign(replica, *args, **options)
         replica.voters = kept
 
@@ -85,7 +86,8 @@ def _campaign_as_present_voter(replica: RaftReplica) -> bool:
 
 def _send_to_learners_at_once(become_leader: Callable[..., None]) -> Callable[..., None]:
     def broken(self: RaftReplica, now: Millis, out: Effects) -> None:
-        kept, self.voters = self.voters, self.configuration.members
+        kept = self.voters
+        self.voters = self.configuration.members
         become_leader(self, now, out)
         self.voters = kept
 

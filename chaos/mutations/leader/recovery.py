@@ -26,7 +26,8 @@ def _trust_recovering(replica: Any, now: Millis, leadership: Any, progress: Any,
     progress.recovering = False
     progress.replied_at = now
     if reply.sent_at > progress.follower_clock_sent_at:
-        progress.follower_clock_sent_at, progress.follower_clock = reply.sent_at, reply.at
+        progress.follower_clock_sent_at = reply.sent_at
+        progress.follower_clock = reply.at
     return True
 
 

@@ -30,7 +30,8 @@ class ConfigurationInvariants:
         for entry in entries:
             if not entry.payload.startswith(CONFIGURATION_MARK):
                 continue
-            known, new = self._committed.setdefault(group, []), decode_configuration(entry.index, entry.payload)
+            known = self._committed.setdefault(group, [])
+            new = decode_configuration(entry.index, entry.payload)
             if known and not may_follow(known[-1].configuration, new.configuration):
                 raise Violation(
                     "majorities of configurations intersect",
@@ -43,7 +44,8 @@ class ConfigurationInvariants:
         known = self._committed.get(raft.group)
         if known is None or applied < raft.log_start.index:
             return
-        place, found = bisect_right(known, applied, key=attrgetter("since")), raft.configurations.at(applied)
+        place = bisect_right(known, applied, key=attrgetter("since"))
+        found = raft.configurations.at(applied)
         if place and found.configuration != known[place - 1].configuration:
             raise Violation(
                 "equal configurations at equal indexes",

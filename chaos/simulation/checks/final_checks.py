@@ -49,7 +49,10 @@ class FinalChecks:
     """
 
     def __init__(self, config: RunConfig, traffic: Traffic, invariants: Invariants) -> None:
-        self._cluster, self._config, self._traffic, self._invariants = traffic.cluster, config, traffic, invariants
+        self._cluster = traffic.cluster
+        self._config = config
+        self._traffic = traffic
+        self._invariants = invariants
         self._run_for = traffic.testbed.run_for
         self._last_error = "no response"
         election = config.cluster.raft.election_timeout_ms_max
@@ -130,7 +133,8 @@ class FinalChecks:
 
     def _await_changes(self) -> None:
         """Replace a lost machine, and wait until all changes of members and replicas have ended. Raises Violation."""
-        cluster, placement = self._cluster, self._invariants.placement
+        cluster = self._cluster
+        placement = self._invariants.placement
         copying = COPIED_KEYS * SECOND // self._config.cluster.leaderless.exchange_keys_per_s
         deadline = cluster.now + CHANGE_TIMEOUTS * self.timeout + copying
         while self._config.moves_replicas and (open_changes := self._open_changes()):
@@ -158,7 +162,8 @@ class FinalChecks:
     def _open_changes(self) -> list[str]:
         ring = self._invariants.placement.ring
         assert ring is not None, "the keyspace exists"
-        members, found = members_of(self._cluster, ring), [str(change) for change in ring.changes]
+        members = members_of(self._cluster, ring)
+        found = [str(change) for change in ring.changes]
         if (split := self._invariants.placement.splits.running) is not None:
             found.append(str(split))
         for name, machine in self._cluster.machines.items():
@@ -237,7 +242,8 @@ class FinalChecks:
         """Return whether every Raft replica on the machine has applied its whole log and all committed entries."""
         assert machine.node is not None, "the node is up"
         for host in machine.node.replicas.raft_groups():
-            state, length = host.state, self._invariants.oracle.log(host.group).length
+            state = host.state
+            length = self._invariants.oracle.log(host.group).length
             if state is None or host.raft.damaged or not state.applied.index == length == host.raft.last.index:
                 return False
         return True
@@ -248,7 +254,8 @@ class FinalChecks:
 
     def _run_until(self, holds: Callable[[], bool], longer: Micros = 0) -> bool:
         """Run until the condition holds. It is evaluated only after steps of nodes: nothing else changes them."""
-        invariants, asked_at = self._invariants, -1
+        invariants = self._invariants
+        asked_at = -1
 
         def has_come() -> bool:
             nonlocal asked_at
@@ -407,7 +414,8 @@ class LeaderFinalChecks(FinalChecks):
         return ahead * MILLI
 
     def _write_expiring(self, group: GroupId) -> None:
-        db, key = self._traffic.admin.keyspace(KEYSPACE), self._key_of(group, EXPIRING_KEY)
+        db = self._traffic.admin.keyspace(KEYSPACE)
+        key = self._key_of(group, EXPIRING_KEY)
 
         async def write() -> None:
             with suppress(KvError):

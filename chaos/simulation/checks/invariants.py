@@ -95,7 +95,10 @@ class ObservedReplica:
     __slots__ = ("applied", "consistent_from", "data", "joined", "state", "term")
 
     def __init__(self, stored: GroupMetadata, state: object, applied: int) -> None:
-        self.data, self.joined, self.state, self.applied = stored.data_id, stored.joined, state, applied
+        self.data = stored.data_id
+        self.joined = stored.joined
+        self.state = state
+        self.applied = applied
         self.consistent_from = 0
         """From this applied index on, its rows match the index."""
         self.term = 0
@@ -107,7 +110,8 @@ class Invariants:
 
     def __init__(self) -> None:
         self.oracle = Oracle()
-        self.placement, self._configurations = PlacementHistory(), ConfigurationInvariants()
+        self.placement = PlacementHistory()
+        self._configurations = ConfigurationInvariants()
         self.machines: dict[NodeId, Machine] = {}
         self.losses: DiskLosses
         self.excused: set[Excused] = set()
@@ -198,7 +202,8 @@ class Invariants:
 
     def _check_applied(self, machine: Machine, hosts: Iterable[object]) -> None:
         """Check what the Raft replicas among these have applied since the last call."""
-        name, seen = machine.name, self._observed
+        name = machine.name
+        seen = self._observed
         for host in hosts:
             if not isinstance(host, RaftGroup):
                 continue
@@ -261,7 +266,8 @@ class Invariants:
                 "applied index never falls",
                 f"group {host.group}: {machine.name} went from {last.applied} to {applied}",
             )
-        log, oracle = host.raft.log, self.oracle.log(host.group)
+        log = host.raft.log
+        oracle = self.oracle.log(host.group)
         if log.start.index > last.applied:
             raise Violation(
                 "nothing unapplied is compacted",
@@ -272,7 +278,8 @@ class Invariants:
             raise Violation(
                 "only the log is applied", f"group {host.group}: {machine.name} applied {applied}, log {log.last}"
             )
-        known, prepared = oracle.length, oracle.prepared
+        known = oracle.length
+        prepared = oracle.prepared
         partition = machine.node.replicas.partition(host.group) if machine.node is not None else None
         if isinstance(partition, LeaderPartition) and not oracle.revision:
             oracle.history = partition.history
@@ -305,7 +312,9 @@ class Invariants:
             self._configurations.check_commit(raft, applied, has_entry)
 
     def _check_leader(self, machine: Machine, host: RaftGroup) -> None:
-        raft, group, name = host.raft, host.group, machine.name
+        raft = host.raft
+        group = host.group
+        name = machine.name
         # The only voter of a group leads before its vote is on disk, so after a crash it may lead the same term again.
         # This is safe: committing needs its disk, so nothing is committed in between, and no other node has seen the
         # term.
@@ -380,7 +389,8 @@ class Invariants:
     def _check_written(self, machine: Machine, request: WriteRequest, answer: Written, asked_at: Micros) -> None:
         if request.acks == Acks.LEADER:
             return
-        receipt, oracle = answer.receipt, self.oracle.group(request.group)
+        receipt = answer.receipt
+        oracle = self.oracle.group(request.group)
         batch = decode_any(request.commands)
         if isinstance(batch, CommitBatch):
             for part, its_answer in by_transaction(self.oracle, request, answer):
@@ -457,7 +467,8 @@ class Invariants:
         return max(rings, key=lambda ring: ring.epoch).place_of(group) if rings else None
 
     def _check_read(self, machine: Machine, request: ReadRequest, answer: Found, asked_at: Micros) -> None:
-        receipt, oracle = answer.receipt, self.oracle.group(request.group)
+        receipt = answer.receipt
+        oracle = self.oracle.group(request.group)
         if request.level == ReadLevel.SNAPSHOT and not request.as_of:
             self._check_new_snapshot(request, receipt, asked_at)
         for key, version in zip(request.keys, _VERSIONS.decode(answer.versions), strict=True):
@@ -622,7 +633,8 @@ def _check_outcomes(oracle: GroupOracle, state: PartitionState, name: str) -> No
     applied = ((operation, at) for operation, at in reversed(oracle.answered_at.items()) if at <= state.applied.index)
     for (client, sequence), at in islice(applied, OUTCOMES_CHECKED):
         is_recent = oracle.stamp_at(at) > state.stamp - WINDOW_STAMPS // 2
-        found, expected = state.client_table.recorded(client, sequence), oracle.answers[client, sequence]
+        found = state.client_table.recorded(client, sequence)
+        expected = oracle.answers[client, sequence]
         if is_recent and (found is None or found[:2] != expected):
             raise Violation(
                 "outcomes are retained",

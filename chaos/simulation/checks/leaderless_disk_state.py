@@ -16,7 +16,8 @@ class DiskView:
     """The records of a group on one machine's disk. Each call reads only the part of the log that is new."""
 
     def __init__(self, machine: Machine, group: GroupId) -> None:
-        self._machine, self._group = machine, group
+        self._machine = machine
+        self._group = group
         self._replica = (machine.wipes, 0, 0)
         """Distinguishes the replicas that the machine had of this group: lost disks, data id, and change."""
         self._upto = Index(0)
@@ -40,7 +41,8 @@ class DiskView:
         stored = group_metadata.load_metadata(machine.disk.engine, self._group)
         replica = (machine.wipes, stored.data_id if stored else 0, stored.joined if stored else 0)
         if replica != self._replica:
-            self._replica, self._upto = replica, Index(0)
+            self._replica = replica
+            self._upto = Index(0)
             self._logged.clear()
         if stored is not None and stored.voter_status == VoterStatus.HINTS_ONLY:
             return

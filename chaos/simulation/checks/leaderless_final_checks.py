@@ -1,4 +1,4 @@
-"""Final checks of keyspaces without a single leader: replicas are equal, and the clients' history is valid."""
+"""Final checks of leaderless and multi-leader keyspaces: replicas are equal, and the clients' history is valid."""
 
 from collections.abc import Iterable, Iterator
 
@@ -171,7 +171,8 @@ class LeaderlessConvergence(FinalChecks):
 
 def _all_records(host: CausalPartition) -> list[tuple[bytes, bytes]]:
     records: list[tuple[bytes, bytes]] = []
-    start, more = b"", True
+    start = b""
+    more = True
     while more:
         page, start = host.state.page(start, b"", PAGE, 1 << 30)
         records += page

@@ -55,7 +55,9 @@ class KnownCommit:
     __slots__ = ("bit", "causes", "causes_elsewhere", "changes")
 
     def __init__(self, bit: int, causes: int, changes: list[Change]) -> None:
-        self.bit, self.causes, self.changes = bit, causes, changes
+        self.bit = bit
+        self.causes = causes
+        self.changes = changes
         self.causes_elsewhere: dict[GroupId, int] = {}
         """What its leader had applied in other partitions."""
 
@@ -67,7 +69,9 @@ class Leader:
 
     def __init__(self, host: MultileaderPartition, group: GroupId, applied: int) -> None:
         """`group` is the cluster's number of the partition. An offline leader has numbers of its own."""
-        self.host, self.group, self.applied = host, group, applied
+        self.host = host
+        self.group = group
+        self.applied = applied
         self.checked_upto = host.replica.persisted
 
 
@@ -197,7 +201,8 @@ class MultileaderInvariants(Invariants):
         """Start to observe a leader that was opened from its disk, and check its rows."""
         commits = self._commits_of(group)
         replica = host.replica
-        vector, actor = replica.log.at(replica.persisted).vector, replica.actor
+        vector = replica.log.at(replica.persisted).vector
+        actor = replica.actor
         for origin, last in [key for key in commits.commits if key[0] == actor and vector.get(actor, 0) < key[1]]:
             lost = commits.commits[origin, last]
             applied_by = [
@@ -221,10 +226,12 @@ class MultileaderInvariants(Invariants):
 
     def _check_rows(self, machine: Machine, leader: Leader) -> None:
         """Check that the rows are the result of the commits that count as applied."""
-        host, group = leader.host, leader.group
+        host = leader.host
+        group = leader.group
         expected = self._commits[group].records_after(leader.applied, host.replica.settings.policy)
         found: dict[bytes, bytes] = {}
-        start, more = b"", True
+        start = b""
+        more = True
         while more:
             page, start = host.state.page(start, b"", 0, 1 << 30)
             found.update(page)
@@ -237,7 +244,8 @@ class MultileaderInvariants(Invariants):
             )
 
     def _check_step(self, machine: Machine, leader: Leader, index: Index, step: LoggedStep) -> None:
-        host, group = leader.host, leader.group
+        host = leader.host
+        group = leader.group
         commits = self._commits[group]
         if step.whole_from == index:  # it received the state of another leader, and then these commits
             mine = (commits.commits.get((logged.origin, logged.last)) for logged in step.commits)
@@ -311,8 +319,10 @@ class MultileaderInvariants(Invariants):
             self._check_returned(request.group, answer, asked_at)
 
     def _check_stored(self, request: WriteRequest, answer: Written, needed: int, asked_at: Micros) -> None:
-        receipt, group = answer.receipt, request.group
-        batch, commits = decode_batch(request.commands), self._commits[group]
+        receipt = answer.receipt
+        group = request.group
+        batch = decode_batch(request.commands)
+        commits = self._commits[group]
         results = decode_results(answer.results)
         if all(result.status != Status.WRITTEN for result in results):
             return

@@ -214,7 +214,9 @@ class GroupOracle:
         return stamp
 
     def _end_entry(self, first: int, after: int) -> None:
-        self.stamp, self.time, self.next_stamp = max(first, after - 1), wall_of(Stamp(after)), after
+        self.stamp = max(first, after - 1)
+        self.time = wall_of(Stamp(after))
+        self.next_stamp = after
 
     # --- entries of a group that carries many partitions --------------------------------------------------------------
 
@@ -234,7 +236,8 @@ class GroupOracle:
                     raise Violation("partitions are open", f"group {self.group}: a write for {share.partition}")
                 if not partition._is_open_in(self):
                     raise Violation(ONE_GROUP, f"group {self.group}: a write for {share.partition} after its seal")
-                partition._first_stamp, position = content.first_stamp, entry.index + partition._spans[-1][2]
+                partition._first_stamp = content.first_stamp
+                position = entry.index + partition._spans[-1][2]
                 if not joint:
                     stamp = partition._apply_batches(position, stamp, share.batches)
                     continue
@@ -257,8 +260,10 @@ class GroupOracle:
                     if number in self._partitions and self._partitions[number]._spans[-1][1].entries:
                         raise Violation(ONE_GROUP, f"group {self.group} opens {number}, which existed before")
                     oracle = self.carried[number] = self._partitions[number] = GroupOracle(number)
-                    oracle._spans, oracle.retains_feed = [(0, self, 0)], False
-                    oracle.history, self.opened = History(settings.history_versions, settings.history_seconds), number
+                    oracle._spans = [(0, self, 0)]
+                    oracle.retains_feed = False
+                    oracle.history = History(settings.history_versions, settings.history_seconds)
+                    self.opened = number
             case DropPartitions(first=first, count=count):
                 for number in map(GroupId, range(first, first + count)):
                     self.carried.pop(number, None)
@@ -288,24 +293,29 @@ class GroupOracle:
                 partition.seal = None
         elif partition.seal is None:
             partition.seal = (change.hand_over, index + partition._spans[-1][2])
-            partition.stamp, partition.closed_timestamp = stamp, self.closed_timestamp
+            partition.stamp = stamp
+            partition.closed_timestamp = self.closed_timestamp
 
     def _adopt(self, index: int, stamp: int, change: AdoptPartition) -> None:
-        partition, seal = self._partitions[change.partition], change.seal
+        partition = self._partitions[change.partition]
+        seal = change.seal
         if partition.seal != (seal.hand_over, seal.position):
             raise Violation(ONE_GROUP, f"group {self.group} logs {change}, but the seal is {partition.seal}")
         if partition._spans[-1][1] is partition:  # its own log may continue, so the partition needs another oracle
-            log, partition = partition, copy(partition)
+            log = partition
+            partition = copy(partition)
             partition.transactions = copy(log.transactions)
             partition.transactions.group = self._partitions[change.partition] = partition
             partition._spans = list(log._spans)
-            partition.stamp, partition.closed_timestamp = log.stamp_at(seal.position), seal.closed_timestamp
+            partition.stamp = log.stamp_at(seal.position)
+            partition.closed_timestamp = seal.closed_timestamp
         if stamp <= max(partition.stamp, partition.closed_timestamp):
             raise Violation("stamps rise", f"group {self.group} adopts {change.partition} at the earlier stamp {stamp}")
         partition.seal = None
         partition._spans.append((seal.position + 1, self, seal.position + 1 - index))
         self.carried[change.partition] = partition
-        self.opened, self.adopted = max(self.opened, change.partition), seal.hand_over
+        self.opened = max(self.opened, change.partition)
+        self.adopted = seal.hand_over
 
     @property
     def prepared(self) -> int:
@@ -432,7 +442,8 @@ def _by_partition(shares: list[Share]) -> Iterator[Share]:
         if not share.runs:
             yield share
             continue
-        batch, stamp = decode_batch(share.batches[0]), share.first_stamp
+        batch = decode_batch(share.batches[0])
+        stamp = share.first_stamp
         commands = iter(batch.commands)
         for partition, count in share.runs:
             yield Share(partition, stamp, [encode(CommandBatch(batch.client, 0, False, list(islice(commands, count))))])

@@ -25,7 +25,8 @@ def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: Fee
         raise Violation("cursors are retained", f"group {oracle.group}: {node} returns a cursor before RetainFeeds")
     if not request.after:
         return
-    begin, end = _command_before(request.after), _command_before(answer.position)
+    begin = _command_before(request.after)
+    end = _command_before(answer.position)
     first, last = (bisect_right(oracle.writes, place, key=_command_of) for place in (begin, end))
     expected = [
         (wrote.key, wrote.stamp, wrote.value, wrote.expires)
@@ -39,10 +40,8 @@ def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: Fee
         if change.value is not None or oracle.has_deleted(change.key, change.stamp)
     ]
     if received != expected or end < begin:
-        missing, more = (
-            [one for one in expected if one not in received],
-            [one for one in received if one not in expected],
-        )
+        missing = [one for one in expected if one not in received]
+        more = [one for one in received if one not in expected]
         raise Violation(
             "change feed matches the log",
             f"group {oracle.group}: {node} returns {len(received)} writes from {begin} to {end}, "

@@ -23,7 +23,8 @@ def by_partition(
         return
     if isinstance(request, WriteRequest):
         batch = decode_batch(request.commands)
-        keys, commands = batch.keys, batch.commands
+        keys = batch.keys
+        commands = batch.commands
     else:
         keys = request.keys
     results: list[Any] = decode_results(answer.results) if isinstance(answer, Written) else decode(answer.versions)

@@ -28,7 +28,8 @@ class TombstoneInvariants:
         self, cluster: Simulator, disk_of: Callable[[NodeId, GroupId], DiskView], splits: SplitHistory
     ) -> None:
         self._splits = splits
-        self._cluster, self._disk_of = cluster, disk_of
+        self._cluster = cluster
+        self._disk_of = disk_of
         self._removed: dict[tuple[GroupId, bytes], Versions] = {}
         """The merge of all tombstones of each key that a replica has removed."""
 

@@ -63,7 +63,8 @@ QUORUMS = {
 
 def draw_leaderless_config(seed: int) -> RunConfig:
     """Draw the configuration of a seed."""
-    config, rng = draw_causal_config(seed), Random(f"{seed}/late repairs")
+    config = draw_causal_config(seed)
+    rng = Random(f"{seed}/late repairs")
     return _with_late_repairs(config, rng) if config.cluster.nodes > 1 and rng.random() < 0.1 else config
 
 

@@ -27,14 +27,18 @@ def with_moves(config: RunConfig) -> RunConfig:
         or rng.random() >= MOVING_SHARE
     ):
         return config
-    nodes, replicas = config.cluster.nodes, config.keyspace.replicas
+    nodes = config.cluster.nodes
+    replicas = config.keyspace.replicas
     spare = rng.choice((1, 1, 2)) if nodes == replicas < 5 else int(nodes == replicas and config.is_causal)
     is_tolerant = not NEED_TOLERANT_GROUPS.isdisjoint(config.fault_kinds) or rng.random() < 0.5
-    move_pause_ms, member_pause_ms = rng.choice((100, 500, 500, 2_000)), 0
+    move_pause_ms = rng.choice((100, 500, 500, 2_000))
+    member_pause_ms = 0
     members = Random(f"{config.seed}/members")
     if members.random() < MEMBERS_SHARE:
-        move_pause_ms, member_pause_ms = members.choice((0, 0, 2_000)), members.choice((200, 500, 1_500))
-        spare, is_tolerant = members.choice((0, spare)), True
+        move_pause_ms = members.choice((0, 0, 2_000))
+        member_pause_ms = members.choice((200, 500, 1_500))
+        spare = members.choice((0, spare))
+        is_tolerant = True
     return replace(
         config,
         cluster=replace(config.cluster, nodes=nodes + spare),

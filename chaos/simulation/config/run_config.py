@@ -211,7 +211,10 @@ class RunConfig:
         return self.keyspace.mode != "leader"
 
     def __str__(self) -> str:
-        cluster, raft, load, keyspace = self.cluster, self.cluster.raft, self.load, self.keyspace
+        cluster = self.cluster
+        raft = self.cluster.raft
+        load = self.load
+        keyspace = self.keyspace
         sloppy = " sloppy" if keyspace.sloppy else ""
         quorums = f" R {keyspace.r} W {keyspace.w}{sloppy} {keyspace.conflicts}" if self.is_causal else ""
         if self.is_causal:
@@ -260,13 +263,12 @@ def draw_config(seed: int) -> RunConfig:
     theme = rng.random() if nodes > 1 else 1.0
     short_timeout_nodes: tuple[str, ...] = ()
     if theme < 0.15:
-        kinds, scenarios = ("scenario",), tuple(rng.sample(ELECTION_SCENARIOS, 2))
+        kinds = ("scenario",)
+        scenarios = tuple(rng.sample(ELECTION_SCENARIOS, 2))
     elif theme < 0.35:
-        kinds, scenarios, raft = (
-            ("scenario",),
-            tuple(rng.sample(LEASE_SCENARIOS, 2)),
-            _raft_for_lease_scenarios(rng, raft),
-        )
+        kinds = ("scenario",)
+        scenarios = tuple(rng.sample(LEASE_SCENARIOS, 2))
+        raft = _raft_for_lease_scenarios(rng, raft)
         if Random(f"{seed}/timeouts").random() < 0.3:
             short_timeout_nodes = tuple(f"n{number}" for number in range(2, nodes + 1))
     gaps = (30, 100, 300) if kinds[:1] in (("triggered",), ("scenario",)) else (100, 400, 1_000, 3_000)

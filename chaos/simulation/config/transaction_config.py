@@ -13,8 +13,10 @@ TRANSACTION_SCENARIOS = ("failed-coordinator", "leader-changes", "next-clock-beh
 
 def draw_transaction_config(seed: int) -> RunConfig:
     """Draw the configuration of a seed. A separate random stream keeps everything else as in mode leader."""
-    config, rng = draw_config(seed), Random(f"{seed}/transactions")
-    partitions, versions = rng.choice((1, 2, 4, 4)), rng.choice((0, 3, 16, 16))
+    config = draw_config(seed)
+    rng = Random(f"{seed}/transactions")
+    partitions = rng.choice((1, 2, 4, 4))
+    versions = rng.choice((0, 3, 16, 16))
     if config.cluster.nodes > 1 and rng.random() < 0.4:
         others = tuple(kind for kind in config.fault_kinds if kind != "scenario")
         config = replace(

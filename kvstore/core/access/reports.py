@@ -66,6 +66,7 @@ def identity_of(access: Access, login: Login | None) -> Identity:
     """Describe a valid login; None: a client without credentials."""
     if login is None or login.user not in access.users:
         return Identity("", "", access.enabled, (), [] if access.enabled else list(ROOT_GRANTS), UserLimits())
-    user, method = access.users[login.user], "token" if login.token else "password" if login.password else "certificate"
+    user = access.users[login.user]
+    method = "token" if login.token else "password" if login.password else "certificate"
     grants = access.grants_of(login.user) if access.enabled else list(ROOT_GRANTS)
     return Identity(login.user, method, access.enabled, user.roles, grants, user.limits)

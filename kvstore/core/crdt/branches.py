@@ -48,7 +48,8 @@ def with_stores(branch: Store, stores: Store) -> Store:
         else:
             copy.pop(name, None)
     if isinstance(copy, _LargeBranch):
-        copy.packed, packed = None, branch.packed if isinstance(branch, _LargeBranch) else None
+        copy.packed = None
+        packed = branch.packed if isinstance(branch, _LargeBranch) else None
         if packed is not None and len(packed.changed) + len(stores) <= CHANGED_NAMES_MAX:
             copy.packed = packed._replace(changed=packed.changed.union(stores))
     return copy

@@ -1,4 +1,4 @@
-"""Adds an exported CRDT to the value of its key, in the modes without a single leader.
+"""Adds an exported CRDT to the value of its key, in leaderless and multi-leader mode.
 
 The rule is the same in both. A key without a value gets the exported one. A value that equals the exported one, or
 descends from it, stays. Any other is merged with it if the exported dots can be kept, and otherwise the import is

@@ -161,7 +161,9 @@ def _shrink(
                 fewer = (*values[:at], less, *values[at + 1 :])
                 broken = check(trial, *_encode_all(trial.function, fewer))
                 if broken is not None:
-                    values, results, is_done = fewer, broken, False
+                    values = fewer
+                    results = broken
+                    is_done = False
                     break
     return values, results
 
@@ -194,14 +196,16 @@ def _is_commutative(tried: _TestedFunction, a: bytes, b: bytes, _c: bytes) -> _R
 
 def _is_idempotent(tried: _TestedFunction, a: bytes, b: bytes, _c: bytes) -> _Results | None:
     """Merging a value with itself changes nothing, nor does merging a result with one of its inputs again."""
-    aa, ab = tried.merge(a, a), tried.merge(a, b)
+    aa = tried.merge(a, a)
+    ab = tried.merge(a, b)
     if not isinstance(aa, Failed) and aa != a:
         return {"merge(a, a)": aa}
     return None if isinstance(ab, Failed) else _difference({"merge(a, b)": ab, "merge(that, b)": tried.merge(ab, b)})
 
 
 def _is_associative(tried: _TestedFunction, a: bytes, b: bytes, c: bytes) -> _Results | None:
-    ab, bc = tried.merge(a, b), tried.merge(b, c)
+    ab = tried.merge(a, b)
+    bc = tried.merge(b, c)
     if isinstance(ab, Failed) or isinstance(bc, Failed):
         return None
     return _difference({"merge(merge(a, b), c)": tried.merge(ab, c), "merge(a, merge(b, c))": tried.merge(a, bc)})

@@ -51,7 +51,8 @@ class Merger:
         self.failures = 0
         """Number of keys whose siblings stayed, because the function failed."""
         self.last_failure = ""
-        self.failed_steps, self._failed_steps_at = 0, Millis(0)
+        self.failed_steps = 0
+        self._failed_steps_at = Millis(0)
 
     def merge_for_reader(self, record: bytes, wall: Millis) -> bytes:
         """Return encoded versions as readers see them: one merged value with the context of all. Raises Corruption."""
@@ -115,7 +116,8 @@ class Merger:
 
     def _merge_values(self, values: Iterable[bytes], wall: Millis) -> bytes | None:
         recovered = max(0, wall - self._failed_steps_at) * _STEPS_RECOVERED_PER_MS
-        self.failed_steps, self._failed_steps_at = max(0, self.failed_steps - recovered), wall
+        self.failed_steps = max(0, self.failed_steps - recovered)
+        self._failed_steps_at = wall
         budget = max(STEPS_MIN, min(STEPS_MAX, _FAILED_STEPS_MAX - self.failed_steps))
         steps = InstructionBudget(budget)
         try:
@@ -244,7 +246,8 @@ class InstructionBudget:
         if event == "line":
             return self._spend()
         if event == "opcode":
-            place, self._place = self._place, (frame, frame.f_lasti)
+            place = self._place
+            self._place = (frame, frame.f_lasti)
             if place == self._place:
                 return self._spend()
         return self._count

@@ -19,7 +19,7 @@ class SpaceReclaimer:
         self._states = replicas.snapshots.states
         self._turn = 0
         self._logs_due: list[GroupId] = []
-        """The partitions without a single leader that have not had their turn in this round."""
+        """The leaderless and multi-leader partitions that have not had their turn in this round."""
 
     def run(self, out: StepOutput, *, full: bool, is_clock_verified: bool) -> None:
         groups = list(self._replicas.raft_groups())

@@ -107,7 +107,7 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     divisible: bool = False
     """Whether it is refused, and does not wait, if only some of its keys are locked."""
     expires_at: int = 0
-    """Without a single leader: the time on the node's monotonic clock from which it is refused; 0: never."""
+    """Leaderless and multi-leader: the time on the node's monotonic clock from which it is refused; 0: never."""
     age_ms: int = 0
     """Milliseconds since the first attempt, if an earlier one may have been executed (`replication/attempts.py`)."""
     to_first_leader: bool = False

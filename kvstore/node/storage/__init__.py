@@ -24,5 +24,5 @@ Disks that are older copies:
     older_disk.py       lets their replicas recover
     commit_record.py    stores how far logs were committed
     lost_writes.py      sets aside committed writes that the cluster has lost
-    orderly_stops.py    lets replicas without a single leader keep their actors over a restart
+    orderly_stops.py    lets leaderless and multi-leader replicas keep their actors over a restart
 """

@@ -13,7 +13,9 @@ from kvstore.core.access.state import PasswordHash
 from kvstore.core.access.tokens import token_id
 from kvstore.core.errors import InvalidRequest
 
-SCRYPT_N, SCRYPT_R, SCRYPT_P = 1 << 15, 8, 1
+SCRYPT_N = 1 << 15
+SCRYPT_R = 8
+SCRYPT_P = 1
 """The cost of new hashes: 32 MiB of memory."""
 PASSWORD_BYTES_MAX: Final = 1024
 

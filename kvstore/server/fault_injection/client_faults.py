@@ -45,7 +45,8 @@ class FaultySession(ServerSession):
     ) -> None:
         super().__init__(runtime, stream, offers, caller, share)
         self._receive_faults, self._send_faults = models
-        self._counts, self._loop = counts, runtime.loop
+        self._counts = counts
+        self._loop = runtime.loop
         self._delayed_in: DelayQueue[Callable[[], None]] = DelayQueue(self._loop, lambda arrive: arrive())
         self._delayed_out: DelayQueue[pb.SessionReply] = DelayQueue(self._loop, self._on_delay_over)
         self._outgoing: deque[pb.SessionReply] = deque()
@@ -123,7 +124,8 @@ class ClientFaultInterceptor(grpc.aio.ServerInterceptor):
     """Interceptor in front of a node's gRPC services."""
 
     def __init__(self, rng: Random, counts: Counter[str]) -> None:
-        self._rng, self._counts = rng, counts
+        self._rng = rng
+        self._counts = counts
         self._conditions = testing_pb2.Weather()
         self._fault_models: WeakSet[MessageFaultModel] = WeakSet()
 

@@ -93,7 +93,8 @@ class FailpointEnvironment:
         self.end_as_removed: Callable[[str], None] = environment.end_as_removed
         self.restart_as_new_incarnation: Callable[[str], None] = environment.restart_as_new_incarnation
         self.set_wake_up: Callable[[Millis | None], None] = environment.set_wake_up
-        self._environment, self._visit = environment, points.visit
+        self._environment = environment
+        self._visit = points.visit
 
     def send(self, peer: NodeId, messages: list[Addressed]) -> None:
         self._visit("before-send")
@@ -123,7 +124,9 @@ class FaultyDisk:
     """Replaces the sync functions of the journal and the data file. They run on the writing threads."""
 
     def __init__(self, engine: LmdbEngine, journal: Journal | None, points: Failpoints, rng: Random) -> None:
-        self._engine, self._points, self._rng = engine, points, rng
+        self._engine = engine
+        self._points = points
+        self._rng = rng
         self._limits = engine.map_bytes_max, engine.reserve_bytes
         self._fsync_us = (0, 0)
         self._is_failing = False
@@ -150,7 +153,8 @@ class FaultyDisk:
         """Sleep for the configured delay. Return whether the fsync must fail."""
         if any(self._fsync_us):
             time.sleep(self._rng.randint(*self._fsync_us) / 1_000_000)
-        fails, self._is_failing = self._is_failing, False
+        fails = self._is_failing
+        self._is_failing = False
         return fails
 
     def _commit(self, transaction: "lmdb.Transaction[bytes]") -> None:

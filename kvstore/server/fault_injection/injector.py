@@ -40,7 +40,8 @@ class NodeFaultInjector(Collector):
     """There is one per node. It must be created before the node's first step."""
 
     def __init__(self, runtime: NodeRuntime) -> None:
-        self._runtime, self._environment = runtime, runtime.environment
+        self._runtime = runtime
+        self._environment = runtime.environment
         self.counts: Counter[str] = Counter()
         """Number of injected faults, by kind."""
         rng = Random()
@@ -113,8 +114,10 @@ class _FaultyClock(Clock):
     """Continues from the current monotonic time of `before`, at another rate."""
 
     def __init__(self, before: Clock, wall_offset_ms: int, rate: int) -> None:
-        self._base, self._since = before.monotonic(), super().monotonic()
-        self._wall_offset_ms, self._rate = wall_offset_ms, rate
+        self._base = before.monotonic()
+        self._since = super().monotonic()
+        self._wall_offset_ms = wall_offset_ms
+        self._rate = rate
 
     def monotonic(self) -> Millis:
         return Millis(self._base + (super().monotonic() - self._since) * self._rate // TRUE_RATE)

@@ -90,7 +90,8 @@ class DelayQueue(Generic[T]):
     """Calls `deliver` with each item when its delay is over."""
 
     def __init__(self, loop: AbstractEventLoop, deliver: Callable[[T], None]) -> None:
-        self._loop, self._deliver = loop, deliver
+        self._loop = loop
+        self._deliver = deliver
         self._waiting: list[tuple[float, int, T]] = []
         self._number = 0
         self._timer: TimerHandle | None = None
@@ -129,7 +130,9 @@ class FaultyConnection:
     """Sends to one peer, with faults."""
 
     def __init__(self, link: OutgoingPeerConnection, rng: Random, counts: Counter[str]) -> None:
-        self._link, self._rng, self._counts = link, rng, counts
+        self._link = link
+        self._rng = rng
+        self._counts = counts
         self._loop = asyncio.get_running_loop()
         self._fault_model = MessageFaultModel(rng)
         self._faults = pb.LinkFaults()
@@ -138,7 +141,8 @@ class FaultyConnection:
 
     def set_faults(self, faults: pb.LinkFaults) -> None:
         """Replace the faults. Frames that were held by a partition are sent when it ends."""
-        self._faults, self._fault_model.conditions = faults, faults.weather
+        self._faults = faults
+        self._fault_model.conditions = faults.weather
         while self._held and not faults.is_cut:
             self._link.write(self._held.popleft())
 
@@ -184,7 +188,9 @@ class FaultyConnections:
     """The faults of all peer connections of one node, including peers whose frames it ignores."""
 
     def __init__(self, links: PeerConnections, rng: Random, counts: Counter[str]) -> None:
-        self._links, self._rng, self._counts = links, rng, counts
+        self._links = links
+        self._rng = rng
+        self._counts = counts
         self._on_events: Callable[..., None] = links.on_events
         self._faulty: dict[NodeId, FaultyConnection] = {}
         self._ignored_peers: frozenset[NodeId] = frozenset()

@@ -193,7 +193,8 @@ class ClusterEventLog:
 
     def log_damage(self, node: "Node") -> None:
         """Log damage that was found on the disk, in one line: a scrub may find thousands of rows."""
-        found, self._damage_count = node.damage[self._damage_count :], len(node.damage)
+        found = node.damage[self._damage_count :]
+        self._damage_count = len(node.damage)
         if found:
             self._log(WARNING, "%s%s", found[0], f" (and {len(found) - 1} more)" if len(found) > 1 else "")
 

@@ -17,7 +17,8 @@ KEYSPACES_MAX: Final = 1_000
 
 def keyspace_metrics(node: "Node") -> Iterator[Metric]:
     """Return the operations of each keyspace, and the names that belong to the label `group` of other metrics."""
-    replicas, keyspaces = node.replicas, node.replicas.metadata.keyspaces
+    replicas = node.replicas
+    keyspaces = node.replicas.metadata.keyspaces
     operations = CounterMetricFamily(
         "kvstore_keyspace_operations",
         "Reads and writes of keys, commits and scans that this node has served.",

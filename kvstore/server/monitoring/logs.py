@@ -20,7 +20,8 @@ from kvstore.system.files import path_of
 
 BYTES_MAX = "KVSTORE_LOG_BYTES_MAX"
 """Environment variable that `kvstore local` sets for its nodes: the size at which a log file is rotated."""
-STDOUT, STDERR = 1, 2
+STDOUT = 1
+STDERR = 2
 READER_WAIT_MS = 50
 """How long the node waits for the reader of a full pipe before it begins to drop lines."""
 
@@ -92,7 +93,8 @@ class StderrHandler(logging.StreamHandler[TextIO]):
         try:
             while rest and self._room.poll(wait_ms):  # without room a write would block the event loop
                 written = os.write(STDERR, rest[:part_bytes])
-                self._is_line_cut, rest = not rest.endswith(b"\n", 0, written), rest[written:]
+                self._is_line_cut = not rest.endswith(b"\n", 0, written)
+                rest = rest[written:]
                 wait_ms = READER_WAIT_MS
             self._drop_reason = "stderr was not read"
         except OSError as error:

@@ -240,14 +240,16 @@ def raft_group_metrics(replicas: Replicas) -> Iterator[Metric]:
 
 def plan_metrics(node: "Node") -> Iterator[Metric]:
     """Return the metrics of members and moves. Only the leader of group 0 counts pending and ended moves."""
-    metadata, coordinator = node.replicas.metadata, node.metadata_leader.plans
+    metadata = node.replicas.metadata
+    coordinator = node.metadata_leader.plans
     members = GaugeMetricFamily("kvstore_members", "Nodes of the cluster, by their state.", labels=["state"])
     for state in MembershipState:
         members.add_metric([state], sum(each.standing is state for each in metadata.nodes))
     yield members
     lacking = partitions_lacking_replicas(node.replicas)
     yield _gauge("kvstore_partitions_lacking_replicas", "Partitions with fewer living replicas than set.", lacking)
-    pending, ended = coordinator.pending(metadata), coordinator.total
+    pending = coordinator.pending(metadata)
+    ended = coordinator.total
     yield GaugeMetricFamily("kvstore_moves_running", "Changes of replicas in progress.", value=len(metadata.changes))
     yield GaugeMetricFamily("kvstore_moves_pending", "Planned moves that have not ended.", value=pending.moves)
     yield GaugeMetricFamily("kvstore_move_pending_bytes", "Estimate of what these moves copy.", value=pending.bytes)
@@ -286,7 +288,8 @@ class Count(Collector):
     """A counter without labels. Add to its `value`."""
 
     def __init__(self, name: str, text: str, registry: CollectorRegistry) -> None:
-        self._name, self._text = name, text
+        self._name = name
+        self._text = text
         self.value = 0
         registry.register(self)
 
@@ -312,7 +315,9 @@ class Durations(Collector):
     """A histogram of seconds."""
 
     def __init__(self, name: str, text: str, registry: CollectorRegistry, labels: Sequence[str] = ()) -> None:
-        self._name, self._text, self._labels = name, text, labels
+        self._name = name
+        self._text = text
+        self._labels = labels
         self._series: dict[tuple[str, ...], Buckets] = {}
         registry.register(self)
 
@@ -402,7 +407,8 @@ class NodeCollector(Collector):
     """Reads values from the node at each scrape. They are not maintained in between."""
 
     def __init__(self, node: "Node", now: Callable[[], Instant]) -> None:
-        self._node, self._now = node, now
+        self._node = node
+        self._now = now
 
     def describe(self) -> list[Metric]:
         return []

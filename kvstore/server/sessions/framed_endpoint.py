@@ -49,10 +49,12 @@ class FramedEndpoint:
 
         The node sends first, so the port cannot serve both TLS and plain clients: with TLS, plain ones stay with gRPC.
         """
-        loop, factory = asyncio.get_running_loop(), partial(FramedConnection, self)
+        loop = asyncio.get_running_loop()
+        factory = partial(FramedConnection, self)
         self._grpc_port = 0 if port else grpc_port  # only a fixed port can have a mapping
         sockets = await bind_all(host, port)
-        self.port, self._is_encrypted = sockets[0].getsockname()[1], tls is not None
+        self.port = sockets[0].getsockname()[1]
+        self._is_encrypted = tls is not None
         if tls is not None:
             self._servers = [tls.accept(sockets, factory, refusal=b"")]
         else:
@@ -138,7 +140,8 @@ class FramedConnection(asyncio.Protocol):
         self._endpoint.connections.discard(self)
         self._endpoint.limits.remove_optional(self._dismiss)
         self._endpoint.limits.strangers.remove("framed", self._address)
-        session, self._session = self._session, None  # a cycle would wait for one of the rare full collections
+        session = self._session
+        self._session = None  # a cycle would wait for one of the rare full collections
         if session is not None:
             session.close()
 
@@ -171,7 +174,8 @@ class FramedConnection(asyncio.Protocol):
 
     def _pass_requests(self) -> None:
         """Pass the complete messages to the session. Stop reading if it takes none now."""
-        session, reader = self._session, self._reader
+        session = self._session
+        reader = self._reader
         while session is not None and reader.buffer and not self._is_closed:
             if session.stream is not self or not session.is_reading:
                 self._transport.pause_reading()

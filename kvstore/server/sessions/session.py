@@ -122,7 +122,10 @@ class ServerSession:
     ) -> None:
         self._is_gateway = is_gateway
         """A gateway gets each ring at once: its next caller may have just replaced a keyspace through this node."""
-        self._runtime, self._offers, self._caller, self._share = runtime, offers, caller, share
+        self._runtime = runtime
+        self._offers = offers
+        self._caller = caller
+        self._share = share
         self._calls: deque[tuple[pb.Call, float]] = deque()
         """Calls that wait for the session's next turn (`access/fairness.py`), with the time of their arrival."""
         self._rights = caller.rights
@@ -182,7 +185,8 @@ class ServerSession:
         """
         if self._is_ending or self._is_dismissed:
             return
-        calls, is_waiting = request.calls, bool(self._calls)
+        calls = request.calls
+        is_waiting = bool(self._calls)
         try:
             if not self._is_welcomed:
                 self._on_hello(request)
@@ -201,7 +205,9 @@ class ServerSession:
 
     def _submit_calls(self, now: float) -> None:
         """Submit waiting calls, as many as the session's share allows."""
-        calls, share, guard = self._calls, self._share, self._runtime.gate.guard
+        calls = self._calls
+        share = self._share
+        guard = self._runtime.gate.guard
         while calls:
             if not share.take_turn():
                 share.wait(self._on_turn)
@@ -210,7 +216,8 @@ class ServerSession:
             self._last_call = max(self._last_call, call.id)
             reply: Reply = partial(self._queue_reply, call.id, call.WhichOneof("body") or PING, arrived)
             try:
-                decoded, deadline_ms = decode_request(call), call.deadline_ms
+                decoded = decode_request(call)
+                deadline_ms = call.deadline_ms
                 if not deadline_ms:
                     raise InvalidRequest("a call needs a deadline (deadline_ms)")
                 if self._older is not None:
@@ -238,7 +245,8 @@ class ServerSession:
             self._calls.clear()
             self.end(self._caller.refusal())
         elif self._rights is not self._caller.rights:
-            self._rights, self._rings = self._caller.rights, RingFeed(wants_deltas=self._rings.wants_deltas)
+            self._rights = self._caller.rights
+            self._rings = RingFeed(wants_deltas=self._rings.wants_deltas)
             self._on_ring()
 
     def _on_hello(self, request: pb.SessionRequest) -> None:
@@ -255,7 +263,9 @@ class ServerSession:
             client = OlderClient(self._address, request.hello.software[:SOFTWARE_CHARACTERS_MAX], self._caller.name)
             self._older = self._runtime.node.older_clients.connect(client, self._caller.sees)
         self._rings.wants_deltas = request.hello.wants_ring_deltas
-        self._is_welcomed, self._welcome, self._must_send_ring = True, welcome, True
+        self._is_welcomed = True
+        self._welcome = welcome
+        self._must_send_ring = True
         self.flush()
 
     # ── move to a framed connection ───────────────────────────────────────────────────────────────────────────────────
@@ -293,7 +303,8 @@ class ServerSession:
     # ── replies ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _queue_reply(self, number: int, kind: str, arrived: float, answer: Answer) -> None:
-        runtime, unread = self._runtime, self._unread_bytes
+        runtime = self._runtime
+        unread = self._unread_bytes
         is_over_limit = unread > UNREAD_BYTES_MAX or (unread > 0 and runtime.unread_bytes > self._all_unread_bytes_max)
         if is_over_limit and isinstance(answer, Found | PageFound | FeedFound):
             answer = Failure.of(
@@ -338,7 +349,8 @@ class ServerSession:
     def flush(self) -> None:
         """Write messages as long as there are any and the stream takes them."""
         self._is_flush_due = False
-        stream, was_reading = self.stream, self.is_reading
+        stream = self.stream
+        was_reading = self.is_reading
         while not self._is_closed and stream.writable:
             if self._writing_bytes:
                 self._count_unread(-self._writing_bytes)
@@ -357,7 +369,8 @@ class ServerSession:
         """Take the welcome, the ring, and as many replies as fit. A single one may be as large as a message can be."""
         ring = self._runtime.client_ring if self._must_send_ring and self._caller.rights is not NO_RIGHTS else None
         if not self._replies and ring is None and self._welcome is None:
-            refusal, self._refusal = self._refusal, None
+            refusal = self._refusal
+            self._refusal = None
             if refusal is None:
                 return None
             return pb.SessionReply(
@@ -372,7 +385,9 @@ class ServerSession:
             only = visible_keyspaces(self._caller)
             message.ring.CopyFrom(self._rings.encode(ring, self._runtime.node.leader_of, only))
             restrict_ring(self._caller, message.ring)
-        replies, add, size = self._replies, message.replies.add, 0
+        replies = self._replies
+        add = message.replies.add
+        size = 0
         while replies and (not size or size + replies[0][0] <= REPLY_BYTES_MAX):
             more, number, answer = replies.popleft()
             reply = add()
@@ -410,7 +425,8 @@ class ServerSession:
     def end(self, refusal: KvError | None = None) -> None:
         """Accept no more calls, write the queued replies and the refusal, then close."""
         if not self._is_ending:
-            self._is_ending, self._refusal = True, refusal
+            self._is_ending = True
+            self._refusal = refusal
             if self._direct is not None:
                 self._direct.end(refusal)
             self.flush()
@@ -448,7 +464,9 @@ def check_hello(request: pb.SessionRequest, config: NodeConfig, ring: Ring | Non
     """
     if not request.HasField("hello"):
         raise MalformedFrame("the first message of a session must contain a hello")
-    hello, cluster, timeline = request.hello, config.cluster.id, ring.timeline if ring is not None else 0
+    hello = request.hello
+    cluster = config.cluster.id
+    timeline = ring.timeline if ring is not None else 0
     if hello.cluster and hello.cluster != cluster:
         raise WrongCluster(f"this node belongs to cluster {cluster!r}, the client expects {hello.cluster!r}")
     if hello.timeline and timeline and hello.timeline != timeline:

@@ -356,7 +356,8 @@ def _acquire_lock(path: Path) -> int:
 
 def read_manifest(path: Path) -> Manifest | None:
     """Read the manifest. Return None for a directory that was never used."""
-    where, rows = path / MANIFEST_FILE, path / ENGINE_FOLDER / DATA_FILE
+    where = path / MANIFEST_FILE
+    rows = path / ENGINE_FOLDER / DATA_FILE
     has_rows = rows.exists() and rows.stat().st_size > 0
     try:
         content = where.read_bytes()
@@ -398,7 +399,8 @@ def _write_manifest(path: Path, manifest: Manifest) -> None:
     The parent folder is synced because it holds the name of `path`. If this user may not list the parent (mode 0711),
     another user created it together with `path`, and the sync is skipped.
     """
-    new, old = path / NEW_MANIFEST_FILE, path / OLD_MANIFEST_FILE
+    new = path / NEW_MANIFEST_FILE
+    old = path / OLD_MANIFEST_FILE
     with _open_next_manifest(path) as file:
         file.write(encode_manifest(manifest))
         file.truncate()

@@ -319,7 +319,8 @@ def _verify_logs(report: VerifyReport, reader: Reader, journaled: DiskBatch) -> 
             continue  # already reported; without the log start, the first index of the log is unknown
     expected: dict[int, int] = {group: start + 1 for group, start in starts.items()}
     for key in _log_keys(reader, journaled):
-        group, index = _group_of(key), int.from_bytes(key[5:], "big")
+        group = _group_of(key)
+        index = int.from_bytes(key[5:], "big")
         wanted = expected.get(group)
         if wanted is not None and index < wanted:
             continue  # compacted according to the log start; the row is not deleted yet
@@ -347,7 +348,8 @@ def _group_of(key: bytes) -> GroupId:
 
 def _describe_row(key: bytes) -> str:
     """Describe a row for people."""
-    table, rest = TABLES.get(key[:1], "row"), key[1:]
+    table = TABLES.get(key[:1], "row")
+    rest = key[1:]
     if key[:1] in (HARD_STATE, GROUP_METADATA, LOG, SPLIT):
         index = f", index {int.from_bytes(rest[4:], 'big')}" if key[:1] == LOG else ""
         return f"{table} of group {_group_of(key)}{index}"

@@ -34,7 +34,8 @@ class GrpcRelay(grpc.aio.ServerInterceptor):
     """The client port of a node with TLS. It must be the first interceptor of the gRPC server."""
 
     def __init__(self, tls: "NodeTls", strangers: Strangers) -> None:
-        self._tls, self.strangers = tls, strangers
+        self._tls = tls
+        self.strangers = strangers
         self.names = UnixSocketNames()
         self.socket_name = _random_name()
         self.origins = tls.relayed
@@ -147,7 +148,8 @@ class _ClientSide(_Side):
     _origin: Origin
 
     def __init__(self, relay: GrpcRelay) -> None:
-        self._relay, self._name = relay, _random_name()
+        self._relay = relay
+        self._name = _random_name()
         self._grpc_peer = relay.names.grpc_address(self._name)
         self._early: list[bytes] = []
         """What arrived before the connection to gRPC was open."""
@@ -177,7 +179,8 @@ class _ClientSide(_Side):
         if self.transport.is_closing():
             other.finish()
             return
-        self.other, other.other = other, self
+        self.other = other
+        other.other = self
         if self._early:
             self.transport.resume_reading()
             other.transport.writelines(self._early)

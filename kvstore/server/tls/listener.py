@@ -91,7 +91,10 @@ class TlsListener:
     ) -> None:
         """A plain client gets `refusal`; with None it is served."""
         self.sockets = sockets
-        self._factory, self._context, self._observer, self._refusal = factory, context, observer, refusal
+        self._factory = factory
+        self._context = context
+        self._observer = observer
+        self._refusal = refusal
         self._loop = asyncio.get_running_loop()
         self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
         for listening in sockets:
@@ -165,7 +168,8 @@ class TlsListener:
 
     def close(self) -> None:
         """Stop listening, and end unfinished handshakes."""
-        sockets, self.sockets = self.sockets, []
+        sockets = self.sockets
+        self.sockets = []
         for listening in sockets:
             self._loop.remove_reader(listening.fileno())
             listening.close()

@@ -36,7 +36,8 @@ class NodeTls:
     """TLS of one node. Without `[tls]` its listeners are plain. Raises ConfigError if the files cannot be used."""
 
     def __init__(self, config: NodeConfig, metrics: Metrics) -> None:
-        self._node_config, self.config = config, config.tls
+        self._node_config = config
+        self.config = config.tls
         self.certificates: NodeCertificates | None = None
         self.relayed: dict[str, Origin] = {}
         """The origins of the connections that pass the relay, by their peer in gRPC."""
@@ -143,7 +144,8 @@ class NodeTls:
 
     def _reload(self) -> None:
         try:
-            seen, self._seen = self._seen, self._present.files.read()
+            seen = self._seen
+            self._seen = self._present.files.read()
             if self._seen != self._present.content:
                 if self._seen != seen:
                     return

@@ -24,7 +24,8 @@ def origin_of(transport: asyncio.BaseTransport) -> Origin:
     if transport.get_extra_info("ssl_object") is None:
         return Origin(address)
     certificate = transport.get_extra_info("peercert")
-    is_node, names = is_node_certificate(certificate), subject_values(certificate, "commonName")
+    is_node = is_node_certificate(certificate)
+    names = subject_values(certificate, "commonName")
     return Origin(address, names[0] if len(names) == 1 and not is_node else "", is_node, is_encrypted=True)
 
 

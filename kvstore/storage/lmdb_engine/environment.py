@@ -148,7 +148,8 @@ def free_pages(file: Path, page_bytes: int) -> set[int]:
                 if flags & _BRANCH:
                     yield from walk(low | high << 16 | kind << 32)
                     continue
-                begin, size = at + 8 + key_bytes, low | high << 16
+                begin = at + 8 + key_bytes
+                size = low | high << 16
                 content = page[begin : begin + size]
                 if kind & _BIG:
                     (first,) = unpack_from("<Q", page, begin)

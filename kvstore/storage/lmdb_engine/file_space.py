@@ -39,7 +39,8 @@ class FileSpace:
         assert self._descriptor is not None, "closed"
         disk = os.fstatvfs(self._descriptor)
         self.file_bytes = os.fstat(self._descriptor).st_size
-        self.disk_bytes, self.disk_free_bytes = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
+        self.disk_bytes = disk.f_blocks * disk.f_frsize
+        self.disk_free_bytes = disk.f_bavail * disk.f_frsize
         if not self.disk_bytes:
             self.disk_bytes = self.disk_free_bytes = _UNKNOWN_DISK_BYTES
         self.reserve_bytes = min(

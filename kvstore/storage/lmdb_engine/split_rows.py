@@ -27,8 +27,11 @@ from kvstore.storage.engine import ROW_KEY_BYTES_MAX, Operation, Row
 Get = Callable[[bytes], bytes | None]
 
 PLACEHOLDER: Final = b"split"
-_PRIVATE, _PRIVATE_END = b"\0\xc1", b"\0\xc2"
-_SPLIT_KEYS, _PIECES, _DEAD = _PRIVATE + b"s", _PRIVATE + b"p", _PRIVATE + b"d"
+_PRIVATE = b"\0\xc1"
+_PRIVATE_END = b"\0\xc2"
+_SPLIT_KEYS = _PRIVATE + b"s"
+_PIECES = _PRIVATE + b"p"
+_DEAD = _PRIVATE + b"d"
 _SWEPT_PIECES_MAX: Final = 256
 """A page of 4 KiB lists about twice as many freed pages."""
 _PAGE_HEADER_BYTES: Final = 16

@@ -8,7 +8,7 @@ import pytest
 from chaos.history import Operation, Outcome
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve_operation
-from chaos.workloads.registry import workload_for
+from chaos.workloads.registry import kind_for
 from chaos.workloads.workload import WorkloadConfig
 from kvstore.client.records import Verdict
 from kvstore.core.errors import PreconditionFailed, TransactionConflict
@@ -27,7 +27,7 @@ from kvstore.core.errors import PreconditionFailed, TransactionConflict
 def test_a_verdict_settles_an_operation(
     mode: str, kind: str, verdict: Verdict, outcome: Outcome, output: object
 ) -> None:
-    workload = workload_for("register", WorkloadConfig(mode, 3, Random(1)))
+    workload = kind_for("register", mode)(WorkloadConfig(mode, 3, Random(1)))
     open_end = Operation("c1", kind, "k", ("a", "b"), None, 1.0, None, Outcome.UNKNOWN)
     operation = resolve_operation(workload, open_end, verdict, now=9.0)
     assert (operation.outcome, operation.output) == (outcome, output)
@@ -37,7 +37,7 @@ def test_a_verdict_settles_an_operation(
 
 @pytest.mark.parametrize("verdict, output", [(Verdict.WRITTEN, (("append", "l1", 7),)), (Verdict.REFUSED, ())])
 def test_only_a_committed_transaction_has_appended(verdict: Verdict, output: object) -> None:
-    workload = workload_for("append", WorkloadConfig("leader", 3, Random(1)))
+    workload = kind_for("append", "leader")(WorkloadConfig("leader", 3, Random(1)))
     parts = (("r", "l0", None), ("append", "l1", 7))
     open_end = Operation("c1", "txn", None, parts, None, 1.0, None, Outcome.UNKNOWN)
     assert resolve_operation(workload, open_end, verdict, now=9.0).output == output

@@ -14,7 +14,7 @@ from chaos.history import Outcome
 from chaos.runner import run as run_module
 from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.run import Run, RunResult
-from chaos.workloads.registry import workload_for
+from chaos.workloads.registry import kind_for
 from chaos.workloads.workload import WorkloadConfig
 from kvstore.core.errors import NotReady
 from kvstore.faults import Heal, Pause, WipeDisk
@@ -56,7 +56,7 @@ async def played(folder: Path, client: Callable[[Any], Any] = UnclosedClient) ->
         if next(lines) > 2 * OPERATIONS:
             enough.set()
 
-    run = Run(testbed, workload_for("register", WorkloadConfig("leader", 1, Random(1))), seed=1, on_line=on_line)
+    run = Run(testbed, kind_for("register", "leader")(WorkloadConfig("leader", 1, Random(1))), seed=1, on_line=on_line)
 
     async def disturb(run: Run) -> None:
         await run.injector.inject(Pause(testbed.nodes[0]), WipeDisk(testbed.nodes[0]))
@@ -88,7 +88,7 @@ async def test_background_load_comes_at_its_times_and_is_kept_apart(tmp_path: Pa
     testbed, enough = OneNode(tmp_path), asyncio.Event()
     run = Run(
         testbed,
-        workload_for("counter", WorkloadConfig("leader", 1, Random(1))),
+        kind_for("counter", "leader")(WorkloadConfig("leader", 1, Random(1))),
         seed=1,
         load=BackgroundLoad(500.0, "f"),
     )
@@ -115,7 +115,7 @@ async def test_a_node_that_does_not_restart_fails_a_check(tmp_path: Path) -> Non
         raise NotReady("node n1 ended before it was ready")
 
     testbed.wait_ready, testbed.crash_logs = whole, lambda: ["n1 ended by itself"]  # type: ignore[method-assign]
-    run = Run(testbed, workload_for("counter", WorkloadConfig("leader", 1, Random(1))), seed=1)
+    run = Run(testbed, kind_for("counter", "leader")(WorkloadConfig("leader", 1, Random(1))), seed=1)
     async with testbed.database:
         what = await run.execute(lambda run: asyncio.sleep(0))
     (returned,) = (each.verdict for each in what.checks if each.check == "every node serves again")

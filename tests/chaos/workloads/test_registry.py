@@ -11,7 +11,7 @@ from chaos.checkers.verdict import Answer
 from chaos.runner import run as run_module
 from chaos.runner.run import Run
 from chaos.workloads.leaderless_transactions import LeaderlessTransactions
-from chaos.workloads.registry import WORKLOADS, kind_for, workload_for
+from chaos.workloads.registry import WORKLOADS, kind_for
 from chaos.workloads.workload import WorkloadConfig
 from tests.support.chaos.one_node import OneNode
 
@@ -30,7 +30,7 @@ async def test_a_correct_store_is_valid(name: str, mode: str, tmp_path: Path, mo
         if next(lines) > (FEW_LINES if name in ("lock", "queue", "election", "mirror") else LINES):
             enough.set()
 
-    run = Run(testbed, workload_for(name, WorkloadConfig(mode, 1, Random(1))), 1, on_line)
+    run = Run(testbed, kind_for(name, mode)(WorkloadConfig(mode, 1, Random(1))), 1, on_line)
     async with testbed.database:
         played = await run.execute(lambda run: enough.wait())
     judgements = [*run.workload.check_history(played.history, lambda: False), *played.checks]

@@ -7,7 +7,7 @@ import pytest
 from chaos.checkers.verdict import Answer
 from chaos.history import HistoryRecorder, Operation, Outcome, to_json_lines
 from chaos.readers import read_history
-from chaos.workloads.registry import WORKLOADS, workload_for
+from chaos.workloads.registry import WORKLOADS, kind_for
 from chaos.workloads.workload import WorkloadConfig, check_leaders_agree, final_reads
 
 
@@ -17,7 +17,7 @@ def last(value: str, outcome: Outcome = Outcome.OK) -> Operation:
 
 @pytest.mark.parametrize("name, mode", [(kind.name, mode) for kind in WORKLOADS for mode in kind.modes])
 def test_an_empty_history_is_inconclusive(name: str, mode: str) -> None:
-    judgements = workload_for(name, WorkloadConfig(mode, 3, Random(1))).check_history((), lambda: False)
+    judgements = kind_for(name, mode)(WorkloadConfig(mode, 3, Random(1))).check_history((), lambda: False)
     assert Answer.UNKNOWN in {each.verdict.answer for each in judgements}
 
 

@@ -16,6 +16,7 @@ from kvstore.replication.merkle import Tree
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix
 from kvstore.storage.memory_engine import MemoryEngine
+from tests.support.leaderless.exchange_cluster import leaf_of
 
 DATA, BITS = 5, 10
 
@@ -170,7 +171,7 @@ def test_pages_list_the_keys_of_leaves_around_damaged_rows(replica: Replica, lim
     for number in damaged:
         replica.damage(key(number))
     rng = Random(limit)
-    leaves = {replica.tree.tree.leaf_of(key_hash(key(i))) for i in rng.sample(range(25), 12)}
+    leaves = {leaf_of(replica.tree.tree, key_hash(key(i))) for i in rng.sample(range(25), 12)}
     for wanted in (None, leaves):
         found, start, looked_at = list[tuple[bytes, int]](), b"", 0
         while True:
@@ -183,7 +184,8 @@ def test_pages_list_the_keys_of_leaves_around_damaged_rows(replica: Replica, lim
         assert found == [
             (name, record_digest(key_hash(name), record))
             for name, record in sorted(replica.known.items())
-            if name not in map(key, damaged) and (wanted is None or replica.tree.tree.leaf_of(key_hash(name)) in leaves)
+            if name not in map(key, damaged)
+            and (wanted is None or leaf_of(replica.tree.tree, key_hash(name)) in leaves)
         ]
 
 

@@ -25,6 +25,11 @@ def versions_of(actor: int, counter: int, value: bytes | None = b"v", stamp_ms: 
     return Versions({actor: counter}, (sibling,))
 
 
+def leaf_of(tree, hashed):
+    """Return the number of the leaf that covers a key of this hash."""
+    return hashed % (1 << tree.bits)
+
+
 class Map:
     """A `ReplicaView` over a dict."""
 
@@ -48,7 +53,7 @@ class Map:
         found = [
             (k, record_digest(h, self.records[k]))
             for k, h in hashed
-            if leaves is None or self.tree.leaf_of(h) in leaves
+            if leaves is None or leaf_of(self.tree, h) in leaves
         ]
         return DigestPage(found, upto, len(looked))
 

@@ -14,7 +14,17 @@ from kvstore.placement.hashing import key_hash
 from kvstore.replication.leaderless.anti_entropy import merkle_exchange
 from kvstore.replication.leaderless.messages import HashesFetched, ListLeaves, Pull, Pulled, Repair
 from kvstore.replication.merkle import Tree
-from tests.support.leaderless.exchange_cluster import N1, N2, START, ExchangeCluster, filled, key, union, versions_of
+from tests.support.leaderless.exchange_cluster import (
+    N1,
+    N2,
+    START,
+    ExchangeCluster,
+    filled,
+    key,
+    leaf_of,
+    union,
+    versions_of,
+)
 
 
 def test_equal_replicas_exchange_one_hash() -> None:
@@ -235,7 +245,7 @@ def test_few_leaves_are_named() -> None:
     cluster.fill([N2], {b"new": versions_of(3, 1)})
     cluster.request_exchanges()
     assert [each.leaves for each in cluster.message_counts if isinstance(each, ListLeaves)] == [
-        [cluster.maps[N1].tree.leaf_of(key_hash(b"new"))]
+        [leaf_of(cluster.maps[N1].tree, key_hash(b"new"))]
     ]
 
 

@@ -21,7 +21,7 @@ from kvstore.replication.leaderless.messages import (
     TreesCompared,
 )
 from kvstore.replication.leaderless.settings import ExchangeSettings
-from tests.support.leaderless.exchange_cluster import N1, N2, START, Map, filled, key, versions_of
+from tests.support.leaderless.exchange_cluster import N1, N2, START, Map, filled, key, leaf_of, versions_of
 
 NONSENSE = [
     FetchHashes(1, 8, [256], 10),
@@ -72,7 +72,7 @@ def test_a_listing_ends_where_its_scan_stopped() -> None:
 
 def test_a_listing_covers_the_requested_leaves() -> None:
     ours = known(50)
-    leaf = ours.tree.leaf_of(key_hash(key(7)))
+    leaf = leaf_of(ours.tree, key_hash(key(7)))
     listed = answer(ours, ListLeaves(1, [leaf], b"", 100))
     assert isinstance(listed, LeavesListed)
     assert key(7) in listed.keys and len(listed.keys) < 5
