@@ -47,7 +47,10 @@ class ClickCommand(click.Command):
     """One command of the registry as a click command."""
 
     def __init__(self, command: CliCommand, registry: Registry, invoke: Invoke, where: Availability) -> None:
-        self.definition, self._registry, self._invoke, self._where = command, registry, invoke, where
+        self.definition = command
+        self._registry = registry
+        self._invoke = invoke
+        self._where = where
         super().__init__(command.path[-1], params=self._params(), add_help_option=False, help=command.summary)
 
     def _params(self) -> list[click.Parameter]:
@@ -81,7 +84,9 @@ class Verbs(click.Group):
     """All commands of the registry, or those of one group. Each is created when it is looked up."""
 
     def __init__(self, registry: Registry, invoke: Invoke, group: str = "") -> None:
-        self._registry, self._invoke, self._group = registry, invoke, group
+        self._registry = registry
+        self._invoke = invoke
+        self._group = group
         super().__init__(
             group or PROGRAM,
             params=[

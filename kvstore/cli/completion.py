@@ -171,7 +171,8 @@ def option_awaiting_value(command: CliCommand, registry: Registry, words: list[W
 
 def argument_at(command: CliCommand, registry: Registry, words: list[Word]) -> Argument | None:
     """Return the argument that the next positional word belongs to."""
-    positional, skip = 0, False
+    positional = 0
+    skip = False
     for at, word in enumerate(words):
         if skip:
             skip = False
@@ -274,7 +275,8 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
 def _open_quote(line: str) -> str:
     """Return the quotation mark that is not closed; empty if there is none."""
     lexer = shlex.shlex(line, posix=True)
-    lexer.whitespace_split, lexer.commenters = True, ""
+    lexer.whitespace_split = True
+    lexer.commenters = ""
     with suppress(ValueError):
         for _ in lexer:
             pass

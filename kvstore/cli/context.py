@@ -105,10 +105,12 @@ class Context:
             connection.close()
             raise
         self.close()
-        self.settings, self._connection = settings, connection
+        self.settings = settings
+        self._connection = connection
 
     def close(self) -> None:
-        connection, self._connection = self._connection, None
+        connection = self._connection
+        self._connection = None
         if connection is not None:
             connection.close()
 
@@ -165,8 +167,8 @@ class Context:
             self.shell.add_recent_key(key)
 
     def record_displayed_version(self, key: bytes, version: Any, siblings: int = 1) -> None:
-        """Record in the shell that a version was displayed. In keyspaces without a single leader, the next put replaces
-        it.
+        """Record in the shell that a version was displayed. In a leaderless or multi-leader keyspace, the next put
+        replaces it.
 
         With siblings nothing is recorded: replacing all of them requires `resolve`.
         """
@@ -202,7 +204,8 @@ class Context:
         renderer.escapes_formulas = self.settings.escape_formulas
         renderer.warn = self.warn
         if self.shell is not None:
-            renderer.expanded, renderer.null = self.shell.expanded, self.shell.preferences.null
+            renderer.expanded = self.shell.expanded
+            renderer.null = self.shell.preferences.null
         return renderer
 
     def note(self, text: str) -> None:
@@ -218,7 +221,8 @@ class Context:
         self.deferred_notes.append(text)
 
     def print_deferred_notes(self) -> None:
-        notes, self.deferred_notes = self.deferred_notes, []
+        notes = self.deferred_notes
+        self.deferred_notes = []
         for text in notes:
             self.note(text)
 

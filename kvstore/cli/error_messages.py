@@ -89,7 +89,8 @@ def remedy_for(error: KvError, command: CliCommand | None = None) -> str:
 
 def error_lines(error: KvError, command: CliCommand | None = None, keyspace: str | None = None) -> list[str]:
     """Return the lines to print, the first without its `error:`. `keyspace` is the one given by an option, if any."""
-    message, is_write = describe_error(error), command is not None and command.writes
+    message = describe_error(error)
+    is_write = command is not None and command.writes
     if error.facts.get("deleted"):
         return [message, "  run the command again"]
     outcome = ""
@@ -107,7 +108,8 @@ def error_lines(error: KvError, command: CliCommand | None = None, keyspace: str
 
 def describe_error(error: KvError) -> str:
     """Return the error's message. For a failed condition or siblings, describe the current state of the key instead."""
-    current, record = error.facts.get("current"), error.facts.get("record")
+    current = error.facts.get("current")
+    record = error.facts.get("record")
     if error.code == "ConflictError" and record is not None and error.key is not None:
         return f"{printable(error.key)} has {len(record.siblings)} siblings"
     if error.code != "PreconditionFailed" or current is None or error.key is None:
@@ -136,7 +138,8 @@ def _outcome_command(error: KvError, keyspace: str | None) -> str:
 
 def report(context: Context, error: KvError | CommandRefused, command: CliCommand | None = None) -> int:
     """Print an error to standard error and return the exit code."""
-    in_shell, settings = context.shell is not None, context.settings
+    in_shell = context.shell is not None
+    settings = context.settings
     if isinstance(error, CommandRefused):
         lines = [str(error), *([f"  {error.remedy}"] if error.remedy else [])]
     else:

@@ -13,7 +13,8 @@ from kvstore.cli.results import BytesResult, CliResult, DoneResult, ResponseInfo
 from kvstore.cli.terminal import InputCancelled
 from kvstore.core.errors import KvError
 
-FAILED, INTERRUPTED = 1, 130
+FAILED = 1
+INTERRUPTED = 130
 TIMED = ("data", "inspection and repair", "keyspaces")
 """Sections whose commands send requests to the cluster, so that their duration is worth showing."""
 

@@ -156,7 +156,8 @@ def reflow(text: str, width: int = TEXT_COLUMNS) -> list[str]:
     """Return the lines of a text with its paragraphs wrapped to a width. A paragraph ends with a full stop or colon at
     the end of a line. Lines with columns are unchanged.
     """
-    paragraph, lines = "", list[str]()
+    paragraph = ""
+    lines = list[str]()
     for line in [*text.splitlines(), ""]:
         is_prose = bool(line.strip()) and _COLUMNS.search(line) is None
         if is_prose and paragraph and not paragraph.endswith((".", ":")):
@@ -392,7 +393,8 @@ def hint_for_set(words: Sequence[str]) -> str:
     'to write a value: kvstore put greeting hello --ttl 60s'
     """
     key, value, *rest = map(_quoted, words)
-    options, waiting = [], iter(rest)
+    options = []
+    waiting = iter(rest)
     for word in waiting:
         option = SET_OPTIONS.get(word.lower(), "")
         options.append(option.format(next(waiting, "")) if "{}" in option else option)

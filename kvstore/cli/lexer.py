@@ -19,7 +19,8 @@ from dataclasses import dataclass, field
 from kvstore.core.text_format import escaped
 from kvstore.core.text_format import printable as printable
 
-ENCODING, ERRORS = "utf-8", "surrogateescape"
+ENCODING = "utf-8"
+ERRORS = "surrogateescape"
 BLANKS = "\t\n \xa0\u1680\u202f\u205f\u3000" + "".join(map(chr, range(0x2000, 0x200B)))
 """Characters that separate words."""
 BYTE_ORDER_MARK = "\ufeff"
@@ -104,7 +105,8 @@ class _Scanner:
         return Word(self.text[start : self.at])
 
     def _quoted(self) -> str:
-        quote, start = self.text[self.at], self.at
+        quote = self.text[self.at]
+        start = self.at
         end = self._closing_quote(quote, start + 1)
         self.at = end + 1
         if self.at < len(self.text) and self.text[self.at] not in BLANKS:
@@ -149,7 +151,8 @@ def split(text: str) -> Line:
     >>> split("get user:1 | jq .name").pipe
     'jq .name'
     """
-    line, scanner = Line(), _Scanner(text)
+    line = Line()
+    scanner = _Scanner(text)
     while scanner.skip_blanks():
         if (block := _BLOCK.match(text, scanner.at)) and _ends_line(text, block.end()):
             line.words.append(_block(text, block))
@@ -202,7 +205,8 @@ def _block(text: str, block: re.Match[str]) -> Word:
 
 def unescape(inside: str) -> str:
     """Return the text between double quotes with its escapes replaced. Raises QuotingError for an unknown escape."""
-    out, at = bytearray(), 0
+    out = bytearray()
+    at = 0
     while at < len(inside):
         if inside[at] != "\\":
             out += inside[at].encode(ENCODING, ERRORS)

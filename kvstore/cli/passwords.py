@@ -31,7 +31,8 @@ def login_for(settings: "GlobalOptions", configured: "ClientCredentials", *, may
     """Return the credentials of the options, completed by the configured ones, or by a prompt on a terminal."""
     from kvstore.transport.credentials import ClientCredentials
 
-    user, file = settings.user or "", settings.password_file or ""
+    user = settings.user or ""
+    file = settings.password_file or ""
     variables = ClientCredentials.from_environment()  # these are in `configured`, below those of the URL
     given = ClientCredentials(user * (user != variables.user), password_file=file * (file != variables.password_file))
     login = ClientCredentials(user) if settings.asks_password else given.or_else(configured)

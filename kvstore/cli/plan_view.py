@@ -253,7 +253,8 @@ def move_progress(plan: "ClusterPlan") -> Progress:
 
 
 def progress_text(plan: "ClusterPlan") -> str:
-    moves, copied = plan.moves_done + len(plan.running) + len(plan.moves), _copied(plan)
+    moves = plan.moves_done + len(plan.running) + len(plan.moves)
+    copied = _copied(plan)
     left = f" · about {span(max(1, round(plan.seconds)))} left" if plan.seconds else ""
     return f"{plan.moves_done:,} of {format_count(moves, 'move')} · {size(copied)} of {size(copied + plan.bytes)}{left}"
 

@@ -104,7 +104,8 @@ class Renderer:
         gap = self.terminal.width - visible_length(text) - len(footer)
         if gap < 2 and text:
             self.terminal.print_line(text)
-            text, gap = "", self.terminal.width - len(footer)
+            text = ""
+            gap = self.terminal.width - len(footer)
         self.terminal.print_line(text + " " * max(gap, 0) + self.terminal.paint(footer, "faint"))
 
     def _value(self, result: ValueResult, footer: str) -> None:
@@ -129,7 +130,8 @@ class Renderer:
         from kvstore.cli import tables
 
         columns = [at for at, column in enumerate(table.columns) if column.format_for_display]
-        rows, count = iter(table.rows), 0
+        rows = iter(table.rows)
+        count = 0
         while part := list(islice(rows, TABLE_ROWS_MAX)):
             cells = [[self._table_cell(table.columns[at], row[at]) for at in columns] for row in part]
             shown = [table.columns[at] for at in columns]

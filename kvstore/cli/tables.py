@@ -117,7 +117,8 @@ def _lines(
     for parts in zip_longest(*folded, fillvalue=""):
         aligned = []
         for column, part, style, width in zip(columns, parts, styles, widths, strict=True):
-            blanks, painted = " " * (width - cell_len(part)), terminal.paint(part, style)
+            blanks = " " * (width - cell_len(part))
+            painted = terminal.paint(part, style)
             aligned.append(blanks + painted if column.is_right else painted + blanks)
         yield _encode(GAP.join(aligned).rstrip())
 

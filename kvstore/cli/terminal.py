@@ -205,7 +205,8 @@ def fold_line(line: str, width: int) -> list[str]:
     head = column[0] if column is not None and visible_length(column[0]) <= width // 2 else ""
     indent = " " * min(width // 2, visible_length(head) or len(line) - len(line.lstrip()) + 2)
     first, *words = line[len(head) :].split(" ")
-    lines, now = [], head + first
+    lines = []
+    now = head + first
     for word in words:
         if visible_length(now) + 1 + visible_length(word) <= width:
             now += " " + word

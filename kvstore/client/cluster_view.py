@@ -335,7 +335,8 @@ def natural_order(name: str) -> tuple[tuple[bool, int, str], ...]:
 
 
 def _node(report: Report, committed: Mapping[int, int], answered: Sequence[Report]) -> NodeView:
-    name, problems = str(report.get("node", "?")), tuple(map(str, report.get("problems", ())))
+    name = str(report.get("node", "?"))
+    problems = tuple(map(str, report.get("problems", ())))
     if "groups" not in report:
         return NodeView(name, "DOWN", problems=problems, is_cut_off=report.get("cut_off", False))
     # the log positions of other modes cannot be compared between replicas
@@ -414,7 +415,7 @@ def _partition(members: Sequence[tuple[str, Mapping[str, Any]]]) -> PartitionVie
 
 
 def _replicas(members: Sequence[tuple[str, Mapping[str, Any]]]) -> PartitionView:
-    """Return a partition without a single leader. A replica is up if its node answered and it is not recovering."""
+    """Return a leaderless or multi-leader partition. A replica is up if its node answered and it is not recovering."""
     group = members[0][1]
     up = sorted((node for node, replica in members if replica["standing"] != "recovering"), key=natural_order)
     return PartitionView(

@@ -104,7 +104,8 @@ def parse_url(url: str, options: Options = OPTIONS_DEFAULT) -> Target:
     # Not with urllib.parse.urlsplit: it accepts one host only, and refuses a list with an IPv6 address.
     scheme, mark, place = url.strip().partition("://")
     if not mark:
-        scheme, place = "kv", url.strip()
+        scheme = "kv"
+        place = url.strip()
     place, _, query = place.partition("#")[0].partition("?")
     hosts, _, path = place.partition("/")
     if scheme.lower() not in ("kv", "kvs") or (

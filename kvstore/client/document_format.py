@@ -23,7 +23,9 @@ from kvstore.client.pydantic_models import dump_model, type_info, with_model_fie
 from kvstore.client.round_trip import change_of
 from kvstore.core.errors import CodecError, InvalidRequest
 
-DOCUMENTS, ENTRIES, CATALOG = b"doc/", b"index/", b"indexes"
+DOCUMENTS = b"doc/"
+ENTRIES = b"index/"
+CATALOG = b"indexes"
 ENTRY_BYTES = len(ENTRIES) + 16 + 32  # with the id of the index and a term
 OBJECT_TYPES = StructType, DataclassType, TypedDictType, DictType
 PATHS_MARK = "p"

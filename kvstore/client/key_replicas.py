@@ -195,10 +195,12 @@ class CopyComparison(Generic[V]):
     def _has_all_of(self, node: str, other: str) -> bool:
         """Return whether the copy on `other` would add nothing to that on `node`."""
         if not self._keyspace.is_leaderless:
-            own, reply = self._replies[node], self._replies[other]
+            own = self._replies[node]
+            reply = self._replies[other]
             is_same = (own.stamp, own.value) == (reply.stamp, reply.value)
             return is_same or own.applied_index >= reply.applied_index
-        ours, theirs = self._versions[node], self._versions[other]
+        ours = self._versions[node]
+        theirs = self._versions[other]
         if ours.is_deleted and theirs.is_deleted and not (ours.siblings and theirs.siblings):
             return True  # replicas do not remove a tombstone at the same instant
         if self._keyspace.mode == "leaderless":

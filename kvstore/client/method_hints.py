@@ -7,8 +7,10 @@ from typing import Any, NoReturn, TypeVar
 Class = TypeVar("Class", bound=type)
 Method = TypeVar("Method", bound=Callable[..., Any])
 
-_PUT, _SCAN = "put(key, value)", "scan(prefix)"
-_EXPIRING, _CAS = "put(key, value, ttl=seconds)", "put(key, value, if_version=version)"
+_PUT = "put(key, value)"
+_SCAN = "scan(prefix)"
+_EXPIRING = "put(key, value, ttl=seconds)"
+_CAS = "put(key, value, if_version=version)"
 METHODS = {
     "add": "put(key, value, if_absent=True)",
     "cas": _CAS,

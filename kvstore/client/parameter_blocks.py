@@ -37,7 +37,8 @@ class Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def positions_of(self, rows: Rows) -> Array:
         """Return the positions of the numbers of rows in the flat array. Raises InvalidRequest."""
-        numpy, inner = import_numpy(), self.shape[1:]
+        numpy = import_numpy()
+        inner = self.shape[1:]
         rows = numpy.arange(self.shape[0]) if rows is None else _array_of(rows, "iu", "rows")
         if rows.ndim != 1 or (rows.size and not 0 <= rows.min() <= rows.max() < self.shape[0]):
             raise InvalidRequest(f"rows are a range or a sequence of integers from 0 to {self.shape[0] - 1}")
@@ -52,7 +53,8 @@ class Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def gather(self, positions: Array, values: Mapping[int, bytes | None]) -> Array:
         """Return the numbers at positions, from the values of their blocks. Raises WrongType."""
-        numpy, flat = import_numpy(), positions.ravel()
+        numpy = import_numpy()
+        flat = positions.ravel()
         found = numpy.zeros(len(flat), self.dtype)
         for block, places in self.by_block(flat):
             numbers = numpy.frombuffer(vector_of(values[block], self.dtype, self.block).numbers, _STORED[self.dtype])
@@ -61,7 +63,8 @@ class Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def edits_of(self, positions: Array, amounts: Array, worker: int, push: int) -> dict[int, AddVector]:
         """Return an edit for each block that changes: dense or without zeros, whichever is smaller."""
-        numpy, amounts = import_numpy(), _array_of(amounts, "iuf", "amounts")
+        numpy = import_numpy()
+        amounts = _array_of(amounts, "iuf", "amounts")
         if amounts.shape != positions.shape:
             raise InvalidRequest(f"these rows have the shape {positions.shape}, the amounts {amounts.shape}")
         if not numpy.isfinite(amounts).all():
@@ -70,12 +73,16 @@ class Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         sums = numpy.bincount(places, amounts.ravel().astype("float64"), len(flat))
         if (abs(sums) > AMOUNT_MAX).any():
             raise NumberOutOfRange(f"a push adds at most {AMOUNT_MAX:g} to a parameter; nothing was written")
-        flat, sums, edits = flat[sums != 0], sums[sums != 0], {}
+        flat = flat[sums != 0]
+        sums = sums[sums != 0]
+        edits = {}
         for block, places in self.by_block(flat):
-            numbers, indexes = sums[places].astype(_STORED[self.dtype]), (flat[places] % self.block).astype("<u2")
+            numbers = sums[places].astype(_STORED[self.dtype])
+            indexes = (flat[places] % self.block).astype("<u2")
             sparse = indexes.tobytes()
             if numbers.nbytes + indexes.nbytes >= self.block * numbers.itemsize:
-                numbers, sparse = numpy.bincount(indexes, numbers, self.block).astype(numbers.dtype), None
+                numbers = numpy.bincount(indexes, numbers, self.block).astype(numbers.dtype)
+                sparse = None
             edits[block] = AddVector(self.dtype, self.block, numbers.tobytes(), sparse, worker, push)
         return edits
 

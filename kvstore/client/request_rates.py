@@ -65,11 +65,14 @@ def quantile_ms(buckets: Buckets, share: float) -> float | None:
     total = buckets[bounds[-1]] if bounds else 0.0
     if not total:
         return None
-    rank, low, below = share * total, 0.0, 0.0
+    rank = share * total
+    low = 0.0
+    below = 0.0
     for bound in bounds:
         count = buckets[bound]
         if count >= rank and count > below:
             high = bound if bound != float("inf") else low
             return 1000 * (low + (high - low) * (rank - below) / (count - below))
-        low, below = bound, count
+        low = bound
+        below = count
     return 1000 * low

@@ -19,7 +19,9 @@ class CommitDelay:
     """Holds back the requests of one client while connections that were just answered are expected to write again."""
 
     def __init__(self, runtime: NodeRuntime) -> None:
-        self._loop, self._steps, self._step = runtime.loop, runtime.metrics.steps, -1
+        self._loop = runtime.loop
+        self._steps = runtime.metrics.steps
+        self._step = -1
         self._expected: set[object] = set()
         self._timer: TimerHandle | None = None
         self._waiting: dict[Callable[[], None], None] = {}
@@ -51,6 +53,8 @@ class CommitDelay:
         if self._timer is not None:
             self._timer.cancel()
         self._expected.clear()
-        waiting, self._waiting, self._timer = self._waiting, {}, None
+        waiting = self._waiting
+        self._waiting = {}
+        self._timer = None
         for resume in waiting:
             self._loop.call_soon(resume)

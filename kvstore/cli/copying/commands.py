@@ -59,7 +59,7 @@ def copy_keyspace(context: Context, parsed: Parsed) -> CliResult:
 
 
 def _open(context: Context, connection: Connection, name: str) -> "Space[bytes]":
-    """Return a keyspace. Without a leader it uses all replicas, because a stale read would lose or revive a key."""
+    """Return a keyspace. Outside leader mode it uses all replicas, because a stale read would lose or revive a key."""
     from kvstore.client import codecs
 
     if "/" in name:

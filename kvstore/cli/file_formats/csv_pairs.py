@@ -242,7 +242,8 @@ def _described(layout: CsvLayout, above: int, below: list[list[str]], options: R
     """Return the layout with its other known columns, and notes about what is left out: rows above the header, and
     columns that have a name or cells.
     """
-    lower, used = [name.lower() for name in layout.names], {layout.key, layout.value}
+    lower = [name.lower() for name in layout.names]
+    used = {layout.key, layout.value}
     expires = next((at for at, name in enumerate(lower) if name in options.expiry_names and at not in used), None)
     keyspace = next((at for at, name in enumerate(lower) if name == "keyspace" and at not in used), None)
     notes = [f"{format_count(above, 'row')} above the header left out"] if above else []
@@ -346,7 +347,8 @@ class _Lines:
     """The lines of a file. Those of a row that cannot be parsed can be read again."""
 
     def __init__(self, lines: Iterator[str]) -> None:
-        self._lines, self._again = lines, deque[str]()
+        self._lines = lines
+        self._again = deque[str]()
         self.row: list[str] = []
         """The lines read since the row began."""
         self._length = 0
@@ -363,7 +365,8 @@ class _Lines:
         return line
 
     def begin_row(self) -> None:
-        self.row, self._length = [], 0
+        self.row = []
+        self._length = 0
 
     def unread_following_lines(self) -> None:
         """Read all lines of the row but the first again."""
@@ -384,7 +387,8 @@ def read_csv(stream: BinaryIO, options: ReadOptions, declared: str | None = None
     `declared` is `csv` or `tsv` if `--format` or the file's extension says so.
     """
     text = io.TextIOWrapper(stream, "utf-8", "surrogateescape", newline="")
-    sample, length = list[str](), 0
+    sample = list[str]()
+    length = 0
     while len(sample) < _SAMPLE_LINES and length < HEAD_BYTES and (line := text.readline(CELL_CHARS_MAX)):
         sample.append(line)
         length += len(line)
@@ -398,7 +402,8 @@ def read_csv(stream: BinaryIO, options: ReadOptions, declared: str | None = None
             sample = ["key,value\n", *pair_rows(sample[0])]
         elif (is_escaped := has_escapes(sample)) and not _is_export(sample):
             yield Note("backslashes were read as escapes, as redis-cli --csv writes them; --format csv keeps them")
-            sample, rest = list(plain_rows(sample)), plain_rows(rest)
+            sample = list(plain_rows(sample))
+            rest = plain_rows(rest)
         elif is_escaped or may_have_escapes(sample):
             yield Note("backslashes were kept as text, also in \\n and \\t")
 
@@ -461,7 +466,8 @@ def _row_reader(layout: CsvLayout, options: ReadOptions) -> Callable[[int, list[
             quotes = ": text with the separator needs quotation marks" if len(row) > width else ""
             return BadLine(number, f"expected {expected}, got {len(row)}{quotes}")
         try:
-            key, value = row[layout.key], _value(row, layout)
+            key = row[layout.key]
+            value = _value(row, layout)
             if is_plain_tsv and _ESCAPE.search(key + value):
                 return BadLine(number, "\\t, \\n, \\\\ or \\x may be an escape of scan or text: use a file of export, "
                                "or add a header with key and value if it is text")  # fmt: skip

@@ -117,7 +117,8 @@ def documents(
     elif path := records or known_list(from_object, outline):
         yield from _Answers(Scanner(stream), decoder, path)
     elif first == b"{" and outline.names and not is_document and _is_alone(from_object, outline, head):
-        line, following = stream.readline(FIRST_LINE_BYTES_MAX), stream.read(HEAD_BYTES)
+        line = stream.readline(FIRST_LINE_BYTES_MAX)
+        following = stream.read(HEAD_BYTES)
         stream = prepended(line + following, stream)
         if line.rstrip().endswith(b"}") and _NEXT_LINE.match(following):  # the first document exceeds the head
             yield from _lines(stream, decoder)
@@ -299,7 +300,8 @@ def convert_export(fields: dict[str, Any]) -> tuple[dict[str, Any], str] | None:
                              'lease by "ttl": 3600, or remove it to keep the key')  # fmt: skip
         return {"key": {"b64": fields["key"]}, "value": {"b64": _base64(fields.get("value", ""))}}, "export of etcd"
     if {"key", "flags", "value"} == fields.keys() or {"Key", "Flags", "Value", "LockIndex"} <= fields.keys():
-        key, value = fields.get("key", fields.get("Key")), fields.get("value", fields.get("Value"))
+        key = fields.get("key", fields.get("Key"))
+        value = fields.get("value", fields.get("Value"))
         return {"key": key, "value": {"b64": _base64(value or "")}}, "export of Consul"
     if isinstance(fields.get("base64"), bool) and {"key", "value"} <= fields.keys():
         value = {"b64": _base64(fields["value"])} if fields["base64"] else fields["value"]
@@ -473,7 +475,8 @@ class _DocumentReader:
 
     def _known(self, fields: dict[str, Any]) -> dict[str, Any]:
         """Return the known fields with the names of our own, and count the others."""
-        options, known = self._options, dict[str, Any]()
+        options = self._options
+        known = dict[str, Any]()
         for name, value in fields.items():
             lower = name.lower()
             ours = self._names.get(lower)

@@ -23,7 +23,9 @@ class Scanner:
     """Reads JSON values one by one from a stream."""
 
     def __init__(self, stream: BinaryIO) -> None:
-        self._stream, self._text, self._at = stream, b"", 0
+        self._stream = stream
+        self._text = b""
+        self._at = 0
         self.line = 1
 
     def next_byte(self) -> bytes:
@@ -72,7 +74,8 @@ class Scanner:
             return self._scalar()
         if flat := _FLAT_OBJECT.match(self._text, self._at):
             return self._take(flat.end() - self._at)
-        depth, length = 0, 0
+        depth = 0
+        length = 0
         while True:
             for token in TOKEN.finditer(self._text, self._at + length):
                 if token[0][:1] == b'"':
@@ -105,5 +108,6 @@ class Scanner:
 
     def _more(self) -> bool:
         chunk = self._stream.read(max(CHUNK_BYTES, len(self._text) - self._at))
-        self._text, self._at = self._text[self._at :] + chunk, 0
+        self._text = self._text[self._at :] + chunk
+        self._at = 0
         return bool(chunk)

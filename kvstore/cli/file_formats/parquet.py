@@ -32,7 +32,8 @@ from kvstore.client import codecs
 from kvstore.client.arrow import require
 from kvstore.client.arrow.columns import rows_of
 
-pa, pq = require("pyarrow"), require("pyarrow.parquet")
+pa = require("pyarrow")
+pq = require("pyarrow.parquet")
 GROUP_BYTES = 16 << 20
 """Approximate memory for the rows of one row group."""
 ROW_BYTES = 400
@@ -46,7 +47,9 @@ def write_parquet(
     value = [("value", pa.binary()), ("expires", pa.timestamp("ms", "UTC"))]
     first = [("keyspace", pa.string())] if has_keyspaces else []
     schema = pa.schema([*first, ("key", pa.binary()), *value, ("siblings", pa.list_(pa.struct(value)))])
-    sink, group, size = io.BytesIO(), [], 0
+    sink = io.BytesIO()
+    group = []
+    size = 0
     with pq.ParquetWriter(sink, schema, compression="zstd", write_page_checksum=True) as writer:
         for keyspace, key, values in rows:
             ends = {"siblings": values} if len(values) > 1 else {"value": values[0][0], "expires": values[0][1]}
@@ -55,7 +58,8 @@ def write_parquet(
             if size >= GROUP_BYTES:
                 writer.write_table(pa.Table.from_pylist(group, schema))
                 yield sink.getvalue()
-                group, size = [], sink.seek(sink.truncate(0))
+                group = []
+                size = sink.seek(sink.truncate(0))
         writer.write_table(pa.Table.from_pylist(group, schema))
     yield sink.getvalue()
 

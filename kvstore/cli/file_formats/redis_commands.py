@@ -164,7 +164,8 @@ class Replay:
 
     def execute(self, words: list[bytes]) -> None:
         """Execute a command. Raises ValueError if it is not valid or not known."""
-        name, arguments = words[0].decode("ascii", "replace").upper(), words[1:]
+        name = words[0].decode("ascii", "replace").upper()
+        arguments = words[1:]
         match name, arguments:
             case _ if name in _WITHOUT_EFFECT:
                 return
@@ -240,7 +241,8 @@ class Replay:
 
     def _set(self, key: bytes, value: bytes, options: list[str]) -> None:
         """Execute SET with its options."""
-        found, expires_ms = self._get(key), None
+        found = self._get(key)
+        expires_ms = None
         for at, option in enumerate(options):
             if option == "KEEPTTL" and found is not None:
                 expires_ms = found.expires_ms
@@ -269,7 +271,8 @@ class Replay:
         self._recent[place] = None if value is None else RedisKey(*place, value, expires_ms)
 
     def _copy(self, key: bytes, other: bytes, is_moved: bool) -> None:
-        found, is_unreadable = self._get(key), (self._database, key) in self._unreadable
+        found = self._get(key)
+        is_unreadable = (self._database, key) in self._unreadable
         if found is not None:
             if is_moved:
                 self._put(key, None)

@@ -32,7 +32,10 @@ MAGICS = (b"REDIS0", b"VALKEY")
 STRING_BYTES_MAX = 512 << 20
 """Maximum length of a string in Redis."""
 
-_LISTS, _SETS, _SORTED_SETS, _HASHES = (1, 10, 14, 18), (2, 11, 20), (3, 5, 12, 17), (4, 9, 13, 16, 22, 24, 25)
+_LISTS = (1, 10, 14, 18)
+_SETS = (2, 11, 20)
+_SORTED_SETS = (3, 5, 12, 17)
+_HASHES = (4, 9, 13, 16, 22, 24, 25)
 _STREAMS = (15, 19, 21, 26, 27)
 _MODULE = 7
 _WITHOUT_CHECKSUM = (b"REDIS0001", b"REDIS0002", b"REDIS0003", b"REDIS0004")
@@ -72,7 +75,8 @@ class DumpReader:
     def _records(self) -> Iterator[RedisKey]:
         version = self._bytes(9)
         is_valkey = version.startswith(b"VALKEY")
-        database, expires = 0, None
+        database = 0
+        expires = None
         while (kind := self._byte()) != 255:
             match kind:
                 case 254:  # the database of the following keys
@@ -84,7 +88,8 @@ class DumpReader:
                 case 251:  # sizes of tables
                     self._lengths(2)
                 case 250:  # a remark
-                    name, content = self._string(), self._string()
+                    name = self._string()
+                    content = self._string()
                     self.has_commands |= name in (b"aof-preamble", b"aof-base") and content == b"1"
                 case 249:  # how often the key is used
                     self._byte()
@@ -272,7 +277,8 @@ class DumpReader:
             return b"%d" % _number(self._bytes(1 << length))
         if length > 3:
             raise DamagedDump(f"there is no encoding {length}")
-        packed, length = self._length(), self._length()
+        packed = self._length()
+        length = self._length()
         return _decompressed(self._bytes(packed), length)
 
 
@@ -285,7 +291,8 @@ def checked_database(number: int) -> int:
 
 def _decompressed(data: bytes, length: int) -> bytes:
     """Decompress LZF."""
-    found, at = bytearray(), 0
+    found = bytearray()
+    at = 0
     while at < len(data):
         control = data[at]
         if control < 32:
@@ -319,13 +326,15 @@ def _listpack(data: bytes) -> Iterator[bytes]:
     while (first := data[at]) != 255:
         begin = at
         if first < 0x80:
-            found, at = b"%d" % first, at + 1
+            found = b"%d" % first
+            at = at + 1
         elif first < 0xC0:
             at += 1 + (first & 0x3F)
             found = data[begin + 1 : at]
         elif first < 0xE0:
             number = (first & 0x1F) << 8 | data[at + 1]
-            found, at = b"%d" % (number - (number >> 12 << 13)), at + 2
+            found = b"%d" % (number - (number >> 12 << 13))
+            at = at + 2
         elif first <= 0xF0:
             head = 2 if first < 0xF0 else 5
             length = (
@@ -335,7 +344,8 @@ def _listpack(data: bytes) -> Iterator[bytes]:
             found = data[begin + head : at]
         else:
             size = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}[first]
-            found, at = b"%d" % _number(data[at + 1 : at + 1 + size]), at + 1 + size
+            found = b"%d" % _number(data[at + 1 : at + 1 + size])
+            at = at + 1 + size
         yield found
         length = at - begin  # repeated behind the entry, in groups of seven bits
         at += 1 + (length > 127) + (length > 16382) + (length > 2097150) + (length > 268435454)
@@ -369,10 +379,12 @@ def _intset(data: bytes) -> Iterator[bytes]:
 
 def _zipmap(data: bytes) -> Iterator[bytes]:
     """Yield names and values in turn. A value has a length, the number of unused bytes behind it, and its text."""
-    at, is_value = 1, False
+    at = 1
+    is_value = False
     while data[at] != 255:
         length, at = (data[at], at + 1) if data[at] < 254 else (int.from_bytes(data[at + 1 : at + 5], "little"), at + 5)
         unused = data[at] if is_value else 0
         at += is_value
         yield data[at : at + length]
-        at, is_value = at + length + unused, not is_value
+        at = at + length + unused
+        is_value = not is_value

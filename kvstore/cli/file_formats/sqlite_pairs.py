@@ -114,7 +114,8 @@ def _allows(action: int, *_: str | None) -> int:
 
 
 def _statements(stream: BinaryIO) -> Iterator[str]:
-    lines, size = list[bytes](), 0
+    lines = list[bytes]()
+    size = 0
     while line := stream.readline(_STATEMENT_BYTES_MAX):
         lines.append(line)
         size += len(line)
@@ -122,7 +123,8 @@ def _statements(stream: BinaryIO) -> Iterator[str]:
             raise sqlite3.DataError("a statement does not end")
         if line.rstrip().endswith(b";") and sqlite3.complete_statement(statement := b"".join(lines).decode()):
             yield statement
-            lines, size = [], 0
+            lines = []
+            size = 0
     yield b"".join(lines).decode()  # the last statement may lack its semicolon, or be cut short
 
 

@@ -16,7 +16,8 @@ from kvstore.cli.file_formats.pairs import REFUSED
 CHUNK_BYTES = 1 << 20
 HEAD_BYTES = 1 << 16
 """How much of a file is looked at to detect its format."""
-GZIP, ZSTD = b"\x1f\x8b", b"\x28\xb5\x2f\xfd"
+GZIP = b"\x1f\x8b"
+ZSTD = b"\x28\xb5\x2f\xfd"
 
 _BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
@@ -31,7 +32,8 @@ class CountingReader(io.RawIOBase):
     """A file that counts the bytes read from it, for the progress bar."""
 
     def __init__(self, file: BinaryIO, size: int | None) -> None:
-        self._file, self.size = file, size
+        self._file = file
+        self.size = size
         self.consumed = 0
 
     def readable(self) -> bool:
@@ -48,7 +50,8 @@ class _Joined(io.RawIOBase):
     """A stream of chunks."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
-        self._chunks, self._rest = iter(chunks), memoryview(b"")
+        self._chunks = iter(chunks)
+        self._rest = memoryview(b"")
 
     def readable(self) -> bool:
         return True
@@ -60,7 +63,8 @@ class _Joined(io.RawIOBase):
                 return 0
             self._rest = memoryview(chunk)
         count = min(len(buffer), len(self._rest))
-        buffer[:count], self._rest = self._rest[:count], self._rest[count:]
+        buffer[:count] = self._rest[:count]
+        self._rest = self._rest[count:]
         return count
 
 
@@ -128,7 +132,8 @@ def _zstd_chunks(stream: BinaryIO) -> Iterator[bytes]:
     """Decompress frame by frame: the library's `stream_reader` raises no error if the last one is unfinished."""
     zstandard = _zstandard()
     decompressor = zstandard.ZstdDecompressor()
-    frame, data = decompressor.decompressobj(), b""
+    frame = decompressor.decompressobj()
+    data = b""
     try:
         while data := data or stream.read(512):  # each byte may become 32 KiB
             frame = decompressor.decompressobj() if frame.eof else frame
@@ -149,7 +154,8 @@ def encoding_of(head: bytes) -> str | None:
     for mark, encoding in _BYTE_ORDER_MARKS:
         if head.startswith(mark):
             return encoding
-    low, high = head[:64:2], head[1:64:2]
+    low = head[:64:2]
+    high = head[1:64:2]
     if len(high) > 1 and any(low) != any(high):
         return "utf-16-le" if all(low) else "utf-16-be" if all(high) else None
     return None

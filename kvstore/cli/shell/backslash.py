@@ -74,7 +74,8 @@ def login(context: Context, parsed: Parsed) -> CliResult:
 
 
 def use(context: Context, parsed: Parsed) -> CliResult:
-    name, connection = str(parsed.word("name")), context.connection
+    name = str(parsed.word("name"))
+    connection = context.connection
     mode = connection.mode_of(name)  # raises UnknownKeyspace
     before = connection.mode_of(connection.keyspace_name(context.settings))
     context.settings = replace(context.settings, keyspace=None if name == KEYSPACE_DEFAULT else name)
@@ -98,12 +99,14 @@ def levels(context: Context, parsed: Parsed) -> CliResult:
     context.settings = settings
     if mode != "leader":
         return TextResult(text="  ".join(_leaderless_levels(context)))
-    read, write = settings.consistency or "linearizable (default)", settings.acks or "setting of the keyspace (default)"
+    read = settings.consistency or "linearizable (default)"
+    write = settings.acks or "setting of the keyspace (default)"
     return TextResult(text=f"read={read}  write={write}")
 
 
 def _leaderless_levels(context: Context) -> Iterator[str]:
-    settings, info = context.settings, context.db.info()
+    settings = context.settings
+    info = context.db.info()
     own = {"read": info.read_quorum, "write": info.write_quorum, "sloppy": "yes" if info.sloppy else "no"}
     for name, default in own.items():
         yield f"{name}={getattr(settings, name) or f'{default} (default)'}"
@@ -166,7 +169,8 @@ def watch(context: Context, parsed: Parsed) -> CliResult:
 
 
 def _repeat(context: Context, seconds: float, line: str) -> int:
-    shell, terminal = shell_of(context), context.terminal
+    shell = shell_of(context)
+    terminal = context.terminal
     code = 0
     try:
         while not shell.has_quit and code != INTERRUPTED and not terminal.is_output_closed:
@@ -207,7 +211,8 @@ def system(context: Context, parsed: Parsed) -> CliResult:
 
 
 def tee(context: Context, parsed: Parsed) -> CliResult:
-    name, terminal = parsed.text("file"), context.terminal
+    name = parsed.text("file")
+    terminal = context.terminal
     if terminal.copy_to is not None:
         terminal.copy_to.close()
         terminal.copy_to = None
@@ -230,7 +235,9 @@ _ABOUT_PREFERENCES = {
 
 
 def preferences(context: Context, parsed: Parsed) -> CliResult:
-    known, name, value = shell_of(context).preferences, parsed.text("name"), parsed.text("value")
+    known = shell_of(context).preferences
+    name = parsed.text("name")
+    value = parsed.text("value")
     if name is None:
         rows = [(f.name, _format_preference(getattr(known, f.name)), _ABOUT_PREFERENCES[f.name]) for f in fields(known)]
         return TableResult(columns=(Column("name"), Column("value"), Column("meaning")), rows=rows)

@@ -68,7 +68,7 @@ class Shell:
     preferences: Preferences = field(default_factory=Preferences)
     recent_keys: OrderedDict[bytes, None] = field(default_factory=OrderedDict)
     displayed_versions: OrderedDict[Place, str] = field(default_factory=OrderedDict)
-    """Keyspaces without a single leader: the version displayed last, by key (`Context.record_displayed_version`)."""
+    """The version displayed last of each leaderless or multi-leader key (`Context.record_displayed_version`)."""
     edited_text: str = ""
     """The text edited last with \\e."""
     depth: int = 0
@@ -194,7 +194,8 @@ class Shell:
     def _run_backslash(self, text: str) -> int:
         name, _, rest = text.partition(" ")
         if name[1:2] == "!" and name != "\\!":  # \!ls, as in psql
-            name, rest = "\\!", text[2:]
+            name = "\\!"
+            rest = text[2:]
         command = self.context.registry.get(name.lower())
         if command is None:
             names = [c.name for c in self.context.registry.at(Availability.SHELL) if c.name.startswith("\\")]
@@ -232,7 +233,9 @@ class Shell:
 
     def _captured(self, command: CliCommand, parsed: Parsed, given: dict[str, Any], output: str) -> tuple[int, bytes]:
         """Run a command and return its exit code and output."""
-        terminal, caught, format_for_display = self.context.terminal, io.BytesIO(), output == "table"
+        terminal = self.context.terminal
+        caught = io.BytesIO()
+        format_for_display = output == "table"
         color = terminal.color and format_for_display
         self.context.terminal = replace(
             terminal, stdout=caught, stdout_is_terminal=format_for_display, color=color, copy_to=None
@@ -361,9 +364,11 @@ def finish(shell: Shell, code: int) -> int:
 
 
 def _run(shell: Shell, lines: Iterable[str]) -> int:
-    before, shell.last_error = shell.last_error, 0
+    before = shell.last_error
+    shell.last_error = 0
     for command in complete_commands(lines):
-        code, tx = shell.run(command), shell.transaction
+        code = shell.run(command)
+        tx = shell.transaction
         if code not in CONTINUE_CODES and tx is not None and tx.is_open:
             tx.rollback()  # a script does not react to errors, and a transaction must not be committed in part
         if code and tx is None and command.lower().split()[:1] == ["begin"]:

@@ -133,7 +133,8 @@ def prompt_names(shell: Shell) -> PromptNames:
         return PromptNames(NOT_CONNECTED)
     connection = context.connection
     try:
-        cluster, keyspace = connection.cluster_name(), connection.keyspace_name(context.settings)
+        cluster = connection.cluster_name()
+        keyspace = connection.keyspace_name(context.settings)
         mode = connection.mode_of(keyspace)
     except KvError:
         return PromptNames(connection.folder or ",".join(connection.endpoints) or NOT_CONNECTED)
@@ -178,8 +179,11 @@ class HealthWatch:
     """Calls `probe` every few seconds on its own thread until it is stopped. The probe must not raise."""
 
     def __init__(self, probe: Callable[[], Health], period_s: float = PERIOD_S) -> None:
-        self._probe, self._period_s = probe, period_s
-        self._stopping, self._not_paused, self._poll_now = threading.Event(), threading.Event(), threading.Event()
+        self._probe = probe
+        self._period_s = period_s
+        self._stopping = threading.Event()
+        self._not_paused = threading.Event()
+        self._poll_now = threading.Event()
         self._not_paused.set()
         self._thread: threading.Thread | None = None
         self.latest = Health()
@@ -239,7 +243,9 @@ def hint(registry: Registry, text: str) -> Pieces:
         inner, inner_used = registry.find(NESTED_COMMANDS[command.name](words[used:]), Availability.SHELL)
         if inner is None:
             break
-        words, command, used = NESTED_COMMANDS[command.name](words[used:]), inner, inner_used
+        words = NESTED_COMMANDS[command.name](words[used:])
+        command = inner
+        used = inner_used
     if command is None:
         return _group_hint(registry, words[0])
     rest = words[used:]
@@ -331,7 +337,8 @@ class RegistryCompleter(Completer):
     """Provides the registry's completions to prompt_toolkit."""
 
     def __init__(self, shell: Shell) -> None:
-        self._shell, self._names = shell, names_of(shell)
+        self._shell = shell
+        self._names = names_of(shell)
 
     def get_completions(self, document: Document, complete_event: CompleteEvent) -> Iterable[Completion]:
         text = document.text_before_cursor
@@ -367,7 +374,8 @@ def run_prompt(
 def read_and_run(shell: Shell, session: "PromptSession[str]", health: HealthWatch) -> None:
     """Read one line from the prompt and run it, then the lines pasted below it. Raises EOFError at Ctrl-D."""
     session.editing_mode = EditingMode.VI if shell.preferences.vi else EditingMode.EMACS
-    begun, shell.unfinished_line = shell.unfinished_line, ""
+    begun = shell.unfinished_line
+    shell.unfinished_line = ""
     try:
         line = session.prompt(lambda: prompt_text(shell), default=begun)
     except KeyboardInterrupt:
@@ -405,7 +413,8 @@ def discard_queued(shell: Shell, history: History) -> None:
             f"{format_count(len(shell.queued_commands), 'pasted command')} not run; press Up to edit the rest"
         )
     history.append_string("\n".join([*shell.queued_commands, *filter(None, [shell.unfinished_line])]))
-    shell.queued_commands, shell.unfinished_line = [], ""
+    shell.queued_commands = []
+    shell.unfinished_line = ""
 
 
 def make_session(

@@ -109,7 +109,8 @@ def _differences(before: "KeyspaceInfo", after: "KeyspaceInfo") -> list[str]:
             return span(value * SECONDS[name])
         return size(value) if "bytes" in name else str(value)
 
-    old, new = keyspaces.facts_of(before), keyspaces.facts_of(after)
+    old = keyspaces.facts_of(before)
+    new = keyspaces.facts_of(after)
     return [
         f"{TITLES.get(name, name.replace('_', ' '))} {text(name, old[name])} → {text(name, new[name])}"
         for name in new

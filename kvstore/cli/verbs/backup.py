@@ -50,7 +50,8 @@ def _progress_bar(context: Context, action: str) -> Iterator["ProgressCallback |
 
     columns = (*Progress.get_default_columns(), TextColumn("{task.fields[copied]}"))
     with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-        task, began = bar.add_task(action, total=None, copied=""), time.perf_counter()
+        task = bar.add_task(action, total=None, copied="")
+        began = time.perf_counter()
 
         def show(now: "BackupProgress") -> None:
             rate = round(now.size_bytes / max(0.1, time.perf_counter() - began))
@@ -67,7 +68,8 @@ def _keyspaces(context: Context, parsed: Parsed) -> list[str]:
 
 
 def backup(context: Context, parsed: Parsed) -> CliResult:
-    interval_s, share = parsed.seconds("follow"), parsed.number("share")
+    interval_s = parsed.seconds("follow")
+    share = parsed.number("share")
     if share is None or not 1 <= share <= 100:
         raise CommandRefused(f"--share {share}: expected a percentage from 1 to 100")
     result = _take(context, parsed, 0.0)
@@ -142,7 +144,9 @@ def _explaining_interrupt() -> Iterator[None]:
 
 
 def restore(context: Context, parsed: Parsed) -> CliResult:
-    names, at, began = _keyspaces(context, parsed), parsed.text("at"), time.perf_counter()
+    names = _keyspaces(context, parsed)
+    at = parsed.text("at")
+    began = time.perf_counter()
     if parsed.flag("replace"):
         what = parsed.text("as") or ", ".join(names) or "all keyspaces that the backup has"
         context.confirm(f"Delete the present keys of {what}, and restore those of the backup?")
@@ -161,7 +165,8 @@ def restore(context: Context, parsed: Parsed) -> CliResult:
             progress=progress,
             **_timeout(context),
         )
-    spent, instant = time.perf_counter() - began, wall_ms(result.instant)
+    spent = time.perf_counter() - began
+    instant = wall_ms(result.instant)
     message = (
         f"restored {format_count(result.keys, 'key')} in {format_names(result.keyspaces, 5)} as of "
         f"{local_time(instant)} from {result.backup}, {size(result.size_bytes)} in {millis(spent * 1000)}"
@@ -205,7 +210,8 @@ def verify(context: Context, parsed: Parsed) -> CliResult:
 
     with _progress_bar(context, "verify") as progress:
         infos = catalog.verify_backups(str(parsed.word("target")), parsed.text("backup") or "", progress=progress)
-    result, states = _table(infos, "intact"), {info.state for info in infos}
+    result = _table(infos, "intact")
+    states = {info.state for info in infos}
     result.exit_code = int("damaged" in states or "complete" not in states)
     return result
 

@@ -14,8 +14,10 @@ COLUMNS = (Column("certificate"), Column("key"), Column("expires", Shape.TIME), 
 def make(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.tls.certificate_folder import make_certificates, names_in
 
-    nodes, users = _nodes(parsed), [str(user) for user in parsed.words("client")]
-    folder, days = Path(parsed.text("dir") or "."), parsed.number("days") or 0
+    nodes = _nodes(parsed)
+    users = [str(user) for user in parsed.words("client")]
+    folder = Path(parsed.text("dir") or ".")
+    days = parsed.number("days") or 0
     if parsed.flag("renew"):
         renews_all = not nodes and not users
         if renews_all or "config" in parsed:  # a configuration does not list the nodes that joined later

@@ -164,7 +164,9 @@ def _read_existing(context: Context, parsed: Parsed) -> Any:
 
 
 def resolve(context: Context, parsed: Parsed) -> CliResult:
-    pick, value, function = parsed.number("pick"), parsed.words("value"), parsed.text("merge")
+    pick = parsed.number("pick")
+    value = parsed.words("value")
+    function = parsed.text("merge")
     if pick is None and not value and function is None:
         raise CommandRefused(
             "resolve needs --pick, --value or --merge",

@@ -38,7 +38,8 @@ def make_verb(kind: Type) -> Callable[[Context, Parsed], CliResult]:
 
     def run(context: Context, parsed: Parsed) -> CliResult:
         chosen = REGISTER_TYPES[parsed.text("keep") or "newest"] if kind == Type.REGISTER else kind
-        key, does = context.key(parsed.word("key")), parsed.text("does")
+        key = context.key(parsed.word("key"))
+        does = parsed.text("does")
         context.creates_database = does is not None
         handle = _handle(context, chosen, key, [str(name) for name in parsed.words("field")])
         if does is None:
@@ -54,7 +55,8 @@ def _handle(context: Context, kind: Type, key: bytes, path: list[str]) -> Any:
     container: Any = context.db
     field: Any = key
     for name in path:
-        container, field = container.map(field), name
+        container = container.map(field)
+        field = name
     return getattr(container, kind.name.lower())(field)
 
 
@@ -81,7 +83,8 @@ def _update(context: Context, kind: Type, key: bytes, handle: Any, does: str, wo
         raise CommandRefused(f"{does} needs a value")
     arguments = [_argument(context, kind, word) for word in words]
     if does == "subtract":
-        does, arguments = "add", [-number for number in arguments]
+        does = "add"
+        arguments = [-number for number in arguments]
     done = getattr(handle, does)(*arguments)
     if done is False:
         raise NotFound(f"{context.key_text(key)} contains none of these elements; nothing was written", key=key)

@@ -50,7 +50,8 @@ def sibling_table(record: Any) -> TableResult:
     ]
     if any(one.expires is not None for one in record.siblings):
         ends = [None if one.expires is None else wall_ms(one.expires) for one in record.siblings]
-        rows, columns = [(*row, end) for row, end in zip(rows, ends, strict=True)], (*columns, EXPIRES)
+        rows = [(*row, end) for row, end in zip(rows, ends, strict=True)]
+        columns = (*columns, EXPIRES)
     if record.version.clock is not None:
         columns = (*columns, CLOCK)
         rows = [(*row, str(one.clock)) for row, one in zip(rows, record.siblings, strict=True)]
@@ -109,8 +110,10 @@ DELETE_BATCH = 500
 AGE_UNKNOWN = (1 << 32) - 1
 """Value in a receipt for a staleness bound that the replica cannot give, because it has lost its leader."""
 
-KEY, VALUE = Column("key", Shape.KEY), Column("value", Shape.VALUE)
-VERSION, WRITTEN = Column("version"), Column("written", Shape.TIME)
+KEY = Column("key", Shape.KEY)
+VALUE = Column("value", Shape.VALUE)
+VERSION = Column("version")
+WRITTEN = Column("written", Shape.TIME)
 LEVEL = Option(
     "level", kind=ArgumentType.CHOICE, choices=("causal",), help="multileader: one leader tests the condition"
 )
@@ -182,7 +185,8 @@ def _records(context: Context, records: Sequence[Any], served: ResponseInfo | No
     columns: tuple[Column, ...] = (KEY, VALUE, VERSION, WRITTEN)
     if any(record.expires is not None for record in records):
         ends = [None if record.expires is None else wall_ms(record.expires) for record in records]
-        rows, columns = [(*row, end) for row, end in zip(rows, ends, strict=True)], (*columns, EXPIRES)
+        rows = [(*row, end) for row, end in zip(rows, ends, strict=True)]
+        columns = (*columns, EXPIRES)
     return _add_sibling_notes(
         context, TableResult(columns=columns, rows=rows, one="key", many="keys", response_info=served), records
     )
@@ -289,8 +293,10 @@ def count(context: Context, parsed: Parsed) -> CliResult:
 
 
 def put(context: Context, parsed: Parsed) -> CliResult:
-    key, value = context.key(parsed.word("key")), context.value(parsed.word("value"))
-    if_absent, if_version = parsed.flag("if_absent"), parsed.text("if_version")
+    key = context.key(parsed.word("key"))
+    value = context.value(parsed.word("value"))
+    if_absent = parsed.flag("if_absent")
+    if_version = parsed.text("if_version")
     seen = parsed.text("context")
     if seen is None and not (if_absent or if_version):
         seen = context.displayed_version(key)
@@ -332,7 +338,9 @@ def _write_info(context: Context, receipt: Any) -> ResponseInfo:
 
 def delete(context: Context, parsed: Parsed) -> CliResult:
     keys = [context.key(word) for word in parsed.words("keys")]
-    prefix, version, seen = parsed.words("prefix"), parsed.text("if_version"), parsed.text("context")
+    prefix = parsed.words("prefix")
+    version = parsed.text("if_version")
+    seen = parsed.text("context")
     if bool(keys) == bool(prefix):
         raise CommandRefused("del takes keys, or --prefix and no keys", "del KEY...  or  del --prefix P")
     if (version is not None or seen is not None) and (prefix or len(keys) > 1):

@@ -35,7 +35,8 @@ def _missing(context: Context, key: bytes) -> NotFound:
 def _increment(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
     from kvstore.client.aio.edits import bytes_of, increment_of, sum_of
 
-    (word,), field = parsed.words("amount") or (Word("1"),), parsed.text("field")
+    (word,) = parsed.words("amount") or (Word("1"),)
+    field = parsed.text("field")
     amount = number_in(word, int if str(word).lstrip("+-").isdecimal() else float)
     edit = increment_of(amount, None if field is None else bytes_of(field))
     return _done(context, key, "value", sum_of(space.edit(key, edit, ttl=parsed.seconds("ttl"))))
@@ -72,7 +73,9 @@ def _keeping_displayed(context: Context, key: bytes) -> Iterator[None]:
 
 
 def _expire(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
-    ttl, when, only = parsed.text("ttl"), parsed.text("at"), parsed.text("only")
+    ttl = parsed.text("ttl")
+    when = parsed.text("at")
+    only = parsed.text("only")
     at = None if when is None else parse_instant(when)
     if (ttl is None) == (at is None) or not isinstance(at, datetime | None):
         raise CommandRefused(

@@ -86,14 +86,16 @@ def _csv_rows(
 
 def _chunked(lines: Iterator[bytes]) -> Iterator[bytes]:
     """Join short lines into chunks for few writes. The lines before an exception are still returned."""
-    waiting, size = [], 0
+    waiting = []
+    size = 0
     try:
         for line in lines:
             waiting.append(line)
             size += len(line)
             if size >= CHUNK_BYTES:
                 yield b"".join(waiting)
-                waiting, size = [], 0
+                waiting = []
+                size = 0
     except Exception:
         yield b"".join(waiting)
         raise
@@ -117,7 +119,9 @@ class ExportProgress:
 
 
 def export(context: Context, parsed: Parsed) -> CliResult:
-    began, done, to = time.perf_counter(), ExportProgress(), parsed.text("to")
+    began = time.perf_counter()
+    done = ExportProgress()
+    to = parsed.text("to")
     named = _EXTENSION.search(f".{context.settings.output}" if to is None else to)
     form = parsed.text("format") or (named[1].lower() if named else "jsonl")
     if form == "parquet" and to is None and context.terminal.stdout_is_terminal:

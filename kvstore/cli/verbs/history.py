@@ -26,7 +26,8 @@ EXPIRES = Column("expires", Shape.TIME)
 
 def read_view(context: Context, parsed: Parsed, keyspace: str | None = None) -> "Space[bytes]":
     """Return a keyspace, or the one in use, with --as-of as a snapshot."""
-    view, when = context.db if keyspace is None else context.keyspace(keyspace), parsed.text("as_of")
+    view = context.db if keyspace is None else context.keyspace(keyspace)
+    when = parsed.text("as_of")
     return view if when is None else view.with_options(as_of=parse_instant(when))
 
 
@@ -54,7 +55,8 @@ def history(context: Context, parsed: Parsed) -> CliResult:
     ]
     if any(one.expires is not None for one in records):
         ends = [None if one.expires is None else wall_ms(one.expires) for one in records]
-        rows, columns = [(*row, end) for row, end in zip(rows, ends, strict=True)], (*columns, EXPIRES)
+        rows = [(*row, end) for row, end in zip(rows, ends, strict=True)]
+        columns = (*columns, EXPIRES)
     return TableResult(columns=columns, rows=rows, one="version", many="versions")
 
 

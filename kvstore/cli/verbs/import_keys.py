@@ -107,7 +107,8 @@ class ImportSummary:
 
     def print_refused(self) -> None:
         """Print the message of each cause, and clear them."""
-        causes, self._causes = self._causes, {}
+        causes = self._causes
+        self._causes = {}
         for cause in causes.values():
             lines = ", ".join(map(str, cause.lines))
             more = f" and {cause.count - len(cause.lines):,} more" if cause.count > len(cause.lines) else ""
@@ -119,7 +120,8 @@ class ImportWriter:
     """Checks pairs and writes them."""
 
     def __init__(self, summary: ImportSummary) -> None:
-        self._context, self._summary = summary.context, summary
+        self._context = summary.context
+        self._summary = summary
         self._views: dict[str, Space[bytes]] = {}
         self._infos: dict[str, KeyspaceInfo | None] = {}
 
@@ -163,7 +165,8 @@ class ImportWriter:
             name = pair.keyspace
             return f"there is no keyspace {name}: create it with kvstore keyspace create {name}", f"keyspace {name}"
         if pair.siblings and not (info.is_leaderless and not info.conflicts.startswith(("lww", "crdt"))):
-            key, count = self._context.key_text(pair.key), len(pair.siblings) + 1
+            key = self._context.key_text(pair.key)
+            count = len(pair.siblings) + 1
             why = f"{key} has {count} siblings, but keyspace {info.name} keeps one value: resolve them first"
             return why, "siblings"
         for one in (pair, *pair.siblings):
@@ -225,7 +228,8 @@ class ImportWriter:
         return ""
 
     def _write(self, keyspace: str, good: list[Pair]) -> None:
-        view, info = self.view(keyspace), self._info(keyspace)
+        view = self.view(keyspace)
+        info = self._info(keyspace)
         try:
             latest = {pair.key: pair for pair in good}
             existing = view.read_many(latest)
@@ -345,7 +349,8 @@ def import_keys(context: Context, parsed: Parsed) -> CliResult:
     )  # fmt: skip
     if options.whole_rows and options.value_column:
         raise CommandRefused("--whole-rows and --value-column exclude each other")
-    is_dry_run, is_atomic = parsed.flag("dry_run"), parsed.flag("all_or_nothing")
+    is_dry_run = parsed.flag("dry_run")
+    is_atomic = parsed.flag("all_or_nothing")
     context.creates_database = not is_dry_run
     began = time.perf_counter()
     summary = ImportSummary(context, DistinctKeys())
@@ -414,7 +419,8 @@ def _checked_result(summary: ImportSummary, is_dry_run: bool) -> CliResult:
 
     if is_dry_run:
         for pair in summary.examples:
-            key, value = summary.context.key_text(pair.key), summary.context.value_text(to_plain_value(pair.value))
+            key = summary.context.key_text(pair.key)
+            value = summary.context.value_text(to_plain_value(pair.value))
             summary.context.note(f"line {pair.line}: {key} = {value}")
     count = format_count(summary.written, "key")
     expiring = summary.expiring() if is_dry_run else {}
@@ -472,7 +478,8 @@ def _batches(file: BinaryIO, options: ReadOptions, name: str, summary: ImportSum
         size += len(left.key) + sum(len(one.value) for one in (left, *left.siblings))
         if len(batch) >= BATCH_KEYS or size >= BATCH_BYTES:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
     if batch:
         yield batch
     if not summary.last_line:

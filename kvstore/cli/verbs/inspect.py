@@ -392,7 +392,8 @@ def distribution(ordered: Sequence[float]) -> Iterator[tuple[float | None, int]]
 
 
 def _distribution_table(spread: Sequence[tuple[float | None, int]]) -> TableResult:
-    most, total = max(count for _, count in spread), sum(count for _, count in spread)
+    most = max(count for _, count in spread)
+    total = sum(count for _, count in spread)
     rows = [
         (f"{bound:g} ms" if bound is not None else "more", count, f"{count / total:.1%}",
          "█" * round(BAR_COLUMNS * count / most) or ("▏" if count else ""))

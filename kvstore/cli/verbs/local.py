@@ -75,7 +75,8 @@ def up(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.local import clusters
     from kvstore.local.fault_store import faults_in_force
 
-    count, file = parsed.number("nodes"), parsed.text("file")
+    count = parsed.number("nodes")
+    file = parsed.text("file")
     began = time.monotonic()
     try:
         kept = clusters.kept_nodes(parsed.text("name"), parsed.text("dir")) if not file else []
@@ -159,7 +160,8 @@ def _described(cluster: "ProcessCluster") -> dict[str, Any]:
 
 def down(context: Context, parsed: Parsed) -> CliResult:
     cluster = cluster_of(context, parsed.text("name"))
-    folder, keep = cluster.folder, cluster.record.keep
+    folder = cluster.folder
+    keep = cluster.record.keep
     cluster.down()
     data = f"its data is kept in {folder}" if keep else "its data was deleted"
     return DoneResult(

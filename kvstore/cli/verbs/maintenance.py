@@ -74,7 +74,8 @@ def _pair_row(pair: "RepairResult", check: bool) -> tuple[Any, ...]:
 def _summary(pairs: "list[RepairResult]", check: bool) -> StyledLine:
     if not pairs:
         return StyledLine("nothing to compare: there is no leaderless keyspace, or each partition has only one replica")
-    equal, failed = sum(pair.equal for pair in pairs), sum(bool(pair.failed) for pair in pairs)
+    equal = sum(pair.equal for pair in pairs)
+    failed = sum(bool(pair.failed) for pair in pairs)
     differing = sum(pair.differing for pair in pairs)
     parts = [f"{format_count(equal, 'pair')} equal"]
     if differing:
@@ -110,7 +111,8 @@ SCRUB_COLUMNS = (
 def scrub(context: Context, parsed: Parsed) -> CliResult:
     found = context.client.scrub(parsed.text("node") or "", **_timeout_option(context))
     rows = [_scrub_row(node) for node in found]
-    failed, damaged = [node for node in found if node.failed], sum(node.damaged for node in found)
+    failed = [node for node in found if node.failed]
+    damaged = sum(node.damaged for node in found)
     read = sum(node.rows for node in found)
     found_damage = f"{damaged:,} damaged" if damaged else "no damage found"
     message = f"{format_count(read, 'row')} read, {found_damage}"
@@ -240,7 +242,8 @@ def forget(context: Context, parsed: Parsed) -> CliResult:
     return DoneResult(message=f"OK  offline leader {name} was removed", facts={"forgotten": name})
 
 
-HOLD, RELEASE = "hold", "release"
+HOLD = "hold"
+RELEASE = "release"
 LEVEL_COLUMNS = (
     Column("node"),
     Column("level", Shape.NUMBER),

@@ -21,7 +21,9 @@ from kvstore.core.errors import ChangeIncomplete, InvalidRequest
 if TYPE_CHECKING:
     from kvstore.placement.cluster_plan import ClusterPlan, Member
 
-REFUSED, INCOMPLETE, INTERRUPTED = 1, 5, 130
+REFUSED = 1
+INCOMPLETE = 5
+INTERRUPTED = 130
 DRAIN_S = 30
 STOP_CHECK_PAUSE_S = 0.5
 SECTION = "inspection and repair"
@@ -142,7 +144,8 @@ def leave(context: Context, parsed: Parsed) -> CliResult:
 
 
 def replace(context: Context, parsed: Parsed) -> CliResult:
-    old, new = str(parsed.word("old")), str(parsed.word("new"))
+    old = str(parsed.word("old"))
+    new = str(parsed.word("new"))
 
     def outcome(plan: "ClusterPlan") -> str:
         return f"{_have_left([old], plan)}, and {new} has {format_count(_member(plan, new).replicas, 'replica')}"
@@ -151,7 +154,8 @@ def replace(context: Context, parsed: Parsed) -> CliResult:
 
 
 def weight(context: Context, parsed: Parsed) -> CliResult:
-    node, wanted = str(parsed.word("node")), parsed.number("weight") or 0
+    node = str(parsed.word("node"))
+    wanted = parsed.number("weight") or 0
 
     def outcome(plan: "ClusterPlan") -> str:
         member = _member(plan, node)
@@ -163,7 +167,8 @@ def weight(context: Context, parsed: Parsed) -> CliResult:
 
 
 def balance(context: Context, parsed: Parsed) -> CliResult:
-    cluster, action = context.client.cluster, parsed.text("action")
+    cluster = context.client.cluster
+    action = parsed.text("action")
     if action == "now":
         return apply_change(context, parsed, [cluster.rebalance], lambda _: "the round of balancing has ended")
     if parsed.flag("stage"):
@@ -256,7 +261,8 @@ def members(context: Context, parsed: Parsed) -> CliResult:
 
 
 def drain(context: Context, parsed: Parsed) -> CliResult:
-    node, cluster = str(parsed.word("node")), context.client.cluster
+    node = str(parsed.word("node"))
+    cluster = context.client.cluster
     plan = cluster.drain(node)
     if parsed.flag("no_wait"):
         return _done(f"{node} transfers its leaderships; kvstore cluster members shows how many are left", plan)
@@ -299,11 +305,13 @@ def may_stop(context: Context, parsed: Parsed) -> CliResult:
 
 def move(context: Context, parsed: Parsed) -> CliResult:
     word, source, target = (str(parsed.word(name)) for name in ("partition", "source", "target"))
-    keyspace, partitions = context.db.info(), context.db.partitions()
+    keyspace = context.db.info()
+    partitions = context.db.partitions()
     digits = word.removeprefix("p")
     if not digits.isdecimal() or int(digits) >= len(partitions):
         raise CommandRefused(f"partition {word}: {keyspace.name} has p00 to p{len(partitions) - 1:02d}")
-    partition, name = partitions[int(digits)], f"p{int(digits):02d} of {keyspace.name}"
+    partition = partitions[int(digits)]
+    name = f"p{int(digits):02d} of {keyspace.name}"
     if source not in partition.replicas or target in partition.replicas:
         raise CommandRefused(f"{name} is on {' '.join(partition.replicas)}: FROM is one of these nodes, TO another one")
     if not keyspace.is_leaderless:

@@ -54,7 +54,8 @@ def _report(context: Context, plan: "RecoveryPlan") -> ReportResult:
 
 
 def recover(context: Context, parsed: Parsed) -> CliResult:
-    lost, cluster = [str(word) for word in parsed.words("nodes")], context.client.cluster
+    lost = [str(word) for word in parsed.words("nodes")]
+    cluster = context.client.cluster
     plan = cluster.plan_recovery(*lost)
     if parsed.flag("dry_run"):
         return _report(context, plan)

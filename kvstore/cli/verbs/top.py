@@ -51,7 +51,8 @@ INTERVAL_S = 1.0
 TIMEOUT_S = 1.0
 CLEAR = b"\x1b[H\x1b[J"
 IN_CALLS = "rates count calls, and one call may carry many operations"
-READS, WRITES = "read", "write"
+READS = "read"
+WRITES = "write"
 
 COLUMNS = (
     Column("node"),
@@ -126,7 +127,8 @@ def _fetch(address: str, tls: "TlsFiles | None" = None, login: "CallMetadata" = 
 
 
 def _table(context: Context, before: Mapping[str, MetricsSample]) -> tuple[TableResult, dict[str, MetricsSample]]:
-    view, now = view_cluster(context), _sample_all(context)
+    view = view_cluster(context)
+    now = _sample_all(context)
     rows = [
         _row(node, rates(before[node.id], now[node.id]) if node.id in before and node.id in now else None)
         for node in view.nodes

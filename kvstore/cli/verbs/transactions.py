@@ -38,7 +38,8 @@ def _begin_transaction(context: Context, parsed: Parsed) -> "Transaction[bytes]"
     unknown = [word for word in words if word not in (*LEVELS, *STRATEGIES)]
     if unknown:
         raise CommandRefused(f"{unknown[0]} is not one of {', '.join((*LEVELS, *STRATEGIES))}")
-    level, strategy = [word for word in words if word in LEVELS], [word for word in words if word in STRATEGIES]
+    level = [word for word in words if word in LEVELS]
+    strategy = [word for word in words if word in STRATEGIES]
     if len(level) > 1 or len(strategy) > 1:
         raise CommandRefused(f"{' and '.join(level if len(level) > 1 else strategy)} cannot be combined")
     return context.db.transaction(level=(*level, LEVELS[0])[0], strategy=strategy[0] if strategy else None)
@@ -87,7 +88,8 @@ def _pop_transaction(context: Context) -> "Transaction[bytes]":
     shell = _shell(context)
     if shell.is_single_transaction:
         raise CommandRefused("txn commits automatically after its last command", "remove this command")
-    tx, shell.transaction = shell.transaction, None
+    tx = shell.transaction
+    shell.transaction = None
     if tx is None:
         raise CommandRefused("no transaction is open", "begin opens one")
     return tx
@@ -172,7 +174,8 @@ def _refuse(parsed: Parsed, *names: str) -> None:
 
 def _get(context: Context, parsed: Parsed) -> CliResult:
     _refuse(parsed, "meta", "as_of")
-    keys, tx = [context.key(word) for word in parsed.words("keys")], _space(context)
+    keys = [context.key(word) for word in parsed.words("keys")]
+    tx = _space(context)
     if len(keys) > 1:
         return TableResult(columns=(KEY, VALUE), rows=[(key, tx.get(key)) for key in keys], one="key", many="keys")
     value = tx.get(keys[0])
@@ -183,14 +186,17 @@ def _get(context: Context, parsed: Parsed) -> CliResult:
 
 def _put(context: Context, parsed: Parsed) -> CliResult:
     _refuse(parsed, "if_absent", "if_version", "context", "level")
-    key, value = context.key(parsed.word("key")), context.value(parsed.word("value"))
+    key = context.key(parsed.word("key"))
+    value = context.value(parsed.word("value"))
     _space(context).put(key, value, ttl=parsed.seconds("ttl"))
     return _queued(context)
 
 
 def _delete(context: Context, parsed: Parsed) -> CliResult:
     _refuse(parsed, "if_version", "context", "level")
-    keys, prefix, tx = [context.key(word) for word in parsed.words("keys")], parsed.words("prefix"), _space(context)
+    keys = [context.key(word) for word in parsed.words("keys")]
+    prefix = parsed.words("prefix")
+    tx = _space(context)
     if bool(keys) == bool(prefix):
         raise CommandRefused("del takes keys, or --prefix and no keys", "del KEY...  or  del --prefix P")
     for key in keys or list(tx.scan(context.key(prefix[0]), keys_only=True)):
@@ -205,7 +211,8 @@ def _scan(context: Context, parsed: Parsed) -> CliResult:
 
 def _counter(context: Context, parsed: Parsed) -> CliResult:
     _refuse(parsed, "field")
-    key, does = context.key(parsed.word("key")), parsed.text("does")
+    key = context.key(parsed.word("key"))
+    does = parsed.text("does")
     counter = _space(context).counter(key)
     if does is None:
         return value_report(context, key, counter.value())

@@ -146,7 +146,8 @@ def list_users(context: Context, parsed: Parsed) -> CliResult:
 
 
 def create_token(context: Context, parsed: Parsed) -> CliResult:
-    user, note = parsed.text("name") or "", parsed.text("note") or ""
+    user = parsed.text("name") or ""
+    note = parsed.text("note") or ""
     return _token_result(context, context.client.access.create_token(user, ttl=parsed.seconds("ttl"), note=note))
 
 

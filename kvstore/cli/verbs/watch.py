@@ -25,7 +25,8 @@ WIDTH = max(map(len, STYLES))
 
 
 def watch(context: Context, parsed: Parsed) -> CliResult:
-    key, prefix = [context.key(word) for word in parsed.words("key")], parsed.words("prefix")
+    key = [context.key(word) for word in parsed.words("key")]
+    prefix = parsed.words("prefix")
     if key and prefix:
         raise CommandRefused("watch takes a KEY or --prefix, not both")
     if hint := pattern_hint("watch --prefix", (key or [b""])[0]):

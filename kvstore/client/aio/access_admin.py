@@ -32,7 +32,9 @@ class AsyncAccessAdmin:
     def __init__(
         self, runtime: ClientRuntime, deadline: Callable[[Duration | None], float], authorization: Authorization
     ) -> None:
-        self._runtime, self._deadline, self._authorization = runtime, deadline, authorization
+        self._runtime = runtime
+        self._deadline = deadline
+        self._authorization = authorization
 
     async def whoami(self, *, timeout: Duration | None = None) -> Identity:
         """Return the user of this client, with roles, grants and limits."""

@@ -67,7 +67,8 @@ class AsyncBatch(KeyspaceView[V]):
 
     def __init__(self, view: KeyspaceView[V], atomic: bool, options: Options, timeout: Duration | None) -> None:
         super().__init__(view._runtime, view._keyspace, view._prefix, view._codec, options)
-        self._atomic, self._send_timeout = atomic, timeout
+        self._atomic = atomic
+        self._send_timeout = timeout
         self._buffered: dict[bytes, _BufferedWrite] = {}
         self._size = 0
         self._sent = False
@@ -138,7 +139,8 @@ class AsyncBatch(KeyspaceView[V]):
         if kind is None:
             await self.send()
         else:
-            self._sent, self._buffered = True, {}
+            self._sent = True
+            self._buffered = {}
 
     async def send(self) -> None:
         """Send the buffered writes; called at the end of the block. Raises the first error if some of them fail."""
@@ -158,7 +160,9 @@ class AsyncBatch(KeyspaceView[V]):
         # Where the last writer wins, the delete of an absent key must still beat the put of a concurrent batch.
         sends_all = self._atomic and route.info.conflicts == "lww"
         absent: list[Key] = []
-        items, writes, every = [], [], list(self._buffered.values())
+        items = []
+        writes = []
+        every = list(self._buffered.values())
         async for some in in_slices(self._runtime, every, deadline):
             for item in some:
                 check_size(route, item.write.key, item.write.value)

@@ -147,7 +147,8 @@ class AsyncClient(AsyncSpace[bytes]):
             link = partial(_authorized_transport, link, self._authorization)
         self._target = replace(target, keyspace=keyspace or target.keyspace, options=options, tls=tls)
         super().__init__(self._create_runtime(target.endpoints, link), self._target.keyspace, b"", codecs.raw, options)
-        self._runtime.cluster_map.zone, self._runtime.cluster_map.local = target.zone, target.local
+        self._runtime.cluster_map.zone = target.zone
+        self._runtime.cluster_map.local = target.local
         if is_networked:
             login = ClientCredentials(credentials.user, password_file=credentials.password_file)
             self._runtime.target = Target(target.endpoints, zone=target.zone, tls=tls, credentials=login)

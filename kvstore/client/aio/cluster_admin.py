@@ -41,7 +41,8 @@ class AsyncClusterAdmin:
     """
 
     def __init__(self, runtime: ClientRuntime, deadline: Callable[[Duration | None], float]) -> None:
-        self._runtime, self._deadline = runtime, deadline
+        self._runtime = runtime
+        self._deadline = deadline
         self._pause_s = POLL_INTERVAL_S
 
     async def plan(self, *, timeout: Duration | None = None) -> ClusterPlan:
@@ -176,7 +177,9 @@ class AsyncClusterAdmin:
         """
         await self._runtime.ready(self._deadline(timeout))
         known = self._runtime.cluster_map
-        timeline, known.expects_new_timeline, plan = known.timeline, True, RecoveryPlan()
+        timeline = known.timeline
+        known.expects_new_timeline = True
+        plan = RecoveryPlan()
         try:
             plan = await self._recover(lost_nodes, timeout, execute=True)
         finally:
@@ -213,7 +216,8 @@ class AsyncClusterAdmin:
 
     async def progress(self, *, timeout: Duration | None = None) -> AsyncIterator[ClusterPlan]:
         """Yield the plan up to four times a second, until the caller stops. Raises ChangeIncomplete at the timeout."""
-        ends_at, plan = self._end_of(timeout), None
+        ends_at = self._end_of(timeout)
+        plan = None
         while True:
             plan = await self._poll(plan, ends_at)
             yield plan

@@ -52,7 +52,8 @@ from kvstore.core.versions import Version
 
 UPDATES_PER_BATCH = 32
 """Of sets and maps. Each may rewrite a large value, and a leader cannot divide a batch (`apply_budget.py`)."""
-_PUT, _UPDATE = int(Kind.PUT), int(Kind.UPDATE)
+_PUT = int(Kind.PUT)
+_UPDATE = int(Kind.UPDATE)
 EXPIRY_STEP_MS: Final = 1_000
 """Counters expire at whole seconds. A node counts a ttl from the moment at which it logs the write, a little after the
 client has computed it. Rounding removes this delay: otherwise each addition would move the expiry.
@@ -92,9 +93,11 @@ class CrdtLocation(NamedTuple):
         check `outcome(error)`.
         """
         view = self.view
-        stored, deadline = view._stored_key(self.key), view._deadline(timeout)
+        stored = view._stored_key(self.key)
+        deadline = view._deadline(timeout)
         route = await view._route(deadline)
-        seen, request_type = b"", SingleWrites
+        seen = b""
+        request_type = SingleWrites
         if route.is_causal:
             request_type = SingleWrites if update.is_repeatable else UnretriableWrites
             if update.verb == Verb.REMOVE:
@@ -122,8 +125,10 @@ class CrdtLocation(NamedTuple):
         An update that the leader applies does not return the new state, and cannot begin an expiry. This begins one
         with `ttl_ms` if the key has none.
         """
-        view, update = self.view, self._create_update(kind, verb, arguments)
-        stored, deadline = view._stored_key(self.key), view._deadline(timeout)
+        view = self.view
+        update = self._create_update(kind, verb, arguments)
+        stored = view._stored_key(self.key)
+        deadline = view._deadline(timeout)
         route = await view._route(deadline)
         if route.is_causal:
             return await self._add_without_leader(route, update, ttl_ms, deadline)

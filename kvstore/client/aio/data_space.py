@@ -83,7 +83,8 @@ T = TypeVar("T")
 K = TypeVar("K", str, bytes)
 D = TypeVar("D")
 P = ParamSpec("P")
-_PUT, _DELETE = int(Kind.PUT), int(Kind.DELETE)
+_PUT = int(Kind.PUT)
+_DELETE = int(Kind.DELETE)
 _NO_TERMS = WriteCondition()
 
 
@@ -598,8 +599,8 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
 
         The settings `history_versions` and `history_seconds` of the keyspace (see `info`) define how much is kept. A
         deletion is a record with `exists=False`. The record of an expired value has the time in `expires`. To restore
-        an old value, `put` it again. Raises WrongMode in keyspaces without a leader, whose dropped values are in
-        `conflicts`.
+        an old value, `put` it again. Raises WrongMode in leaderless and multileader keyspaces, whose dropped values
+        are in `conflicts`.
         """
         check_limit(limit)
         options = self._options.changed(consistency=consistency, max_staleness=max_staleness)

@@ -53,7 +53,7 @@ class _Space(Protocol):
 
 
 class AsyncDocuments(Generic[V]):
-    """Documents of one type. Each call is a transaction, or part of one, and raises WrongMode without a leader."""
+    """Documents of one type. Each call is a transaction, or part of one, and raises WrongMode outside leader mode."""
 
     def __init__(self, view: _Space | AsyncTransactionSpace[Any], prefix: Key, kind: type[V]) -> None:
         if view._options.snapshot is not None:
@@ -70,7 +70,8 @@ class AsyncDocuments(Generic[V]):
 
     async def put(self, key: Key, document: V, *, ttl: Ttl | None = None) -> None:
         """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue."""
-        name, data = encode_key(key), self._codec.encode(document)
+        name = encode_key(key)
+        data = self._codec.encode(document)
         if len(name) > (limit := KEY_BYTES_MAX - len(self._space._prefix) - form.ENTRY_BYTES):
             raise KeyTooLarge(f"the key of a document has at most {limit} bytes here, not {len(name)}", key=name)
         await self._write(name, data, ttl)
@@ -144,7 +145,8 @@ class AsyncDocuments(Generic[V]):
                 raise
 
     async def _replace(self, tx: Tx, key: bytes, data: bytes | None, ttl: Ttl | None) -> bool:
-        catalog, old = await _catalog(tx, for_write=True), await tx.get_for_update(DOCUMENTS + key)
+        catalog = await _catalog(tx, for_write=True)
+        old = await tx.get_for_update(DOCUMENTS + key)
         for index in catalog.values():
             for term in stored_terms(old, index.field, index.default):
                 if not index.is_unique(term) or await tx.get_for_update(index.entry(term)) == key:
@@ -209,14 +211,16 @@ async def _add_entries(tx: Tx, index: Index, key: bytes) -> None:
 
 async def _put(tx: Tx, key: bytes, value: bytes, expires: int) -> None:
     """Write a value that expires at this time (0: never), also if the keyspace has just got a default ttl."""
-    route, key = await tx._route(until := tx._deadline(None)), tx._stored_key(key)
+    route = await tx._route(until := tx._deadline(None))
+    key = tx._stored_key(key)
     kind = Kind.PUT_UNTIL if expires or Feature.EDITS.is_at(tx._runtime.cluster_map.level) else Kind.PUT
     await tx._attempt.write(route, Command(0, kind, key, tx._encode_checked(value, key, route), ttl_ms=expires), until)
 
 
 async def _find(tx: Tx, wanted: list[tuple[bytes, str, Any]]) -> list[tuple[bytes, bytes]]:
     """Return the documents that match each term, field and default. An entry may be stale, so they are checked."""
-    catalog, found = await _catalog(tx), list[Any]()
+    catalog = await _catalog(tx)
+    found = list[Any]()
     indexed = [(catalog[field], term, default) for term, field, default in wanted if field in catalog]
     if not (usable := [(index, term) for index, term, default in indexed if index.has_all(term, default)]):
         raise InvalidRequest("no field has a finished index: call create_index (after drop_index for a new default)")

@@ -49,7 +49,9 @@ class AsyncEditableSpace(KeyspaceView[V]):
         an `Assign` replaces without a time of its own or `keeps_expiry`.
         """
         try:
-            stored, deadline, data = self._stored_key(key), self._deadline(timeout), edits.encode(edit)
+            stored = self._stored_key(key)
+            deadline = self._deadline(timeout)
+            data = edits.encode(edit)
             route = await self._route(deadline)
             if route.is_causal:
                 return await self._edit_without_leader(route, key, edit, ttl_ms_of(ttl), deadline)
@@ -197,7 +199,8 @@ class AsyncContainer:
     """A hash or a set: one value with one expiry, up to the size limit of the keyspace. The empty one is deleted."""
 
     def __init__(self, space: AsyncEditableSpace[Any], key: Key) -> None:
-        self._space, self._key = space, key
+        self._space = space
+        self._key = key
 
     async def _read(self, timeout: Timeout) -> bytes | None:
         row = await self._space.read_stored(self._key, timeout=timeout)

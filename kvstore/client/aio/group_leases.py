@@ -119,7 +119,10 @@ class PartitionAssignment:
         """Their rows keep the old timeline until the event about that is handled, so that a successor gets it again."""
         self._clock = clock
         self._groups = groups
-        self._consumer, self._lease_s, self._handled_positions, self._start_position = me, lease_s, handled, here
+        self._consumer = me
+        self._lease_s = lease_s
+        self._handled_positions = handled
+        self._start_position = here
         self.owned: dict[GroupId, Renewal] = {}
         self._observed: dict[GroupId, ObservedLease] = {}
         self._releasing: dict[GroupId, tuple[Positions, Version]] = {}
@@ -137,7 +140,8 @@ class PartitionAssignment:
         records = {group: found.get(f"partition/{group}") for group in self._groups}
         leases = records | await self._inherited_rows([group for group in self._groups if records[group] is None])
         ours = self._groups[members.index(self._consumer) :: len(members)]
-        handled, kept = self._handled_positions(), {group: self.owned[group] for group in ours if group in self.owned}
+        handled = self._handled_positions()
+        kept = {group: self.owned[group] for group in ours if group in self.owned}
         taken: dict[GroupId, tuple[Positions, Renewal]] = {}
 
         async def claim(group: GroupId, record: Record[bytes] | None) -> None:
@@ -235,7 +239,8 @@ class PartitionAssignment:
     def _is_free(self, group: GroupId, record: Record[bytes] | None) -> bool:
         if record is None or self._owner(record) in ("", self._consumer):
             return True
-        seen, now = self._observed.get(group), self._clock()
+        seen = self._observed.get(group)
+        now = self._clock()
         if seen is None or seen.version != record.version:
             self._observed[group] = seen = ObservedLease(record.version, now)
         return now - seen.since >= self._lease_s
@@ -261,7 +266,8 @@ class PartitionAssignment:
 
     async def _write(self, group: GroupId, owner: str, positions: Positions, before: Version | None) -> Renewal | None:
         """Write a partition's row. Returns None if another consumer has changed it."""
-        began, timeline = self._clock(), self.unreported.get(group, self._timeline)
+        began = self._clock()
+        timeline = self.unreported.get(group, self._timeline)
         in_logs = [(node, position) for (_, node), position in positions.items() if node != SCANNED]
         claim = PartitionLease(owner, in_logs, int(began * 1_000), timeline, positions.get((group, SCANNED)))
         data = msgspec.msgpack.encode(claim)

@@ -239,10 +239,12 @@ class AsyncGroupWatch(AsyncWatch[V]):
 
     def _add_partitions(self, taken: ByPartition) -> None:
         assert self._polls is not None and self._cursor is not None, "it has begun"
-        owned, positions = {source[0] for source in self._polls.sources}, _merged(taken.values())
+        owned = {source[0] for source in self._polls.sources}
+        positions = _merged(taken.values())
         self._scanned |= {group: positions.pop((group, SCANNED)) for group in taken if (group, SCANNED) in positions}
         handled = (each for group, each in self._handled_positions().items() if group in owned)
-        self._base_positions, self._last_handled = _merged(handled) | positions, None
+        self._base_positions = _merged(handled) | positions
+        self._last_handled = None
         self._cursor = self._cursor._replace(positions=self._cursor.positions | positions)
         for group in taken:
             self._polls.add_partition(group)

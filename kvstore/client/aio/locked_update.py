@@ -32,7 +32,8 @@ class LockedUpdate(Generic[V]):
     """Reads and writes one key in pessimistic transactions, each of which keeps the age of the first."""
 
     def __init__(self, view: KeyspaceView[V], key: Key) -> None:
-        self._view, self._key = view, key
+        self._view = view
+        self._key = key
         self._tx: AsyncTransaction[V] | None = None
         self._conflicts = 0
 

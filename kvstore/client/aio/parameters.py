@@ -29,14 +29,16 @@ from kvstore.core.vectors import NUMBER_BYTES, vector_of
 from kvstore.core.versions import Version
 
 _PUSHES: Final = msgspec.msgpack.Decoder(tuple[int, dict[int, edits.AddVector]])
-_POLL_S_MIN, _POLL_S_MAX = 0.002, 0.1
+_POLL_S_MIN = 0.002
+_POLL_S_MAX = 0.1
 
 
 class AsyncParameters:
     """A numpy array that begins as zeros, divided into blocks over the partitions. Created by `parameters`."""
 
     def __init__(self, space: AsyncDataSpace[bytes], layout: Layout) -> None:
-        self._space, self._layout = space, layout
+        self._space = space
+        self._layout = layout
         self.bytes_pulled: int = 0
         """Size of the blocks that this object and its workers have read."""
         self.bytes_pushed: int = 0
@@ -69,7 +71,8 @@ class AsyncParameters:
 
     async def _wait_for(self, key: str, count: int, timeout: Duration | None) -> int:
         """Wait until all workers have reached a count. Return the lowest one."""
-        clock, deadline = self._space._runtime.clock, self._space._deadline(timeout)
+        clock = self._space._runtime.clock
+        deadline = self._space._deadline(timeout)
         began = clock()
         while min(counts := await self._counts(key, timeout)) < count:
             pause = min(_POLL_S_MAX, max(_POLL_S_MIN, (clock() - began) / 8))
@@ -87,8 +90,12 @@ class AsyncWorker:
     """
 
     def __init__(self, parameters: AsyncParameters, number: int) -> None:
-        self._parameters, self._space, self._layout = parameters, parameters._space, parameters._layout
-        self._number, self._key, self._slowest = number, f"worker/{number}", 0
+        self._parameters = parameters
+        self._space = parameters._space
+        self._layout = parameters._layout
+        self._number = number
+        self._key = f"worker/{number}"
+        self._slowest = 0
         self._version: Version | None = None
         self.iteration: int = 0
         """The number of its pushes, also of those before a restart."""
@@ -138,7 +145,8 @@ class AsyncWorker:
         self, push: int, changes: dict[int, edits.AddVector], version: Version, timeout: Duration | None
     ) -> None:
         """Add a committed push. Only then does the worker keep the version, without which no further push commits."""
-        space, count = self._space, edits.AddVector("float32", 1, b"", b"", self._number, push)
+        space = self._space
+        count = edits.AddVector("float32", 1, b"", b"", self._number, push)
         try:
             if self._layout.delay == 0:  # no block changes before all workers have pulled for this iteration
                 await space.edit("committed", count, timeout=timeout)
@@ -151,7 +159,8 @@ class AsyncWorker:
                 f"{error.code}: {error}"
             ) from error
         self._parameters.bytes_pushed += sum(len(edits.encode(edit)) for edit in changes.values())
-        self.iteration, self._version = push, version
+        self.iteration = push
+        self._version = version
 
     async def _wait_for_slowest(self, timeout: Duration | None) -> None:
         if self._layout.delay is not None and self._slowest < self.iteration - self._layout.delay:

@@ -181,7 +181,7 @@ class AsyncSpace(AsyncDataSpace[V]):
         """Create or open a numpy array to which `workers` add, stored below `name/` in keys of `block` numbers.
 
         A worker runs at most `delay` iterations ahead of the slowest: 0 is sequential, None is eventual consistency.
-        Raises WrongType if the array exists with other settings, and WrongMode in a keyspace without a leader.
+        Raises WrongType if the array exists with other settings, and WrongMode outside leader mode.
         """
         from kvstore.client.aio.parameters import open_parameters
 

@@ -90,7 +90,8 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         A pessimistic transaction waits while another one writes the key; after the `timeout` it raises
         DeadlineExceeded.
         """
-        stored, deadline = self._stored_key(key), self._deadline(timeout)
+        stored = self._stored_key(key)
+        deadline = self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
         if route.is_causal:
             return self._value_of(route, stored, await leaderless.get(self._attempt, route, stored, deadline), default)
@@ -112,7 +113,8 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         A pessimistic transaction takes an exclusive lock. Use this method before a `put`: if two transactions share a
         lock for reading, they cannot both write.
         """
-        stored, deadline = self._stored_key(key), self._deadline(timeout)
+        stored = self._stored_key(key)
+        deadline = self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
         if route.is_causal:
             found = await leaderless.get(self._attempt, route, stored, deadline, exclusive=True)
@@ -139,7 +141,8 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
 
     async def read(self, key: Key, *, timeout: Duration | None = None) -> Record[V]:
         """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
-        stored, deadline = self._stored_key(key), self._deadline(timeout)
+        stored = self._stored_key(key)
+        deadline = self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
         get = partial(leaderless.get, self._attempt) if route.is_causal else self._attempt.get
         row = await get(route, stored, deadline)
@@ -149,7 +152,8 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
     async def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: Duration | None = None) -> None:
         """Write a value at the commit. Its `ttl` starts then."""
         try:
-            stored, deadline = self._stored_key(key), self._deadline(timeout)
+            stored = self._stored_key(key)
+            deadline = self._deadline(timeout)
             route = self._known_route() or await self._route(deadline)
             data = self._encode_checked(value, stored, route)
         except (KeyTooLarge, ValueTooLarge) as error:
@@ -171,7 +175,8 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
 
     async def delete(self, key: Key, *, timeout: Duration | None = None) -> None:
         """Delete a key at the commit, if it exists."""
-        stored, deadline = self._stored_key(key), self._deadline(timeout)
+        stored = self._stored_key(key)
+        deadline = self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
         await self._write(route, Command(0, Kind.DELETE, stored), deadline)
 
@@ -204,7 +209,8 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         self._attempt.read_write_set.refuse(error)
 
     async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> StoredValue | None:
-        route, attempt = self._known_route() or await self._route(deadline), self._attempt
+        route = self._known_route() or await self._route(deadline)
+        attempt = self._attempt
         row = await attempt.get(route, key, deadline, exclusive=for_update)
         own = attempt.read_write_set.writes.get((route, key))
         if own is None or row is None or not own.is_put:
@@ -217,7 +223,8 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         self, route: Route, key: bytes, edit: Edit, data: bytes, ttl_ms: int, deadline: float
     ) -> EditResult:
         """Read the key for an update, and write the edited value at the commit. A ttl begins now."""
-        row, info = await self._read_stored(key, deadline, for_update=True), route.info
+        row = await self._read_stored(key, deadline, for_update=True)
+        info = route.info
         value, expires = (None, 0) if row is None else (row.value, row.expires)
         now = await self._attempt.now_ms(route, key, deadline)
         if row is not None and row.stamp and expires:
@@ -371,13 +378,15 @@ class AsyncTransactionCounter:
     """A counter in a transaction."""
 
     def __init__(self, space: AsyncTransactionSpace[Any], key: Key) -> None:
-        self._space, self._key = space, key
+        self._space = space
+        self._key = key
 
     async def add(self, amount: int = 1, *, timeout: Duration | None = None) -> None:
         """Add an integer, which may be negative, at the commit."""
         space = self._space
         try:
-            stored, deadline = space._stored_key(self._key), space._deadline(timeout)
+            stored = space._stored_key(self._key)
+            deadline = space._deadline(timeout)
         except KeyTooLarge as error:
             space._on_limit(error)
             raise
@@ -388,7 +397,8 @@ class AsyncTransactionCounter:
         no counter.
         """
         space = self._space
-        stored, deadline = space._stored_key(self._key), space._deadline(timeout)
+        stored = space._stored_key(self._key)
+        deadline = space._deadline(timeout)
         row = await space._attempt.get(await space._route(deadline), stored, deadline)
         return int(value_at(state_of(stored, row).fields, (), Type.COUNTER) or 0)
 

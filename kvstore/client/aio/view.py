@@ -53,7 +53,10 @@ class KeyspaceView(Generic[V]):
     """A keyspace with a key prefix, a codec and default options. It is cheap to create and holds no connection."""
 
     def __init__(self, runtime: ClientRuntime, keyspace: str, prefix: bytes, codec: Codec[V], options: Options) -> None:
-        self._runtime, self._keyspace, self._prefix, self._codec = runtime, keyspace, prefix, codec
+        self._runtime = runtime
+        self._keyspace = keyspace
+        self._prefix = prefix
+        self._codec = codec
         self._options = options
         self._default_read_batcher: ReadBatcher[Row | None] | None = None
         self._default_write_batcher: WriteBatcher[Version | None] | None = None
@@ -63,7 +66,8 @@ class KeyspaceView(Generic[V]):
         passed, and RuntimeError in another event loop.
         """
         self._runtime.check_loop()
-        now, of_block = self._runtime.clock(), block_deadline.get()
+        now = self._runtime.clock()
+        of_block = block_deadline.get()
         deadline = now + (self._options.timeout_s if timeout is None else seconds_of(timeout))
         if of_block < deadline:
             deadline = of_block
@@ -113,7 +117,8 @@ class KeyspaceView(Generic[V]):
 
         Raises NotReady, or another KvError, if a request is necessary.
         """
-        node, batcher = self._runtime.direct_node, self._default_read_batcher
+        node = self._runtime.direct_node
+        batcher = self._default_read_batcher
         if (
             node is None
             or batcher is None
@@ -249,7 +254,8 @@ class KeyspaceView(Generic[V]):
 
     def _old_record(self, route: Route, stored: bytes, found: StoredVersion) -> Record[V]:
         """Return the record of a version in the history of a key."""
-        key, version = stored[len(self._prefix) :], Version(route.timeline, route.group_of(stored), Stamp(found.stamp))
+        key = stored[len(self._prefix) :]
+        version = Version(route.timeline, route.group_of(stored), Stamp(found.stamp))
         if found.value is None:
             return Record(key, False, None, version)
         return Record(key, True, self._decode(stored, found.value), version, expires=expiry_time(found.expires))

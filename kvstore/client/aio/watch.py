@@ -92,7 +92,8 @@ class AsyncWatch(KeyspaceView[V]):
         self._undecodable = undecodable
         self._failure: CodecError | None = None
         """The error of the value before which the watch has stopped."""
-        self._is_key, self._expirations = key is not None, expirations
+        self._is_key = key is not None
+        self._expirations = expirations
         self._key_or_prefix = self._prefix + encode_key_part(prefix) if key is None else self._stored_key(key)
         self._since = _parse_since(since) if since else None
         self._snapshot = snapshot
@@ -113,7 +114,8 @@ class AsyncWatch(KeyspaceView[V]):
         self._rows_ahead: list[PageRow] = []
         self._is_end_unmarked = False
         """Whether a snapshot has ended without an event that shows it."""
-        self._is_scan_next, self._is_closed = True, False
+        self._is_scan_next = True
+        self._is_closed = False
         self._changed_keys: set[bytes] = set()
         """Keys that the snapshot skips, because they have changed."""
         self._lagging: set[Source] = set()
@@ -166,7 +168,8 @@ class AsyncWatch(KeyspaceView[V]):
         if (error := self._early_error) is not None:
             self._early_error = None
             raise error
-        client, self._is_closed = self._runtime.operation_ids.client, False
+        client = self._runtime.operation_ids.client
+        self._is_closed = False
         if self._polls is not None and self._client == client:
             return
         route = await self._first_route()
@@ -395,14 +398,17 @@ class AsyncWatch(KeyspaceView[V]):
     def _decoded_event(
         self, view: KeyspaceView[W], stored: bytes, row: Row | FeedChange, place: Callable[[], Cursor], more: bool
     ) -> Event[W]:
-        key, route = stored[len(self._prefix) :], self._route_found
+        key = stored[len(self._prefix) :]
+        route = self._route_found
         if isinstance(row, FeedChange):
             version = Version(route.timeline, route.group_of(stored), Stamp(row.stamp))
             operation = OperationId(ClientId(row.client), row.sequence) if row.client else None
             if row.value is None:
-                kind, value = EventKind.EXPIRE if row.expires else EventKind.DELETE, None
+                kind = EventKind.EXPIRE if row.expires else EventKind.DELETE
+                value = None
             else:
-                kind, value = EventKind.PUT, view._decode(stored, row.value)
+                kind = EventKind.PUT
+                value = view._decode(stored, row.value)
             return Event(kind, key, value, version, (), operation, expiry_time(row.expires), more, place=place)
         record = view._record(route, stored, row)
         kind = EventKind.PUT if record.exists else EventKind.DELETE
@@ -449,10 +455,8 @@ class AsyncWatch(KeyspaceView[V]):
 
     def _begin_scan(self, cursor: Cursor, scan_type: Callable[..., ScanCursor] = ScanCursor) -> ScanCursor:
         """Scan the rest of the range, on replicas that have reached the watch's position."""
-        start, end = (
-            self._key_or_prefix,
-            self._key_or_prefix + b"\0" if self._is_key else range_after(self._key_or_prefix),
-        )
+        start = self._key_or_prefix
+        end = self._key_or_prefix + b"\0" if self._is_key else range_after(self._key_or_prefix)
         if cursor.scanned:
             start = max(start, cursor.scanned + b"\0")
         session = SessionTracker()

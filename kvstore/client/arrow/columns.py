@@ -89,8 +89,13 @@ def _column(name: str, info: inspect.Type, pick: Callable[[list[Any]], list[Any]
         kind, convert = _arrow_type(info, ())
         field = pa.field(name, kind)
     except TypeError:
-        field, convert = pa.field(name, pa.string(), metadata=AS_JSON), lambda cell: codecs.json.encode(cell).decode()
+        field = pa.field(name, pa.string(), metadata=AS_JSON)
+        convert = _json_text
     return Column(field, lambda values: _converted(convert, pick(values)))
+
+
+def _json_text(cell: Any) -> str:
+    return codecs.json.encode(cell).decode()
 
 
 def _converted(convert: Convert | None, cells: Iterable[Any]) -> list[Any]:

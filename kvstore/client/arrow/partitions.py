@@ -59,7 +59,8 @@ class _PlanCursor(ScanCursor):
     def _page(self, group: GroupId, start: bytes) -> pb.Page:
         page = super()._page(group, start)
         if self._plan.instant is not None and Feature.SHARED_GROUPS.is_at(self._runtime.cluster_map.level):
-            page.level, page.after = pb.READ_LEVEL_FOLLOWER, self._plan.positions[group]
+            page.level = pb.READ_LEVEL_FOLLOWER
+            page.after = self._plan.positions[group]
         return page
 
 
@@ -78,7 +79,8 @@ async def _probe(view: KeyspaceView[Any], route: Route, what: Range, as_of: int)
 
 async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool | None) -> ReadPlan:
     """Fix the partitions and the instant: that of the view, else the present. `snapshot` is as in `to_arrow`."""
-    what, options = view._range_of(prefix, "", "", None, False), view._options
+    what = view._range_of(prefix, "", "", None, False)
+    options = view._options
     route = await view._route(view._deadline(None))
     if snapshot is False and options.snapshot is not None:
         raise InvalidRequest("as_of and snapshot=False cannot be combined: leave one of them out")

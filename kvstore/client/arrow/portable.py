@@ -33,7 +33,8 @@ class PortableSpace:
         if self._space is None:
             return self._address
         view = self._space._inner
-        target, cluster = view._runtime.target, view._runtime.cluster_map
+        target = view._runtime.target
+        cluster = view._runtime.cluster_map
         if target is None:
             raise InvalidRequest("other processes cannot connect to an embedded or simulated node: use threads")
         endpoints = {*target.endpoints, *(node.client_address for node in cluster.nodes.values())} - {""}
@@ -43,7 +44,9 @@ class PortableSpace:
         return target, cluster.timeline, view._keyspace, view._prefix, view._codec, view._options
 
     def __setstate__(self, address: tuple[Any, ...]) -> None:
-        self._space, self._address, self.token = None, address, uuid4().hex
+        self._space = None
+        self._address = address
+        self.token = uuid4().hex
 
 
 @cache

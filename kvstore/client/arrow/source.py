@@ -59,7 +59,8 @@ class ArrowSource:
 
     def to_dask(self) -> Any:
         """Return a Dask DataFrame with one task for each partition. Its columns have Arrow types."""
-        frames, empty = require("dask.dataframe"), _to_pandas(self.schema.empty_table())
+        frames = require("dask.dataframe")
+        empty = _to_pandas(self.schema.empty_table())
         with require("dask").config.set({"dataframe.convert-string": False}):
             return frames.from_map(_read_frame, self.partitions(), meta=empty, label="kvstore", enforce_metadata=False)
 
@@ -70,7 +71,8 @@ class ArrowSource:
         return f"<ArrowSource columns={self.schema.names} partitions={len(self._plan.positions)} as_of={self.instant}>"
 
     def _batch(self, columns: list[Column], keys: list[bytes], values: list[Any]) -> Any:
-        arrays, place = {self._key_column: pa.array(keys, pa.binary())}, ""
+        arrays = {self._key_column: pa.array(keys, pa.binary())}
+        place = ""
         try:
             check_fields(self._shape, values)
             for field, cells_of in columns:
@@ -86,7 +88,8 @@ class ArrowSource:
 
 def _decoded(space: Space[Any], plan: ReadPlan, width: int) -> Iterator[tuple[list[bytes], list[Any]]]:
     """Yield chunks of keys and their values, for `width` columns of values; 0: without values."""
-    view, step = space._inner, CELLS_MAX // max(1, width)
+    view = space._inner
+    step = CELLS_MAX // max(1, width)
     for cursor, rows in read_chunks(space, replace(plan, range=replace(plan.range, keys_only=not width))):
         for some in (rows[start : start + step] for start in range(0, len(rows), step)):
             keys = [view._key_of(row) for row in some]
@@ -115,7 +118,8 @@ def open_source(
     """Fix the instant and the columns; see `to_arrow`."""
     if chosen is not None and (isinstance(chosen, str) or not 0 < len(chosen) == len(set(chosen))):
         raise InvalidRequest(f"columns must be a list of different names, got {chosen!r}")
-    plan, shape = space._thread.run(plan_read(space._inner, prefix, snapshot)), type_of_codec(space._inner._codec)
+    plan = space._thread.run(plan_read(space._inner, prefix, snapshot))
+    shape = type_of_codec(space._inner._codec)
     if shape is Any:
         shape = infer((values for _, values in _decoded(space, plan, 1)), chosen)
     fields = {column.field.name: column.field for column in columns_of(shape)}

@@ -26,7 +26,8 @@ BATCH_ROWS: Final = 2_000
 def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None) -> int:
     """See `write_arrow`."""
     if hasattr(table, "to_delayed"):
-        dask, portable = require("dask"), PortableSpace(space)
+        dask = require("dask")
+        portable = PortableSpace(space)
         space.info()  # the tasks get the addresses of all nodes
         write = dask.delayed(lambda part: write_table(portable.open(), part, key_column, ttl))
         return sum(dask.compute(*map(write, table.to_delayed())))
@@ -96,7 +97,7 @@ def _pair_function(kind: Any, schema: Any, key_column: str) -> Callable[[dict[st
 
 
 def _replace(space: Space[Any], values: dict[bytes, Any], ttl: Ttl | None) -> None:
-    """Write values. Without a leader they need the contexts of the old ones, which would otherwise stay as siblings."""
+    """Write values. Outside leader mode they need the contexts of the old ones, which would stay as siblings."""
     seen = space.space(codec=codecs.stored).read_many(values) if space.info().is_leaderless else {}
     with space.batch() as batch:
         for key, value in values.items():

@@ -49,7 +49,8 @@ class Batches:
 
     async def call(self, request: Call, deadline: float) -> pb.BackupReply:
         """Make one attempt at the node that the request names. Raises KvError."""
-        group, reply = self._runtime.cluster_map.shared_group_of(request.group), None
+        group = self._runtime.cluster_map.shared_group_of(request.group)
+        reply = None
         if group is not None and type(request) in _BATCH_TYPES:
             reply = await self._in_batch(self._queues[request.node, group, type(request)], request, deadline)
         return reply or await self._send(request.node, request, deadline)
@@ -57,7 +58,8 @@ class Batches:
     async def _in_batch(self, queue: _Queue, request: Call, deadline: float) -> pb.BackupReply | None:
         if queue.last.is_sent or len(queue.last.requests) == BATCH_REQUESTS_MAX:
             queue.last = _Batch()
-        batch, index = queue.last, len(queue.last.requests)
+        batch = queue.last
+        index = len(queue.last.requests)
         batch.requests.append(request)
         async with queue.sending:
             if not batch.is_sent:

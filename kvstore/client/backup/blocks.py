@@ -30,7 +30,8 @@ class BlockWriter:
     """Writes the data files of one backup. Its coroutines raise BackupError, and may be cancelled without loss."""
 
     def __init__(self, target: Target, name: str) -> None:
-        self._target, self._name = target, name
+        self._target = target
+        self._name = name
         self.files: list[int] = []
         """The sizes of the files that take no more blocks."""
         self.size_bytes = 0
@@ -100,8 +101,10 @@ def read_block(target: Target, manifest: Manifest, block: Block) -> bytes:
 
 def check_file(target: Target, manifest: Manifest, file: int) -> None:
     """Check the header and the size of a data file. Raises BackupError."""
-    path, expected = _path(manifest.name, file), _header(manifest.name, file)
-    shown, size = target.describe(path), target.size(path)
+    path = _path(manifest.name, file)
+    expected = _header(manifest.name, file)
+    shown = target.describe(path)
+    size = target.size(path)
     header = target.read(path, 0, len(expected)) if size else b""
     if not header.startswith(_MAGIC[: len(header)]):
         raise BackupError(f"{shown} is damaged, or is not a file of a kvstore backup")

@@ -68,7 +68,9 @@ class Throttle:
     """Limits the pages of a backup to a rate, and to a share of the time while clients are busy."""
 
     def __init__(self, clock: Callable[[], float], bytes_per_s: int, share: float) -> None:
-        self._clock, self._bytes_per_s, self._share = clock, bytes_per_s, share
+        self._clock = clock
+        self._bytes_per_s = bytes_per_s
+        self._share = share
         self._free_at = self._busy_until = self._counted_from = 0.0
         self._operations = 0
         self._served: dict[str, int] = {}
@@ -86,7 +88,8 @@ class Throttle:
         """Count the operations of clients: those that a node has served so far, and the writes in a part of a log."""
         now = self._clock()
         if now - self._counted_from > 1:
-            self._counted_from, self._operations = now, 0
+            self._counted_from = now
+            self._operations = 0
         self._operations += max(writes, served - self._served.get(node, served))
         self._served[node] = served
         if self._operations >= BUSY_OPERATIONS:
@@ -107,7 +110,9 @@ class Calls:
     """Sends calls to replicas. After `patience_s` without success, they raise Unavailable."""
 
     def __init__(self, runtime: ClientRuntime, patience_s: float, throttle: Throttle | None = None) -> None:
-        self.runtime, self.patience_s, self._throttle = runtime, patience_s, throttle
+        self.runtime = runtime
+        self.patience_s = patience_s
+        self._throttle = throttle
         self._failing_since: dict[str, float] = {}
         self._attempt_s = ATTEMPT_S
         self._batches = Batches(runtime)
@@ -129,9 +134,11 @@ class Calls:
         The others take turns by partition, so that all their cores read. While clients are busy only one reads, and the
         leader commits with the rest.
         """
-        cluster_map, now = self.runtime.cluster_map, self.runtime.clock()
+        cluster_map = self.runtime.cluster_map
+        now = self.runtime.clock()
         self._failing_since = {node: since for node, since in self._failing_since.items() if now - since < AVOID_S}
-        leader, replicas = cluster_map.leader_of(group), cluster_map.replicas_of(group)
+        leader = cluster_map.leader_of(group)
+        replicas = cluster_map.replicas_of(group)
         others = deque(node for node in replicas if node != leader)
         if self._throttle is None or not self._throttle.is_busy:
             others.rotate(group)
@@ -144,7 +151,8 @@ class Calls:
 
     async def attempt(self, call: Call, node: str) -> pb.BackupReply | KvError:
         """Make one attempt. Return the error if another attempt, or another replica, may succeed; else raise it."""
-        request, began = type(call)(), self.runtime.clock()
+        request = type(call)()
+        began = self.runtime.clock()
         request.CopyFrom(call)  # type: ignore[arg-type]  # of the same type
         request.node = node
         if isinstance(request, pb.BackupMarkRequest | pb.BackupPageRequest):
@@ -186,9 +194,11 @@ class Calls:
         Of the errors, only those of a replica that is behind are checked.
         """
         if not isinstance(reply, KvError):
-            boot, uptime_ms = reply.boot, reply.uptime_ms
+            boot = reply.boot
+            uptime_ms = reply.uptime_ms
         elif reply.facts.get("is_behind"):
-            boot, uptime_ms = reply.facts.get("boot", 0), reply.facts.get("uptime_ms", 0)
+            boot = reply.facts.get("boot", 0)
+            uptime_ms = reply.facts.get("uptime_ms", 0)
         else:
             return True
         return boot in self.parent_boots or self.runtime.clock() - uptime_ms / 1000 <= since
@@ -202,7 +212,8 @@ class Calls:
         """
         began = self.runtime.clock()
         while True:
-            errors, attempt_s = {}, self._attempt_s
+            errors = {}
+            attempt_s = self._attempt_s
             for node in nodes or self.replicas_of(call.group):
                 result = await self.attempt(call, node)
                 if not self.has_run_since(result, running_since):
@@ -228,7 +239,8 @@ class Calls:
         began = self.runtime.clock()
         replies: dict[str, pb.BackupReply] = {}
         while True:
-            asked, attempt_s = [node for node in nodes if node not in replies], self._attempt_s
+            asked = [node for node in nodes if node not in replies]
+            attempt_s = self._attempt_s
             results = await gather(*(self.attempt(call, node) for node in asked))
             errors = {}
             for node, result in zip(asked, results, strict=True):

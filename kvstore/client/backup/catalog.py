@@ -169,7 +169,8 @@ def verify_backups(target: Location, backup: str = "", *, progress: ProgressCall
         if not backup or name == backup:
             infos[name] = catalog.describe(name)
             backup = backup and (infos[name].parent or backup)
-    total, done = sum(info.size_bytes for info in infos.values()), 0
+    total = sum(info.size_bytes for info in infos.values())
+    done = 0
     for name in [name for name, info in infos.items() if info.state == "complete"]:
         for size, problem in check_files(catalog.target, catalog.get(name)):
             if problem:

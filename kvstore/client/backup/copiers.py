@@ -38,7 +38,10 @@ class Copier(ABC):
 
     def __init__(self, calls: Calls, writer: BlockWriter, info: KeyspaceInfo, group: int, buffer_bytes: int) -> None:
         """`buffer_bytes` of the log are collected for one block."""
-        self._calls, self._writer, self._info, self._group = calls, writer, info, group
+        self._calls = calls
+        self._writer = writer
+        self._info = info
+        self._group = group
         self._buffer_bytes = buffer_bytes
         self.positions: dict[str, bytes] = {}
         """The end of the log that was read, as in `PartitionCopy`."""
@@ -60,7 +63,9 @@ class Copier(ABC):
         """Begin where the log of the parent ends."""
         if not before.positions:
             raise FeedCompacted("the backup before has lost the logs of all replicas")
-        self.positions, self.earliest, self._read_at = dict(before.positions), before.earliest, -inf
+        self.positions = dict(before.positions)
+        self.earliest = before.earliest
+        self._read_at = -inf
 
     async def check_left_out(self, stamp: int) -> None:  # noqa: B027  # only one mode leaves replicas out
         """Raise FeedCompacted if a replica that the parent has left out can close this stamp."""
@@ -107,7 +112,8 @@ class Copier(ABC):
             began = self._calls.runtime.clock()
             reply = await self._calls.at_any(call, nodes, patience_s, inf if source else self._read_at)
             if source in self.positions:
-                self.positions[source], self._read_at = reply.position, began
+                self.positions[source] = reply.position
+                self._read_at = began
             if reply.count:
                 self._buffer.append(self._without_repeated(reply.data))
                 self._buffered_bytes += len(self._buffer[-1])
@@ -120,7 +126,9 @@ class Copier(ABC):
 
     async def flush(self) -> None:
         """Store the collected part of the log as a block."""
-        parts, self._buffer, self._buffered_bytes = self._buffer, [], 0
+        parts = self._buffer
+        self._buffer = []
+        self._buffered_bytes = 0
         if parts:
             self.log.append(self._writer.add(msgspec.msgpack.encode(list(map(msgspec.Raw, parts)))))
             await self._writer.write_full_files()
@@ -212,7 +220,8 @@ class LeaderlessCopier(Copier):
         self.positions = {node: marks[node].position for node in sorted(marks)}
 
     async def check_left_out(self, stamp: int) -> None:
-        calls, call = self._calls, pb.BackupMarkRequest(group=self._group, closes=stamp)
+        calls = self._calls
+        call = pb.BackupMarkRequest(group=self._group, closes=stamp)
         nodes = [
             each for each in calls.replicas_of(self._group) if not (each in self.positions or calls.is_failing(each))
         ]
@@ -242,10 +251,12 @@ class LeaderlessCopier(Copier):
         while not replies:
             replies = await self._at_each(call, [*self.positions][:1])
         (first,) = replies.values()
-        call.end, call.digest = first.upto, first.digest
+        call.end = first.upto
+        call.digest = first.digest
         replies |= await self._at_each(call, [node for node in self.positions if node not in replies])
         self.earliest = max(self.earliest, *(reply.stamp for reply in replies.values()))
-        rows, upto = first.data, min(filter(None, [reply.upto for reply in replies.values()]), default=b"")
+        rows = first.data
+        upto = min(filter(None, [reply.upto for reply in replies.values()]), default=b"")
         differing = [reply.data for reply in replies.values() if reply.data]
         if len(differing) > 1 or upto != first.upto:
             parts = [(_RECORDS.decode(data), upto) for data in differing]
@@ -284,7 +295,8 @@ class LeaderlessCopier(Copier):
     def _without_repeated(self, items: bytes) -> bytes:
         """Leave out the records that another replica has sent lately."""
         if self._recent_bytes > 8 * self._buffer_bytes or len(self._recent) > RECENT_RECORDS_MAX:
-            self._recent, self._recent_bytes = {}, 0
+            self._recent = {}
+            self._recent_bytes = 0
         records = [record for record in _RECORDS.decode(items) if record not in self._recent]
         self._recent.update(dict.fromkeys(records))
         items = msgspec.msgpack.encode(records)

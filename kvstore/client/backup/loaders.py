@@ -22,7 +22,10 @@ class Loader:
     """Writes rows in leader mode as puts, to any partitions. They get new stamps, and keep their times of expiry."""
 
     def __init__(self, calls: Calls, route: Route, group: int, wall_offset_ms: float) -> None:
-        self._calls, self._route, self._group, self._wall_offset_ms = calls, route, group, wall_offset_ms
+        self._calls = calls
+        self._route = route
+        self._group = group
+        self._wall_offset_ms = wall_offset_ms
 
     async def write(self, rows: list[Row]) -> int:
         """Write rows. Return their number, without those that have expired."""
@@ -61,7 +64,8 @@ class MultileaderLoader(Loader):
     Raises Unavailable if that leader is lost, or its replica has moved.
     """
 
-    _node, _position = "", b""
+    _node = ""
+    _position = b""
 
     async def write(self, rows: list[Row]) -> int:
         if not self._node:
@@ -80,7 +84,8 @@ class MultileaderLoader(Loader):
 
     async def _leaders(self) -> list[str]:
         """Return the leaders that are up."""
-        call, needed = pb.BackupMarkRequest(group=self._group), self._route.info.write_quorum
+        call = pb.BackupMarkRequest(group=self._group)
+        needed = self._route.info.write_quorum
         return list(await self._calls.at_each(call, self._calls.replicas_of(self._group), needed))
 
     async def finish(self) -> None:

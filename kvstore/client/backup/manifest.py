@@ -117,7 +117,8 @@ def write_manifest(target: Target, manifest: Manifest) -> None:
 def read_manifest(target: Target, name: str) -> Manifest:
     """Raises MissingFile, or another BackupError."""
     path = f"{name}/{FILE_NAME}"
-    data, shown = target.read(path), target.describe(path)
+    data = target.read(path)
+    shown = target.describe(path)
     try:
         number = msgspec.json.decode(data, type=_Format).format
         if not FORMAT <= number <= HASH_TAGS_FORMAT:

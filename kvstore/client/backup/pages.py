@@ -57,7 +57,8 @@ class EarlierRows:
 
     def between(self, start: bytes, end: bytes, pages_max: int | None = None) -> list[Row] | None:
         """Return the rows of a range; None if more than `pages_max` pages have to be read for them."""
-        rows, pages = self._rows, 0
+        rows = self._rows
+        pages = 0
         del rows[: bisect_left(rows, start, key=_KEY)]
         while self._upto is None or (self._upto and (not end or self._upto < end)):
             if pages == pages_max:
@@ -79,7 +80,8 @@ def encode_whole(page: EncodedPage) -> bytes:
 
 def encode_difference(page: EncodedPage, start: bytes, earlier: EarlierRows) -> bytes:
     """Return the block with the rows that were changed or deleted, unless the whole page is shorter."""
-    rows, before = _ROWS.decode(page.rows), earlier.between(start, page.upto, EARLIER_PAGES_MAX)
+    rows = _ROWS.decode(page.rows)
+    before = earlier.between(start, page.upto, EARLIER_PAGES_MAX)
     if before is None:
         return encode_whole(page)
     old = dict(zip(map(_KEY, before), before, strict=True))
@@ -91,7 +93,8 @@ def encode_difference(page: EncodedPage, start: bytes, earlier: EarlierRows) -> 
 def read_pages(target: Target, layers: Sequence[Layer]) -> Iterator[Page]:
     """Yield the newest pages of a partition, with all their rows. Raises BackupError."""
     newest, *older = [layer for layer in layers if layer.copy.kind != "log"]
-    earlier, start = EarlierRows(read_pages(target, older)), b""
+    earlier = EarlierRows(read_pages(target, older))
+    start = b""
     for block in newest.copy.pages:
         upto, position, is_difference, rows = _PAGE.decode(read_block(target, newest.manifest, block))
         if is_difference:

@@ -43,7 +43,8 @@ class Replay(ABC):
     """The rules of one mode."""
 
     def __init__(self, instant: int, conflicts: str) -> None:
-        self._instant, self._conflicts = instant, conflicts
+        self._instant = instant
+        self._conflicts = conflicts
 
     @abstractmethod
     def writes_in(self, block: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -66,7 +67,8 @@ class LeaderReplay(Replay):
         latest = 0
         for write in map(self._WRITE.decode, writes):
             # The decision of a transaction may be in the log again, after a later write of the key.
-            is_repeated, latest = write.committed < latest, max(latest, write.committed)
+            is_repeated = write.committed < latest
+            latest = max(latest, write.committed)
             if write.index > position[LOG] and not is_repeated:
                 row = self._row_after(row, write)
         return row
@@ -91,7 +93,8 @@ def _edited_row(row: Row | None, write: LoggedWrite) -> Row | None:
     """Apply an edit that has changed its key."""
     value, expires = (row[2], expiry_of(row)) if row else (None, 0)
     now = write.stamp >> COUNTER_BITS
-    edit, default_ttl_ms = edits.decode(write.value), write.expires and write.expires - now
+    edit = edits.decode(write.value)
+    default_ttl_ms = write.expires and write.expires - now
     value, expires, _ = edits.apply_edit(
         value, expires, now, edit, bytes_max=RECORD_BYTES_MAX, default_ttl_ms=default_ttl_ms
     )
@@ -117,7 +120,8 @@ class MultileaderReplay(Replay):
                 yield from ((change.key, _encode(change)) for change in commit.changes)
 
     def apply(self, key: bytes, row: Row | None, position: Context, writes: Iterator[bytes]) -> Row | None:
-        policy, versions = policy_of(self._conflicts), causality.decode(row[1]) if row else EMPTY_VERSIONS
+        policy = policy_of(self._conflicts)
+        versions = causality.decode(row[1]) if row else EMPTY_VERSIONS
         for change in map(self._CHANGE.decode, writes):
             if not covers(position, change.sibling.dot):
                 versions = policy.after(versions, change)
@@ -201,7 +205,8 @@ def rows_at(
 
 def _replayed(replay: Replay, page: Page, writes: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[list[Row], int]]:
     """Yield the rows of a page's range after the writes to it, which are sorted by key."""
-    position, rows = decode_context(page.position) if page.position else {}, {row[0]: row for row in page.rows}
+    position = decode_context(page.position) if page.position else {}
+    rows = {row[0]: row for row in page.rows}
     changed: list[Row] = []
     size = 0
     for key, same in groupby(writes, _KEY):
@@ -211,6 +216,7 @@ def _replayed(replay: Replay, page: Page, writes: Iterator[tuple[bytes, bytes]])
             size += sum([len(field) for field in row if isinstance(field, bytes)])
         if size >= CHUNK_BYTES:
             yield changed, 0
-            changed, size = [], 0
+            changed = []
+            size = 0
     yield changed, 0
     yield list(rows.values()), 1

@@ -157,7 +157,8 @@ def _left_out(catalog: Catalog, manifest: Manifest) -> list[str]:
 
     The search ends at the first backup of all keyspaces.
     """
-    warnings, known = [], {each.name for each in manifest.named_keyspaces}
+    warnings = []
+    known = {each.name for each in manifest.named_keyspaces}
     with suppress(BackupError):  # a damaged backup must not prevent the restore of another one
         for before in catalog.newest_first(before=manifest.name):
             if before.timeline != manifest.timeline:
@@ -175,7 +176,8 @@ def _left_out(catalog: Catalog, manifest: Manifest) -> list[str]:
 
 def fitted_settings(keyspace: KeyspaceCopy, nodes: Sequence[str], replicas: int) -> dict[str, Setting]:
     """Return the settings of a keyspace for a cluster with these nodes. `replicas` 0: as many as before, at most."""
-    settings, before = dict(keyspace.settings), int(keyspace.settings["replicas"])
+    settings = dict(keyspace.settings)
+    before = int(keyspace.settings["replicas"])
     count = settings["replicas"] = replicas or min(before, len(nodes))
     default = 1 if settings["mode"] == "multileader" else majority_of(before)
     for name in ("read_quorum", "write_quorum"):
@@ -234,7 +236,10 @@ class RestoreRun:
     """One restore in progress."""
 
     def __init__(self, runtime: ClientRuntime, catalog: Catalog, selection: Selection, options: RestoreOptions) -> None:
-        self._runtime, self._catalog, self._selection, self._options = runtime, catalog, selection, options
+        self._runtime = runtime
+        self._catalog = catalog
+        self._selection = selection
+        self._options = options
         self._calls = Calls(runtime, options.patience_s)
         self._names = {each.id: options.rename or each.name for each in selection.keyspaces}
         self._warnings = list(selection.manifest.warnings)
@@ -247,7 +252,8 @@ class RestoreRun:
         """The keyspaces with keys that stay in service until the switch."""
         self._lost: set[int] = set()
         """The keyspaces that have to begin again, by their ids in the backup."""
-        self._keys, self._done_bytes = Counter[int](), Counter[int]()
+        self._keys = Counter[int]()
+        self._done_bytes = Counter[int]()
         self._attempts = self._total_bytes = 0
         self._began = 0
         """The stamp of the cluster when the restore began."""
@@ -294,8 +300,10 @@ class RestoreRun:
                 message = f"the restore failed: {error}; {outcome}{self._remedy(error)}"
                 raise type(error)(message, **error.facts) from error
             raise
-        names, warnings = tuple(self._names.values()), tuple(dict.fromkeys(self._warnings))
-        keys, size = self._keys.total(), self._done_bytes.total()
+        names = tuple(self._names.values())
+        warnings = tuple(dict.fromkeys(self._warnings))
+        keys = self._keys.total()
+        size = self._done_bytes.total()
         return RestoreResult(manifest.name, time_of(instant), names, keys, size, warnings, users)
 
     async def _drop_first(self, names: list[str], location: Location, requests: list[pb.CreateKeyspaceRequest]) -> None:
@@ -322,7 +330,8 @@ class RestoreRun:
         """Write all keyspaces. A multileader keyspace begins again if a leader is lost that it was written to."""
         remaining = self._selection.keyspaces
         while remaining:
-            self._attempts, self._lost = self._attempts + 1, set()
+            self._attempts = self._attempts + 1
+            self._lost = set()
             await self._destination.create([requests[keyspace.id] for keyspace in remaining])
             await self._check_room(remaining)
             for keyspace in remaining:
@@ -353,7 +362,8 @@ class RestoreRun:
 
     async def _restore_users(self) -> tuple[str, ...]:
         """Restore users and roles, unless keyspaces were chosen. Return the new users."""
-        saved, options = self._selection.manifest.access, self._options
+        saved = self._selection.manifest.access
+        options = self._options
         if saved is None or options.keyspaces or options.rename or not options.users:
             return ()
         users, warnings = await restore_access(self._runtime, saved, self._deadline)
@@ -417,7 +427,8 @@ class RestoreRun:
 
     def _check_repetition(self) -> None:
         """Raise BackupError if the newest backup was taken after an interrupted restore, and cannot repeat it."""
-        manifest, cluster_map = self._selection.manifest, self._runtime.cluster_map
+        manifest = self._selection.manifest
+        cluster_map = self._runtime.cluster_map
         present = [name for name in manifest.incomplete if name in cluster_map.names]
         lacking = [name for name in present if cluster_map.route(name).info.is_incomplete]
         if lacking and not (self._options.backup or self._options.keyspaces):
@@ -491,7 +502,8 @@ class RestoreRun:
         group = route.groups[number * len(route.groups) // len(keyspace.partitions)]  # it has the first of the hashes
         loader = LOADERS[route.info.mode](self._calls, route, group, self._wall_offset_ms)
         chunks = rows_at(self._catalog.target, keyspace, layers, self._selection.instant)
-        size, pages = _size_of(layers), next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
+        size = _size_of(layers)
+        pages = next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
         while keyspace.id not in self._lost and (chunk := await to_thread(next, chunks, None)) is not None:
             rows, completes_page = chunk
             if route.info.has_intents:
@@ -504,7 +516,8 @@ class RestoreRun:
                 written = await loader.write(part) if part else 0
                 self._keys[keyspace.id] += written
             if completes_page:
-                share, pages = size // pages, pages - 1
+                share = size // pages
+                pages = pages - 1
                 size -= share
                 self._done_bytes[keyspace.id] += share
             if self._options.progress is not None:
@@ -558,7 +571,8 @@ def _in_requests(rows: list[Row], keyspace: str, warnings: list[str]) -> list[li
                 f"{keyspace}: the siblings of {key!r} exceed 16 MiB together, so only the newest were restored"
             )
         if size + len(key) + len(record) > VALUE_BYTES_MAX // 2:
-            parts, size = [*parts, []], 0
+            parts = [*parts, []]
+            size = 0
         parts[-1].append((key, record))
         size += len(key) + len(record)
     return parts

@@ -72,7 +72,10 @@ class PartitionJob:
     """One partition in the backup, through all attempts."""
 
     def __init__(self, info: KeyspaceInfo, number: int, group: int, before: PartitionCopy | None) -> None:
-        self.info, self.number, self.group, self.before = info, number, group, before
+        self.info = info
+        self.number = number
+        self.group = group
+        self.before = before
         self.copier: Copier | None = None
         """None until the partition is begun, and when its copier is lost."""
         self.follower: Task[None] | None = None
@@ -231,8 +234,13 @@ class BackupRun:
         parent: Manifest | None,
         options: BackupOptions,
     ) -> None:
-        self._calls, self._throttle, self._catalog, self._runtime = calls, throttle, catalog, calls.runtime
-        self._name, self._parent, self._options = name, parent, options
+        self._calls = calls
+        self._throttle = throttle
+        self._catalog = catalog
+        self._runtime = calls.runtime
+        self._name = name
+        self._parent = parent
+        self._options = options
         self._timeline = self._runtime.cluster_map.timeline
         self._writer = BlockWriter(catalog.target, name)
         self.warnings: list[str] = []
@@ -320,7 +328,7 @@ class BackupRun:
     async def _latest_stamp(self) -> int:
         """Return the largest stamp of the marks and pages.
 
-        Without a single leader, a wrong clock may have left the stamps of a partition far ahead. The other partitions
+        A wrong clock may have left the stamps of a leaderless or multi-leader partition far ahead. The other partitions
         must not follow. That one gets its stamp as `earliest`, up to which a restore applies its log.
         """
         has_causal = any(job.info.mode != "leader" for job in self._jobs)
@@ -343,7 +351,8 @@ class BackupRun:
         copiers = {job: job.copier for job in self._jobs if job.copier is not None}
         if len(copiers) < len(self._jobs):
             return False
-        warnings, access = self._unread_replicas(copiers), None
+        warnings = self._unread_replicas(copiers)
+        access = None
         if self._incomplete:
             warnings.append(f"the backup lacks {format_names(self._incomplete)}, whose restore had not ended")
         if not self._options.keyspaces:
@@ -373,7 +382,8 @@ class BackupRun:
             yield
         except (FeedCompacted, InvalidRequest) as error:
             if job.copier is copier and not self._has_ended.is_set():
-                job.copier, job.last_loss = None, str(error)
+                job.copier = None
+                job.last_loss = str(error)
         except Unavailable as error:
             if job.copier is copier and not self._has_ended.is_set():
                 outcome = ", and the backup is incomplete" if self._checkpoint is None else ""
@@ -443,7 +453,9 @@ class BackupRun:
         if job.follower is not None:
             await cancel([job.follower])
         buffer_bytes = min(1 << 20, max(4 << 10, LOG_BUFFERS_BYTES // len(self._jobs)))
-        job.attempts, job.pages, job.follower = job.attempts + 1, [], None
+        job.attempts = job.attempts + 1
+        job.pages = []
+        job.follower = None
         job.copier = COPIERS[job.info.mode](self._calls, self._writer, job.info, job.group, buffer_bytes)
         return job.copier
 
@@ -451,7 +463,8 @@ class BackupRun:
         """Continue the log of the parent, if that has the partition. After a failure the partition is begun again."""
         if job.before is None:
             return
-        copier, job.kind = await self._new_copier(job), "log"
+        copier = await self._new_copier(job)
+        job.kind = "log"
         with self._handling_errors(job, copier):
             copier.resume(job.before)
             if not self._options.follow_s:  # otherwise the instants until the rows are read again would be missing
@@ -469,7 +482,8 @@ class BackupRun:
 
     async def _begin(self, job: PartitionJob) -> None:
         """Begin the log of a partition, and copy all its pages."""
-        copier, earlier = await self._new_copier(job), None
+        copier = await self._new_copier(job)
+        earlier = None
         if self._parent is not None and job.before is not None and job.before.differences < DIFFERENCES_MAX:
             layers = await to_thread(self._catalog.layers, self._parent, job.info.id, job.number)
             earlier = EarlierRows(read_pages(self._catalog.target, layers))
@@ -485,7 +499,8 @@ class BackupRun:
     async def _copy_pages(self, job: PartitionJob, copier: Copier, earlier: EarlierRows | None) -> None:
         start = b""
         while job.copier is copier:
-            began, size = self._runtime.clock(), self._page_bytes
+            began = self._runtime.clock()
+            size = self._page_bytes
             page = await copier.page(start, min(size, self._throttle.page_bytes or size))
             if page.upto or len(page.rows) > size // 2:  # a small last page says nothing about the link
                 self._page_bytes = next_page_bytes(size, self._runtime.clock() - began, PAGE_BYTES_MAX)
@@ -516,12 +531,14 @@ class BackupRun:
     def _manifest(self, checkpoint: Checkpoint) -> Manifest:
         keyspaces = []
         for jobs in sorted(self._keyspaces.values(), key=lambda jobs: jobs[0].info.name):
-            info, copies = jobs[0].info, [job.result(checkpoint.copiers[job]) for job in jobs]
+            info = jobs[0].info
+            copies = [job.result(checkpoint.copiers[job]) for job in jobs]
             keyspaces.append(KeyspaceCopy(info.id, info.name, _settings_of(info), copies))
         needs_parent = any(job.kind != "whole" for job in self._jobs)
         parent = base = ""
         if self._parent is not None and needs_parent:
-            parent, base = self._parent.name, self._parent.base or self._parent.name
+            parent = self._parent.name
+            base = self._parent.base or self._parent.name
         return Manifest(
             self._name, self._runtime.cluster_map.cluster, self._timeline, checkpoint.instant, parent,
             self._writer.files, keyspaces, self.warnings + checkpoint.warnings, checkpoint.access,

@@ -57,11 +57,15 @@ class Batcher:
     )
 
     def __init__(self, runtime: "ClientRuntime", route: Route, full: bool, may_span: bool) -> None:
-        self._runtime, self._create_future = runtime, runtime.loop.create_future
-        self.route, self.version, self._shift = route, route.version, route.shift
+        self._runtime = runtime
+        self._create_future = runtime.loop.create_future
+        self.route = route
+        self.version = route.version
+        self._shift = route.shift
         self._hash_tags = route.info.hash_tags
         self._groups = route.targets_for(may_span)
-        self._full, self._may_span = full, may_span
+        self._full = full
+        self._may_span = may_span
         self._open_batches: dict[GroupId, Any] = {}
         self._direct = runtime.direct_calls
 
@@ -98,7 +102,8 @@ class WriteBatcher(Batcher, Generic[R]):
         self, runtime: "ClientRuntime", route: Route, mode: WriteMode, full: bool, batch_type: type[SingleWrites]
     ) -> None:
         super().__init__(runtime, route, full, not full and writes_may_span(route, mode))
-        self.mode, self._batch_type = mode, batch_type
+        self.mode = mode
+        self._batch_type = batch_type
         self.value_bytes_max = route.info.value_bytes_max
         self.is_plain = not route.is_causal and mode == WriteMode(mode.acks)
         """Whether its writes have no other options than `acks`."""
@@ -116,7 +121,8 @@ class WriteBatcher(Batcher, Generic[R]):
         operations_max: int = CALL_OPERATIONS_MAX,
     ) -> Awaitable[R]:
         """Send a write, within the in-flight limit. The result is that of `add`, and must be awaited at once."""
-        route, weight = self.route, len(key) + len(value) + OPERATION_BYTES
+        route = self.route
+        weight = len(key) + len(value) + OPERATION_BYTES
         if self._direct.thread and self._direct.is_current():
             ids = self._runtime.operation_ids
             batch = self._batch_type(route, route.group_of(key), deadline, self.mode, ids, self._full)
@@ -153,7 +159,8 @@ class WriteBatcher(Batcher, Generic[R]):
         batch: SingleWrites | None = self._open_batches.get(group)
         if batch is None:
             batch = self._batch_type(self.route, group, deadline, self.mode, self._runtime.operation_ids, self._full)
-            batch.open_batches, batch.may_span = self._open_batches, self._may_span
+            batch.open_batches = self._open_batches
+            batch.may_span = self._may_span
             self._open_batches[group] = batch
             self._runtime.dispatcher.enqueue(batch)
         if kind or condition or ttl_ms or context:
@@ -207,7 +214,8 @@ class ReadBatcher(Batcher, Generic[R]):
         batch: SingleReads | None = self._open_batches.get(group)
         if batch is None:
             batch = SingleReads(self.route, group, deadline, self._mode, self._full)
-            batch.open_batches, batch.may_span = self._open_batches, self._may_span
+            batch.open_batches = self._open_batches
+            batch.may_span = self._may_span
             self._open_batches[group] = batch
             self._runtime.dispatcher.enqueue(batch)
         batch.keys.append(key)

@@ -107,7 +107,9 @@ class Bulk:
     """The operations of one call on one keyspace, with one deadline."""
 
     def __init__(self, runtime: ClientRuntime, route: Route, deadline: float) -> None:
-        self._runtime, self._route, self._deadline = runtime, route, deadline
+        self._runtime = runtime
+        self._route = route
+        self._deadline = deadline
 
     async def write(self, writes: WriteColumns, mode: WriteMode, *, atomic: bool = False) -> list[Ended]:
         """Execute the writes and return their outcomes, in order. With `atomic` they are sent as one call and
@@ -156,7 +158,8 @@ class Bulk:
             await acquire_capacity(self._runtime, self._route, len(keys), size, self._deadline)
         except KvError as error:
             return [error] * len(keys)
-        batcher, futures = self._runtime.batchers.writes(self._route, mode), []
+        batcher = self._runtime.batchers.writes(self._route, mode)
+        futures = []
         batcher.make_room(len(keys), CALL_BYTES_MAX - size)
         for position, (key, value) in enumerate(zip(keys, values, strict=True)):
             kind, condition, stamp, _, ttl_ms = special_fields.get(position, _PLAIN_PUT)
@@ -196,7 +199,9 @@ class Bulk:
 
         Atomic writes are one call. Raises DeadlineExceeded.
         """
-        keys, values, route = writes.keys, writes.values, self._route
+        keys = writes.keys
+        values = writes.values
+        route = self._route
         is_small = len(keys) <= CALL_OPERATIONS_MAX and writes.weight < CALL_BYTES_MAX
         if atomic or (len(route.groups) == 1 and is_small):
             yield list(range(len(keys)))
@@ -226,11 +231,17 @@ class Bulk:
     def _send_writes(
         self, writes: WriteColumns, mode: WriteMode, atomic: bool, may_span: bool, size: int
     ) -> tuple[BulkWriteCall, "Future[Any]"]:
-        runtime, route = self._runtime, self._route
+        runtime = self._runtime
+        route = self._route
         keys, values, special_fields, contexts = writes
         batch = BulkWriteCall(route, self._target_of(keys[0], may_span), self._deadline, mode, runtime.operation_ids)
-        batch.keys, batch.values, batch.special_fields, batch.contexts = keys, values, special_fields, contexts
-        batch.atomic, batch.may_span, batch.size = atomic, may_span, size
+        batch.keys = keys
+        batch.values = values
+        batch.special_fields = special_fields
+        batch.contexts = contexts
+        batch.atomic = atomic
+        batch.may_span = may_span
+        batch.size = size
         batch.close()
         future = batch.create_future(runtime.loop)
         runtime.dispatcher.enqueue(batch)
@@ -238,7 +249,8 @@ class Bulk:
 
     async def read(self, keys: Sequence[bytes], mode: ReadMode) -> list[Row | None]:
         """Return the rows of the keys, in order. Raises the first error."""
-        may_span, weight = reads_may_span(self._route, mode), self._route.value_bytes + OPERATION_BYTES
+        may_span = reads_may_span(self._route, mode)
+        weight = self._route.value_bytes + OPERATION_BYTES
         may_share = self._may_share(mode, may_span) or is_intents(self._route.info.name)  # one publication for all
         if may_share and not mode.as_of and len(keys) <= FEW_KEYS and len(keys) * weight < READ_BYTES_MAX:
             return await self._read_few(keys, mode, weight)
@@ -251,7 +263,8 @@ class Bulk:
                 by_target[targets[partition]].append(position)
         left = list(by_target.values())
         while left:
-            answered, left = await self._read_calls(keys, left, mode), []
+            answered = await self._read_calls(keys, left, mode)
+            left = []
             for call, answer in answered:
                 if isinstance(answer, RequestTooLarge) and len(call) > 1:
                     left += [call[: len(call) // 2], call[len(call) // 2 :]]
@@ -269,7 +282,9 @@ class Bulk:
 
         Each call is sized by the values that were read so far. Raises DeadlineExceeded.
         """
-        runtime, route, may_span = self._runtime, self._route, reads_may_span(self._route, mode)
+        runtime = self._runtime
+        route = self._route
+        may_span = reads_may_span(self._route, mode)
         in_flight: list[tuple[list[int], Future[Any]]] = []
         try:
             for part in parts:
@@ -281,7 +296,8 @@ class Bulk:
                     call = part[start : start + max(1, min(CALL_OPERATIONS_MAX, READ_BYTES_MAX // weight))]
                     start += len(call)
                     batch = MultiGetCall(route, self._target_of(keys[call[0]], may_span), self._deadline, mode)
-                    batch.keys, batch.size = [keys[position] for position in call], len(call) * weight
+                    batch.keys = [keys[position] for position in call]
+                    batch.size = len(call) * weight
                     batch.may_span = may_span
                     await acquire_capacity(runtime, route, batch.count, batch.size, self._deadline)
                     in_flight.append((call, batch.create_future(runtime.loop)))

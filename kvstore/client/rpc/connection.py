@@ -94,7 +94,8 @@ class NodeConnection:
     """Connects to one address, sends batches and receives replies. Routing and retries are the dispatcher's task."""
 
     def __init__(self, address: str, runtime: "ClientRuntime") -> None:
-        self.address, self.node = address, ""
+        self.address = address
+        self.node = ""
         self.state = ConnectionState.IDLE
         self.failures = 0
         """Number of consecutive failures to connect or to stay connected."""
@@ -129,7 +130,9 @@ class NodeConnection:
         self.direct_channel: DirectChannel | None = None
         """That of the transport, if it has one."""
         self._queued: list[RequestBatch] = []
-        self._runtime, self._loop, self._clock = runtime, runtime.loop, runtime.clock
+        self._runtime = runtime
+        self._loop = runtime.loop
+        self._clock = runtime.clock
         self._call_ids = count(1)
         self.direct_call_id = 0
         """The latest call in `in_flight` that was sent on the direct channel."""
@@ -153,7 +156,9 @@ class NodeConnection:
             self.transport.follow_attempt(self._waited_s)
         if isinstance(self.transport, HasDirectChannel):
             self.direct_channel = self.transport.direct_channel
-        self.state, self.is_silent, self.connecting_since = ConnectionState.CONNECTING, False, self._clock()
+        self.state = ConnectionState.CONNECTING
+        self.is_silent = False
+        self.connecting_since = self._clock()
         self.transport.open(self._hello(), self)
 
     def _hello(self) -> pb.SessionHello:
@@ -169,7 +174,8 @@ class NodeConnection:
 
     def put(self, batch: RequestBatch) -> None:
         """Queue a batch; it is sent as soon as the transport is writable."""
-        batch.state, batch.connection = QUEUED, self
+        batch.state = QUEUED
+        batch.connection = self
         self._queued.append(batch)
         if not self._flush_due and self.state is OPEN:
             self._flush_soon()
@@ -193,7 +199,8 @@ class NodeConnection:
         """Return whether the queued operations are few compared with those in flight, so that waiting for more saves
         messages.
         """
-        since, unanswered = self._clock() - STUCK_S, 0
+        since = self._clock() - STUCK_S
+        unanswered = 0
         for batch in islice(reversed(self.in_flight.values()), 256):  # a watch may have thousands of polls
             if batch.last_sent < since:
                 break
@@ -281,7 +288,8 @@ class NodeConnection:
 
     def expect_reply(self, batch: RequestBatch) -> None:
         """Count an encoded batch as in flight."""
-        batch.state, batch.connection = SENT, self
+        batch.state = SENT
+        batch.connection = self
         self.in_flight[batch.call_id] = batch
 
     def _time_attempt(self, batch: RequestBatch, call: pb.Call, now: float) -> None:
@@ -323,7 +331,8 @@ class NodeConnection:
 
     def pop_queued(self) -> list[RequestBatch]:
         """Remove and return the queued batches."""
-        waiting, self._queued = self._queued, []
+        waiting = self._queued
+        self._queued = []
         for batch in waiting:
             _release(batch)
         return waiting
@@ -365,11 +374,13 @@ class NodeConnection:
 
     def mark_responsive(self) -> None:
         """Note that the node responded."""
-        self.last_message_at, self.is_silent = self._clock(), False
+        self.last_message_at = self._clock()
+        self.is_silent = False
 
     def on_message(self, reply: pb.SessionReply) -> None:
         """Note that a message has arrived, on any thread."""
-        self.last_message_at, self.is_silent = self._clock(), False
+        self.last_message_at = self._clock()
+        self.is_silent = False
         self._node_clock.observe(reply.clock_ms, self.last_message_at * 1000)
 
     def on_answered(self, batch: RequestBatch, answer: pb.Reply) -> None:
@@ -393,7 +404,8 @@ class NodeConnection:
             self._on_welcome(reply.welcome)
         if reply.HasField("ring"):
             self._runtime.rings.on_ring(self, reply.ring)
-        in_flight, answered = self.in_flight, self._runtime.dispatcher.on_response
+        in_flight = self.in_flight
+        answered = self._runtime.dispatcher.on_response
         for answer in reply.replies[:]:
             batch = in_flight.pop(answer.id, None)
             if batch is None:
@@ -434,7 +446,7 @@ class NodeConnection:
             self._runtime.dispatcher.on_late_response(late.batch, late.as_sent, answer)
 
     def _on_causal_answer(self, batch: RequestBatch, answer: pb.Reply) -> None:
-        """Record how long a write without a single leader took, and the position of a multileader replica."""
+        """Record how long a leaderless or multi-leader write took, and the position of a multi-leader replica."""
         if batch.expires_at:
             batch.answered_after_s = self.last_message_at - batch.last_sent
             self.slowness.on_write_answered(self.last_message_at, batch.answered_after_s)
@@ -442,8 +454,11 @@ class NodeConnection:
             self._runtime.seen_positions.on_answer(self.last_message_at, batch, answer)
 
     def _on_welcome(self, welcome: pb.SessionWelcome) -> None:
-        self.node, self.state = welcome.node, ConnectionState.OPEN
-        self.failures, self.error, self.is_refused = 0, None, False
+        self.node = welcome.node
+        self.state = ConnectionState.OPEN
+        self.failures = 0
+        self.error = None
+        self.is_refused = False
         self._active_at = self.last_message_at
         self._runtime.pool.on_welcome(self, welcome)
         self.on_writable()
@@ -467,11 +482,16 @@ class NodeConnection:
         self._stop_gathering()
         self._reset_round_trip()
         waiting = self.pop_queued()
-        in_flight, self.in_flight, self._hedged = list(self.in_flight.values()), {}, {}
+        in_flight = list(self.in_flight.values())
+        self.in_flight = {}
+        self._hedged = {}
         foreign = isinstance(error, WrongCluster | WrongTimeline)
         self.is_refused = foreign or (self.state is ConnectionState.CONNECTING and not error.retryable)
         self._waited_s = self._clock() - self.connecting_since if self.state is ConnectionState.CONNECTING else 0.0
-        self.transport, self.state, self.error, self.is_silent = None, ConnectionState.DOWN, error, False
+        self.transport = None
+        self.state = ConnectionState.DOWN
+        self.error = error
+        self.is_silent = False
         self.direct_channel = None
         self.failures += 1
         for batch in in_flight:
@@ -485,10 +505,14 @@ class NodeConnection:
         """Close the transport. The caller must fail the pending batches."""
         self._stop_gathering()
         self._reset_round_trip()
-        transport, self.transport = self.transport, None
+        transport = self.transport
+        self.transport = None
         self.direct_channel = None
-        self.state, self.retry_at = ConnectionState.DOWN, inf
-        self._queued, self.in_flight, self._hedged = [], {}, {}
+        self.state = ConnectionState.DOWN
+        self.retry_at = inf
+        self._queued = []
+        self.in_flight = {}
+        self._hedged = {}
         if transport is not None:
             await transport.close()
 
@@ -537,7 +561,8 @@ class _LatencyEstimator:
         """Add a measured latency in seconds."""
         waited_s = min(waited_s, _LATENCY_S_MAX)
         if not self._mean_s:
-            self._mean_s, self._deviation_s = waited_s, waited_s / 2
+            self._mean_s = waited_s
+            self._deviation_s = waited_s / 2
             return
         off_s = waited_s - self._mean_s
         self._deviation_s += (abs(off_s) - self._deviation_s) / 4

@@ -61,7 +61,9 @@ class ConnectionPool:
 
     def __init__(self, runtime: "ClientRuntime", endpoints: Sequence[str]) -> None:
         self._runtime = runtime
-        self._cluster_map, self._clock, self._rng = runtime.cluster_map, runtime.clock, runtime.rng
+        self._cluster_map = runtime.cluster_map
+        self._clock = runtime.clock
+        self._rng = runtime.rng
         self._proximity = runtime.proximity
         self._seen_positions = runtime.seen_positions
         self._by_address: dict[str, NodeConnection] = {}
@@ -92,7 +94,8 @@ class ConnectionPool:
 
     def _connection_to(self, node: str) -> NodeConnection | None:
         """Return the connection to a node of the ring; None if its address is unknown."""
-        known, info = self._by_node.get(node), self._cluster_map.nodes.get(node)
+        known = self._by_node.get(node)
+        info = self._cluster_map.nodes.get(node)
         if known is not None and (
             known.state is not ConnectionState.DOWN or (info is not None and info.client_address == known.address)
         ):
@@ -261,7 +264,9 @@ class ConnectionPool:
         """Return the first good candidate. A node that failed before is also connected to, so that its recovery is
         noticed.
         """
-        now, silent, failed = self._clock(), None, None
+        now = self._clock()
+        silent = None
+        failed = None
         for connection in candidates:
             if connection is None or not connection.is_usable(now) or self._is_former(connection):
                 continue
@@ -392,7 +397,10 @@ class RingUpdater:
     """
 
     def __init__(self, runtime: "ClientRuntime") -> None:
-        self._runtime, self._pool, self._loop, self._clock = runtime, runtime.pool, runtime.loop, runtime.clock
+        self._runtime = runtime
+        self._pool = runtime.pool
+        self._loop = runtime.loop
+        self._clock = runtime.clock
         self._cluster_map = runtime.cluster_map
         self._refreshing: Task[None] | None = None
         self._waiting: list[Future[None]] = []
@@ -513,7 +521,9 @@ async def _request_any_node(
     node is tried.
     """
     await runtime.ready(deadline)
-    leader, avoid, attempts = "", "", 0
+    leader = ""
+    avoid = ""
+    attempts = 0
     refusals: dict[str, float] = {}
     while True:
         node = ""
@@ -522,7 +532,8 @@ async def _request_any_node(
             return await request(transport, deadline - runtime.clock())
         except KvError as error:
             if error.facts.get("lacks_call") and refusals.get(node) != inf:
-                refusals[node], leader = inf, ""
+                refusals[node] = inf
+                leader = ""
                 continue
             if not (repeatable or error.definite):
                 raise

@@ -73,8 +73,12 @@ class RequestDispatcher:
     """Has the batches of a client from their creation to their end."""
 
     def __init__(self, runtime: "ClientRuntime") -> None:
-        self._runtime, self._loop, self._clock, self._rng = runtime, runtime.loop, runtime.clock, runtime.rng
-        self._pool, self._cluster_map = runtime.pool, runtime.cluster_map
+        self._runtime = runtime
+        self._loop = runtime.loop
+        self._clock = runtime.clock
+        self._rng = runtime.rng
+        self._pool = runtime.pool
+        self._cluster_map = runtime.cluster_map
         self._in_flight_limit = runtime.in_flight_limit
         self.pending: dict[RequestBatch, None] = {}
         """The batches that are not done, oldest first."""
@@ -171,9 +175,11 @@ class RequestDispatcher:
             self.on_failure(batch, unusable)
             return
         self.finish(batch)
-        runtime, receipt = self._runtime, reply.receipt
+        runtime = self._runtime
+        receipt = reply.receipt
         runtime.timeout_monitor.budget.deposit()
-        stamp, served_by = receipt.stamp, receipt.node
+        stamp = receipt.stamp
+        served_by = receipt.node
         if stamp > runtime.dispatched_stamp and not batch.route.is_causal:
             runtime.dispatched_stamp = stamp
         if batch.proves_leader and served_by and self._cluster_map.set_leader(batch.group, served_by):

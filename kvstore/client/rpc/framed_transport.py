@@ -119,7 +119,8 @@ class FramedTransport(GrpcTransport):
         except (OSError, OverflowError) as error:
             log.debug("port %d of %s: %r; the session stays with gRPC", offer.port, host, error)
             return
-        self._connection, self._ticket = connection, offer.ticket
+        self._connection = connection
+        self._ticket = offer.ticket
         if offer.direct_ticket and (peer := connection.transport.get_extra_info("peername")):
             self._direct_endpoint = DirectEndpoint(peer, host.strip("[]"), tls, offer, TCP_OPTIONS)
         self.on_writable()
@@ -147,7 +148,8 @@ class FramedTransport(GrpcTransport):
             self._client.on_writable()
 
     def on_lost(self, error: KvError) -> None:
-        client, self._client = self._client, None
+        client = self._client
+        self._client = None
         if client is not None:
             client.on_lost(error)
 
@@ -178,7 +180,8 @@ class _FramedConnection(asyncio.Protocol):
         self._owner = owner
         self._reader = SessionFrameReader(pb.SessionReply, RESPONSE_BYTES_MAX)
         self.is_blocked = False
-        self._unfinished, self._advanced_at = (0, 0), 0.0
+        self._unfinished = (0, 0)
+        self._advanced_at = 0.0
         self.greeting: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         """The first bytes; empty if the connection ended before."""
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -189,7 +192,8 @@ class _FramedConnection(asyncio.Protocol):
         set_tcp_options(transport.get_extra_info("socket"), TCP_OPTIONS)
 
     def data_received(self, data: bytes) -> None:
-        reader, owner = self._reader, self._owner
+        reader = self._reader
+        owner = self._owner
         reader.buffer += data
         if not self.greeting.done():
             if (greeting := reader.take_token()) is not None:
@@ -207,9 +211,11 @@ class _FramedConnection(asyncio.Protocol):
 
     def is_transferring(self) -> bool:
         """Return whether a message is partly received or partly sent, and has not stalled."""
-        received, unsent = len(self._reader.buffer), self.transport.get_write_buffer_size()
+        received = len(self._reader.buffer)
+        unsent = self.transport.get_write_buffer_size()
         unsent += unacknowledged_bytes(self.transport.get_extra_info("socket"))
-        now, (was_received, was_unsent) = asyncio.get_running_loop().time(), self._unfinished
+        now = asyncio.get_running_loop().time()
+        (was_received, was_unsent) = self._unfinished
         if received != was_received or unsent < was_unsent or was_unsent < TRANSFER_BYTES_MIN <= unsent:
             self._advanced_at = now
         self._unfinished = received, unsent

@@ -78,7 +78,8 @@ class GrpcTransport:
 
     def __init__(self, address: str, certificates: Certificates | None = None) -> None:
         """Without `certificates` the connection is plain."""
-        self.address, self._certificates = address, certificates
+        self.address = address
+        self._certificates = certificates
         self._metadata: Callable[[], CallMetadata] = tuple
         self._welcome_timeout_s = WELCOME_TIMEOUT_S
         self._channel: Any = None
@@ -114,7 +115,8 @@ class GrpcTransport:
         self._channel = _channel_to(self.address, self._certificates)
         self._stream = stream = kv_pb2_grpc.KvStub(self._channel).Session(metadata=self._metadata())
         loop = get_running_loop()
-        self._writer, self._reader = loop.create_task(self._write(stream, hello)), loop.create_task(self._read(stream))
+        self._writer = loop.create_task(self._write(stream, hello))
+        self._reader = loop.create_task(self._read(stream))
 
     def send(self, request: pb.SessionRequest) -> None:
         assert self._next_request is not None and not self._next_request.done(), "send only when writable"
@@ -153,14 +155,16 @@ class GrpcTransport:
         await self._on_end(error)
 
     async def _on_end(self, error: KvError) -> None:
-        listener, self._listener = self._listener, None
+        listener = self._listener
+        self._listener = None
         if listener is not None:
             listener.on_lost(error)
         await self.close()
 
     async def close(self) -> None:
         self._listener = None
-        channel, self._channel = self._channel, None
+        channel = self._channel
+        self._channel = None
         if channel is None:
             return
         assert self._writer is not None and self._reader is not None, "both exist while there is a channel"

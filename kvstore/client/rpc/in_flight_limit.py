@@ -21,20 +21,24 @@ class InFlightLimit:
     __slots__ = ("_bytes_max", "_operations_max", "_waiters", "bytes_free", "operations_free")
 
     def __init__(self, operations_max: int = OPERATIONS_MAX, bytes_max: int = BYTES_MAX) -> None:
-        self._operations_max, self._bytes_max = operations_max, bytes_max
+        self._operations_max = operations_max
+        self._bytes_max = bytes_max
         self.clear()
 
     def clear(self) -> None:
         """Reset the limit: nothing is in flight and no caller waits."""
-        self.operations_free, self.bytes_free = self._operations_max, self._bytes_max
+        self.operations_free = self._operations_max
+        self.bytes_free = self._bytes_max
         self._waiters: deque[tuple[int, int, float, Future[None]]] = deque()
 
     def try_acquire(self, operations: int, size: int) -> bool:
         """Acquire capacity if it is available without waiting. Returns whether it was."""
-        operations_free, bytes_free = self.operations_free - operations, self.bytes_free - size
+        operations_free = self.operations_free - operations
+        bytes_free = self.bytes_free - size
         if self._waiters or ((operations_free < 0 or bytes_free < 0) and not self._fits(operations, size)):
             return False
-        self.operations_free, self.bytes_free = operations_free, bytes_free
+        self.operations_free = operations_free
+        self.bytes_free = bytes_free
         return True
 
     def acquire_now(self, operations: int, size: int) -> None:

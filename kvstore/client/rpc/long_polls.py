@@ -61,8 +61,11 @@ class LongPolls:
         # An older node would ignore the option.
         if expirations:
             require_level(Feature.EXPIRY_EVENTS, runtime.cluster_map.level)
-        self._runtime, self._route = runtime, route
-        self._prefix, self._is_key, self._expirations = prefix, is_key, expirations
+        self._runtime = runtime
+        self._route = route
+        self._prefix = prefix
+        self._is_key = is_key
+        self._expirations = expirations
         self._poll_s = SHORT_POLL_S if are_short else POLL_S_MAX
         self._sources = Sources(outage_s)
         for group in groups:
@@ -165,7 +168,8 @@ class LongPolls:
     def _send_request(self, source: Source, position: bytes, wait_s: float) -> "asyncio.Future[FeedPage]":
         feed = pb.Feed(after=position, prefix=self._prefix, is_key=self._is_key, wait_ms=int(wait_s * 1_000))
         group, node = source
-        feed.expirations, feed.node = self._expirations, node
+        feed.expirations = self._expirations
+        feed.node = node
         batch = FeedCall(self._route, group, self._runtime.clock() + wait_s + TRANSFER_S_MAX, feed, node)
         self._last_requests[source] = self._runtime.clock(), batch
         future = batch.create_future(self._runtime.loop)
@@ -218,7 +222,9 @@ class LongPolls:
 
     def _without_request(self) -> list[Source]:
         """Return the sources that need a request. Usually that is one at most, of thousands."""
-        pending, lost, last = self._pending, self._sources.lost, self._last_read
+        pending = self._pending
+        lost = self._sources.lost
+        last = self._last_read
         if not lost and len(pending) == len(self.sources):
             return []
         if not lost and len(pending) + 1 == len(self.sources) and last is not None and last not in pending:
@@ -296,7 +302,8 @@ class LongPolls:
 
     def close(self) -> None:
         """Cancel all requests, and end `wait`."""
-        pending, self._pending = self._pending, {}
+        pending = self._pending
+        self._pending = {}
         self._ready.clear()
         self._unread = 0
         self._changed.set()

@@ -82,7 +82,7 @@ def decode_value(known: bytes | None) -> Row | None:
 def decode_rows(
     route: Route, encoded: bytes, decode: Callable[[bytes | None], Row | None] = decode_siblings
 ) -> Sequence[Row | None]:
-    """Decode the response to a read. Without a single leader, `decode` decodes each row. Raises MalformedFrame."""
+    """Decode the response to a read. `decode` decodes leaderless and multi-leader rows. Raises MalformedFrame."""
     try:
         if not route.is_causal:
             return _ROWS.decode(encoded)
@@ -109,7 +109,10 @@ class ReadCall(KeysBatch):
 
     def __init__(self, route: Route, group: GroupId, deadline: float, mode: ReadMode, full: bool = False) -> None:
         RequestBatch.__init__(self, route, group, deadline)
-        self.keys, self.partitions, self.mode, self.full = [], [], mode, full
+        self.keys = []
+        self.partitions = []
+        self.mode = mode
+        self.full = full
         self.may_span = self.spans = self.is_part_of_bulk = False
         self.callers = ()
         self.any_replica = mode.level == pb.READ_LEVEL_FOLLOWER
@@ -151,7 +154,8 @@ class ReadCall(KeysBatch):
 
         Raises NotReady if the replica lacks writes that the session has already seen.
         """
-        session, encoded = self.mode.session, reply.versions
+        session = self.mode.session
+        encoded = reply.versions
         if session is not None:
             decode = decode_siblings
         rows = decode_rows(self.route, encoded, decode)
@@ -176,7 +180,8 @@ class SingleReads(ReadCall):
             call.read.divisible = True
 
     def _split_into(self, selections: list[tuple[GroupId, list[int]]]) -> list[Self]:
-        parts, callers = super()._split_into(selections), self._caller_numbers()
+        parts = super()._split_into(selections)
+        callers = self._caller_numbers()
         for part, (_, positions) in zip(parts, selections, strict=True):
             part.is_part_of_bulk = self.is_part_of_bulk or any(callers[position] >= 0 for position in positions)
         return parts
@@ -315,7 +320,8 @@ class OutcomeCall(RequestBatch):
 
     def __init__(self, route: Route, group: GroupId, deadline: float, operation: OperationId, only: str = "") -> None:
         super().__init__(route, group, deadline)
-        self.operation, self.only_node = operation, only
+        self.operation = operation
+        self.only_node = only
 
     def fill(self, call: pb.Call) -> None:
         call.outcome.client, call.outcome.sequence = self.operation
@@ -356,7 +362,9 @@ class FeedCall(RequestBatch):
 
     def __init__(self, route: Route, group: GroupId, deadline: float, feed: pb.Feed, only: str = "") -> None:
         super().__init__(route, group, deadline)
-        self.feed, self.only_node, self.poll_s = feed, only, feed.wait_ms / 1_000 + FEED_DELAY_S_MAX
+        self.feed = feed
+        self.only_node = only
+        self.poll_s = feed.wait_ms / 1_000 + FEED_DELAY_S_MAX
         self.proves_leader = not route.is_causal
 
     def fill(self, call: pb.Call) -> None:

@@ -125,7 +125,8 @@ class RequestBatch:
     """Set while it is WAITING."""
 
     def __init__(self, route: Route, group: GroupId, deadline: float) -> None:
-        self.route, self.group = route, group
+        self.route = route
+        self.group = group
         self.futures: list[Future[Any]] = []
         self.deadlines: list[float] = []
         self.deadline = deadline
@@ -144,7 +145,7 @@ class RequestBatch:
         self.expires_at = 0.0
         """No timeout sends it to another node before this time (`write_attempts.py`)."""
         self.answered_after_s = 0.0
-        """Without a single leader: how long the last attempt of a write took that a node has answered."""
+        """Of a leaderless or multi-leader write: how long the last attempt took that a node has answered."""
         self.node = ""
         """The node to which it was last sent."""
         self.avoid: tuple[str, ...] = ()
@@ -312,7 +313,8 @@ class KeysBatch(RequestBatch):
         positions: defaultdict[int, list[int]] = defaultdict(list)
         for position, partition in enumerate(self.route.partitions_of(self.keys)):
             positions[partition].append(position)
-        callers, groups = self._caller_numbers(), self.route.groups
+        callers = self._caller_numbers()
+        groups = self.route.groups
         return self._split_into(
             [(groups[number], run) for number, some in positions.items() for run in self._by_caller(some, callers)]
         )
@@ -341,7 +343,8 @@ class KeysBatch(RequestBatch):
         if not free:
             return self._split_into([*waiting.items()])
         rest, *others = self._split_into([(self.group, free), *waiting.items()])
-        rest.may_span, rest.callers = self.may_span, self.callers
+        rest.may_span = self.may_span
+        rest.callers = self.callers
         return rest, *others
 
     def _by_caller(self, positions: list[int], callers: list[int]) -> list[list[int]]:
@@ -353,7 +356,8 @@ class KeysBatch(RequestBatch):
         runs: list[list[int]] = []
         run_of: dict[bytes, list[int]] = {}
         for position in positions:
-            key, caller = self.keys[position], callers[position]
+            key = self.keys[position]
+            caller = callers[position]
             if caller >= 0 or key not in run_of:
                 if not runs or callers[runs[-1][0]] != caller:
                     runs.append([])
@@ -379,15 +383,18 @@ class KeysBatch(RequestBatch):
             selections = [[position] for position in range(len(self.keys))]
         parts = self._split_into([(self.group, positions) for positions in selections])
         for part in parts:
-            part.may_span, part.callers = self.may_span, self.callers
+            part.may_span = self.may_span
+            part.callers = self.callers
         return parts
 
     def _split_into(self, selections: list[tuple[GroupId, list[int]]]) -> list[Self]:
         """Return a batch for each group and positions. They continue the attempts of this one."""
         parts = [(self._part(group, positions), positions) for group, positions in selections]
         for part, positions in parts:
-            part.size, part.first_sent = self.size * len(positions) // len(self.keys), self.first_sent
-            part.maybe_applied, part.failed_attempts = self.maybe_applied, self.failed_attempts
+            part.size = self.size * len(positions) // len(self.keys)
+            part.first_sent = self.first_sent
+            part.maybe_applied = self.maybe_applied
+            part.failed_attempts = self.failed_attempts
         self._split_futures(parts)
         return [part for part, _ in parts]
 

@@ -10,7 +10,8 @@ wrong when the whole cluster is overloaded. Therefore the timeout doubles with e
 limited by a budget (`RetryBudget`). Requests to a node that was silent for long do not count: the node does
 not execute them, so a retry is no additional load.
 
-A write without a single leader is not idempotent. It stays at its node until its attempt expires (`write_attempts.py`).
+A leaderless or multi-leader write is not idempotent. It stays at its node until its attempt expires
+(`write_attempts.py`).
 
 No response is overdue while a large message crosses the connection: on a slow link a duplicate would only delay it.
 
@@ -84,7 +85,9 @@ class TimeoutMonitor:
     """Finds the requests that should go to another node, and returns them to the dispatcher."""
 
     def __init__(self, runtime: "ClientRuntime") -> None:
-        self._runtime, self._pool, self._dispatcher = runtime, runtime.pool, runtime.dispatcher
+        self._runtime = runtime
+        self._pool = runtime.pool
+        self._dispatcher = runtime.dispatcher
         self.budget = RetryBudget()
         self.timer = DeadlineTimer(runtime.loop, runtime.clock, self._check, BLOCKED_LOOP_S)
         """It sleeps while no request is in flight; the dispatcher starts it."""
@@ -137,7 +140,8 @@ class TimeoutMonitor:
 
     def _overdue(self, connection: NodeConnection, now: float) -> tuple[list[RequestBatch], float]:
         """Return the overdue requests in flight, and the time of the next check. May mark the node as silent."""
-        late, nearest = list[RequestBatch](), inf
+        late = list[RequestBatch]()
+        nearest = inf
         for batch in connection.in_flight.values():  # in the order in which they were sent
             if now < batch.last_sent + TIMEOUT_S_MIN:
                 nearest = min(nearest, batch.last_sent + TIMEOUT_S_MIN)
@@ -200,7 +204,10 @@ class DeadlineTimer:
         sweep: Callable[[float], float | None],
         late_s: float = LATE_S,
     ) -> None:
-        self._loop, self._clock, self._sweep, self._late_s = loop, clock, sweep, late_s
+        self._loop = loop
+        self._clock = clock
+        self._sweep = sweep
+        self._late_s = late_s
         self._handle: TimerHandle | None = None
         self.fires_at = inf
         """When it fires next. Later deadlines need not be passed to `wake_by`."""
@@ -228,4 +235,5 @@ class DeadlineTimer:
     def stop(self) -> None:
         if self._handle is not None:
             self._handle.cancel()
-        self._handle, self.fires_at = None, inf
+        self._handle = None
+        self.fires_at = inf

@@ -103,7 +103,8 @@ class Route:
         self.timeline = TimelineId(timeline)
         self.actor_names = NO_NAMES
         """The nodes of the cluster, for the clocks of versions."""
-        self.is_valid, self.version = True, RouteVersion()
+        self.is_valid = True
+        self.version = RouteVersion()
         self.value_bytes = min(VALUE_BYTES_DEFAULT, self.info.value_bytes_max)
         """Estimated size of values in bytes, from recent reads. It limits the number of keys in a request."""
         self._has_estimate = False
@@ -145,7 +146,8 @@ class Route:
         info = KeyspaceInfo.of(keyspace)
         if info != self.info and self.is_valid:
             self.version.is_current = False
-            self.info, self.version = info, RouteVersion()
+            self.info = info
+            self.version = RouteVersion()
 
     def update_value_size(self, value_bytes: int) -> None:
         """Update the estimated value size: at once if it grows, slowly if it shrinks. A response that is too large
@@ -184,7 +186,8 @@ class Route:
 
     def common_target(self, groups: Iterable[GroupId]) -> GroupId | None:
         """Return the partition that a call for all of these names; None if no call may span them."""
-        first, found = self.groups[0], None  # the partitions of a keyspace have consecutive numbers
+        first = self.groups[0]  # the partitions of a keyspace have consecutive numbers
+        found = None
         for group in groups if self._may_span else ():
             number = group - first
             if not 0 <= number < len(self.groups) or found not in (None, self._targets[number]):
@@ -345,7 +348,9 @@ class ClusterMap:
         return {number for number, leader in self._last_leaders.items() if leader != before.get(number, "")}
 
     def _update_keyspaces(self, ring: ring_pb2.Ring, change: ClusterMapChange) -> None:
-        self.epoch, self.cluster, self.timeline = ring.epoch, ring.cluster, TimelineId(ring.timeline)
+        self.epoch = ring.epoch
+        self.cluster = ring.cluster
+        self.timeline = TimelineId(ring.timeline)
         self.level = ring.level
         self._next_keyspace = ring.next_keyspace
         self.restriction = ring.restricted_to if ring.HasField("restricted_to") else None
@@ -382,7 +387,8 @@ class ClusterMap:
         """Add a keyspace, or a new version of one. Return the route of another one that had its name."""
         name = keyspace.name
         replaced = None if self._ids.get(name, keyspace.id) == keyspace.id else self.remove_keyspace(name)
-        self._ids[name], self._names[keyspace.id] = keyspace.id, name
+        self._ids[name] = keyspace.id
+        self._names[keyspace.id] = name
         if keyspace.raft_groups and name not in self.used_routes:
             self._unused[name] = keyspace.SerializeToString()
         else:
@@ -393,7 +399,8 @@ class ClusterMap:
         """Create the route of a keyspace if it has none, and its partitions. Known ones keep their leaders."""
         self._unused.pop(keyspace.name, None)
         route = self.used_routes.get(keyspace.name) or Route(keyspace, self.timeline)
-        self.used_routes[keyspace.name], route.timeline = route, self.timeline
+        self.used_routes[keyspace.name] = route
+        route.timeline = self.timeline
         route.update_settings(keyspace)
         route.actor_names = self._actor_names
         for index, number in enumerate(route.groups):

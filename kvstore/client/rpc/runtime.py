@@ -117,8 +117,9 @@ class ClientRuntime:
         self.operation_ids = OperationIdAllocator(client, self.direct_calls.is_current)
         self.cluster_map = ClusterMap(self.operation_ids.client)
         self.in_flight_limit = InFlightLimit(operations_max, bytes_max)
-        self.clock, self.rng = clock, rng or Random()
-        """The only sources of time and randomness of this client, so that a simulation is deterministic."""
+        self.clock = clock
+        self.rng = rng or Random()
+        """The client takes time and randomness only from `clock` and `rng`, so that a simulation is deterministic."""
         self.direct_node: DirectNode | None = None
         """The node, if it runs in this process: it serves most reads of single keys without messages."""
         self.describe_process = _describe_process
@@ -140,7 +141,8 @@ class ClientRuntime:
         """Callbacks that `close` calls next: they release resources for which other clients may be waiting."""
         self.cleanup_tasks: set[Future[Any]] = set()
         """Clean-up tasks without an awaiter. `close` waits for them, for at most CLEANUP_TIMEOUT_S seconds."""
-        self._endpoints, self.connect = tuple(endpoints), connect
+        self._endpoints = tuple(endpoints)
+        self.connect = connect
         self._tasks: set[Task[None]] = set()
         self._running = False
         register_fork_aware(self)
@@ -159,8 +161,10 @@ class ClientRuntime:
             route.invalidate()  # so that views look up a new route
         self.operation_ids.reset()
         self.direct_calls.thread = 0
-        before, self.cluster_map = self.cluster_map, ClusterMap(self.operation_ids.client)
-        self.cluster_map.zone, self.cluster_map.local = before.zone, before.local
+        before = self.cluster_map
+        self.cluster_map = ClusterMap(self.operation_ids.client)
+        self.cluster_map.zone = before.zone
+        self.cluster_map.local = before.local
         self.cluster_map.only_node = before.only_node
         self.seen_positions.on_fork(self.cluster_map)
         members = [node.client_address for node in before.nodes.values() if node.is_member and node.client_address]
@@ -168,8 +172,11 @@ class ClientRuntime:
         self.in_flight_limit.clear()
         self.last_calls = {}
         self._running_last_calls = set()
-        self.before_close, self.cleanup_tasks = {}, set()
-        self.direct_node, self._tasks, self._running = None, set(), False
+        self.before_close = {}
+        self.cleanup_tasks = set()
+        self.direct_node = None
+        self._tasks = set()
+        self._running = False
 
     def check_not_forked(self, client: ClientId, what: str) -> None:
         """Raise InvalidRequest if an object was created under another client id, that is, before this process was

@@ -86,8 +86,10 @@ class PartitionPages:
     """The pages of one partition. The next page is requested while the current one is in use."""
 
     def __init__(self, group: GroupId, request_page: Callable[[GroupId, bytes], "Future[Any]"], start: bytes) -> None:
-        self.group, self.has_more = group, True
-        self._request, self._start = request_page, start
+        self.group = group
+        self.has_more = True
+        self._request = request_page
+        self._start = start
         self._next: Future[Any] | None = request_page(group, start)
 
     def request_next(self) -> None:
@@ -99,8 +101,10 @@ class PartitionPages:
         rows: list[PageRow] = []
         self.request_next()
         while self._next is not None:
-            start, (rows, self._start) = self._start, await self._next
-            self._next, self.has_more = None, bool(self._start)
+            start = self._start
+            (rows, self._start) = await self._next
+            self._next = None
+            self.has_more = bool(self._start)
             self.on_page(rows, start, self._start)
             if not rows:
                 self.request_next()
@@ -114,7 +118,8 @@ class PartitionPages:
     def close(self) -> None:
         if self._next is not None:
             self._next.cancel()
-        self._next, self.has_more = None, False
+        self._next = None
+        self.has_more = False
 
 
 class ScanCursor:
@@ -131,7 +136,9 @@ class ScanCursor:
         options: Options,
         until: Callable[[], float],
     ) -> None:
-        self._runtime, self._find_route, self._range = runtime, find_route, what
+        self._runtime = runtime
+        self._find_route = find_route
+        self._range = what
         self._deadline = until
         self.options = options
         self._left = what.limit
@@ -285,7 +292,8 @@ class ScanCursor:
 
     def _page(self, group: GroupId, start: bytes) -> pb.Page:
         """Build the request for a page."""
-        what, limit = self._range, page_limit(self._left, len(self._groups_in_range), self._requested.get(group, 0))
+        what = self._range
+        limit = page_limit(self._left, len(self._groups_in_range), self._requested.get(group, 0))
         return pb.Page(
             start=start,
             end=what.end,
@@ -317,7 +325,8 @@ class ScanCursor:
         rows, resume = done.result()
         if resume and len(rows) != page.limit:
             size = next_page_bytes(page.bytes_max, self._runtime.clock() - requested_at, self._page_bytes)
-            self._sizes[group], self._runtime.scan_bytes = size, size * len(self._groups_in_range)
+            self._sizes[group] = size
+            self._runtime.scan_bytes = size * len(self._groups_in_range)
 
     async def chunk(self) -> list[PageRow]:
         """Return the next rows in the order of their keys; empty at the end. Raises the errors of the partitions."""
@@ -385,7 +394,8 @@ class ScanCursor:
         """Cancel the pending pages."""
         for pages in self._partitions.values():
             pages.close()
-        self._partitions, self._merger = {}, PageMerger(())
+        self._partitions = {}
+        self._merger = PageMerger(())
 
 
 async def read_history(

@@ -33,7 +33,8 @@ if TYPE_CHECKING:
     from kvstore.client.rpc.request_batch import RequestBatch
     from kvstore.client.rpc.write_requests import WriteCall
 
-_PUT, _WRITTEN = int(Kind.PUT), int(Status.WRITTEN)
+_PUT = int(Kind.PUT)
+_WRITTEN = int(Status.WRITTEN)
 
 
 class SessionTracker:
@@ -162,7 +163,8 @@ class SessionTracker:
         """Return the rows with a context; none in keyspaces with a leader. Raises NotReady if a row is older than
         the session has seen.
         """
-        info, state = batch.route.info, self.state
+        info = batch.route.info
+        state = self.state
         self.on_receipt(batch, receipt)
         found = [(key, row) for key, row in rows if isinstance(row, Versions)]
         if info.mode != "leaderless":

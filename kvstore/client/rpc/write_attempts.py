@@ -1,4 +1,4 @@
-"""The client's rules for writes without a single leader, where two nodes may each execute an attempt.
+"""The client's rules for leaderless and multi-leader writes, where two nodes may each execute an attempt.
 
 Such a write is never duplicated as a guess. It goes to another node after an error, after a broken connection, or when
 its attempt has expired, which the node enforces (`replication/attempts.py`). New requests avoid a slow node instead.

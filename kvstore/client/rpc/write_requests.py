@@ -166,7 +166,8 @@ def writes_may_span(route: Route, mode: WriteMode) -> bool:
 
 def check_one_partition(route: Route, keys: Sequence[bytes]) -> None:
     """Raise InvalidRequest unless all keys of an atomic batch are in one partition."""
-    name, first = route.info.name, route.partition_of(keys[0])
+    name = route.info.name
+    first = route.partition_of(keys[0])
     for key, partition in zip(keys, route.partitions_of(keys), strict=True):
         if partition != first:
             raise InvalidRequest(
@@ -204,10 +205,13 @@ class WriteCall(KeysBatch):
         full: bool = False,
     ) -> None:
         RequestBatch.__init__(self, route, group, deadline)
-        self.keys, self.partitions, self.full = [], [], full
+        self.keys = []
+        self.partitions = []
+        self.full = full
         self.may_span = self.spans = False
         self.callers = ()
-        self.mode, self.operation_ids = mode, operation_ids
+        self.mode = mode
+        self.operation_ids = operation_ids
         self.proves_leader = not route.is_causal
         self.atomic = False
         self.values: list[bytes] = []
@@ -310,11 +314,14 @@ class WriteCall(KeysBatch):
         return parts
 
     def _batch(self) -> WriteBatch:
-        client, answered_below = self.operation_ids.client, self.operation_ids.answered_below()
+        client = self.operation_ids.client
+        answered_below = self.operation_ids.answered_below()
         if not self.special_fields and not self.atomic and isinstance(self._numbers, range):
             contexts = [self.contexts.get(position, b"") for position in range(len(self.keys))] if self.contexts else []
             return PutBatch(client, answered_below, self.first, self.keys, self.values, contexts)
-        commands, special, contexts_at = [], self.special_fields, self.contexts
+        commands = []
+        special = self.special_fields
+        contexts_at = self.contexts
         for position, (number, key, value) in enumerate(zip(self._numbers, self.keys, self.values, strict=True)):
             fields = special.get(position) or (0, 0, 0, contexts_at.get(position, b""), 0)
             kind, condition, stamp, context, ttl_ms = fields
@@ -353,7 +360,8 @@ class WriteCall(KeysBatch):
 
     def versions(self, run: StampRun) -> Sequence[Version]:
         """Return the versions of all keys, if all were written."""
-        timeline, group = self.route.timeline, self.group
+        timeline = self.route.timeline
+        group = self.group
         if not self.route.is_causal:
             groups = map(self.route.groups.__getitem__, self.partitions) if self.may_span else repeat(group)
             return list(map(Version, repeat(timeline), groups, run.stamps))  # type: ignore[arg-type]  # Stamps
@@ -482,7 +490,8 @@ class BulkWriteCall(WriteCall):
     def keep(self, positions: list[int]) -> None:
         """Drop the batch: its single future waits for all operations or for none."""
         assert not positions, "there is one future"
-        self.futures, self.deadlines = [], []
+        self.futures = []
+        self.deadlines = []
 
     def settle(self, reply: pb.Reply) -> None:
         answers = self.decode_results(reply)

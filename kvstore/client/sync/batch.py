@@ -81,7 +81,8 @@ class Batch(Handle, Generic[V]):
         if kind is None:
             self.send()
         else:
-            self._inner._sent, self._inner._buffered = (True, {})
+            self._inner._sent = True
+            self._inner._buffered = {}
 
     def send(self) -> None:
         """Send the buffered writes; called at the end of the block. Raises the first error if some of them fail."""

@@ -151,7 +151,8 @@ class ClusterAdmin(Handle):
 
     def progress(self, *, timeout: Duration | None = None) -> Iterator[ClusterPlan]:
         """Yield the plan up to four times a second, until the caller stops. Raises ChangeIncomplete at the timeout."""
-        ends_at, plan = (self._inner._end_of(timeout), None)
+        ends_at = self._inner._end_of(timeout)
+        plan = None
         while True:
             plan = self._thread.run(self._inner._poll(plan, ends_at))
             yield plan

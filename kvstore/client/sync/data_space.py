@@ -440,8 +440,8 @@ class DataSpace(EditableSpace[V]):
 
         The settings `history_versions` and `history_seconds` of the keyspace (see `info`) define how much is kept. A
         deletion is a record with `exists=False`. The record of an expired value has the time in `expires`. To restore
-        an old value, `put` it again. Raises WrongMode in keyspaces without a leader, whose dropped values are in
-        `conflicts`.
+        an old value, `put` it again. Raises WrongMode in leaderless and multileader keyspaces, whose dropped values
+        are in `conflicts`.
         """
         return self._thread.run(
             self._inner.history(key, limit=limit, consistency=consistency, timeout=timeout, max_staleness=max_staleness)

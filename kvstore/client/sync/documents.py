@@ -11,7 +11,7 @@ V = TypeVar("V")
 
 
 class Documents(Handle, Generic[V]):
-    """Documents of one type. Each call is a transaction, or part of one, and raises WrongMode without a leader."""
+    """Documents of one type. Each call is a transaction, or part of one, and raises WrongMode outside leader mode."""
 
     _inner: AsyncDocuments[V]
 

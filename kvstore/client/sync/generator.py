@@ -202,7 +202,8 @@ class BodyTranslator(ast.NodeTransformer):
         return self.generic_visit(ast.With(node.items, node.body))
 
     def visit_FunctionDef(self, node: Function) -> ast.AST:
-        returns, node.returns = sync_type(node.returns), None
+        returns = sync_type(node.returns)
+        node.returns = None
         self.generic_visit(node)
         return ast.FunctionDef(node.name, node.args, node.body, node.decorator_list, returns)
 
@@ -215,7 +216,8 @@ class BodyTranslator(ast.NodeTransformer):
 class ClassTranslator:
     def __init__(self, node: ast.ClassDef, lazy_imports: dict[str, str], module: str = "") -> None:
         """`lazy_imports`, by name: those that methods do themselves, because modules would import each other."""
-        self._node, self._lazy_imports = node, lazy_imports
+        self._node = node
+        self._lazy_imports = lazy_imports
         self._direct = DIRECT.get(module, ())
         self.methods = {each.name: each for each in functions_of(node)}
 
@@ -246,7 +248,8 @@ class ClassTranslator:
         return f"{wrapper}({call}, self._thread)" if wrapper else call
 
     def source(self) -> str:
-        name, bases = self._node.name, [ast.unparse(each) for each in self._node.bases]
+        name = self._node.name
+        bases = [ast.unparse(each) for each in self._node.bases]
         parameter = "[V]" if any(each.endswith("V]") for each in bases) else ""
         bases = [ast.unparse(sync_type(expression(each))) for each in bases if each.partition("[")[0] in NAMES]
         bases = bases + BASES.get(name, []) or ["Handle", *(["Generic[V]"] if parameter else [])]
@@ -263,7 +266,8 @@ class ClassTranslator:
         return ast.unparse(ast.fix_missing_locations(node))
 
     def _translated(self, method: Function) -> ast.stmt:
-        body, docstring = method.body, ast.get_docstring(method, clean=False)
+        body = method.body
+        docstring = ast.get_docstring(method, clean=False)
         if "overload" not in decorators(method):
             body = self._copied(method) if self._is_copied(method) else ast.parse(self._forwarding(method)).body
             names = {each.id for line in body for each in ast.walk(line) if isinstance(each, ast.Name)}
@@ -333,7 +337,8 @@ def properties(constructor: Function) -> Iterator[ast.stmt]:
     """Properties for the public attributes that a constructor declares, with the docstrings below them."""
     for node, below in zip(constructor.body, [*constructor.body[1:], None], strict=True):
         if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Attribute) and node.target.attr[0] != "_":
-            name, kind = node.target.attr, ast.unparse(sync_type(node.annotation))
+            name = node.target.attr
+            kind = ast.unparse(sync_type(node.annotation))
             (method,) = ast.parse(f"@property\ndef {name}(self) -> {kind}:\n    return self._inner.{name}").body
             assert isinstance(method, ast.FunctionDef), "the text above is a function"
             method.body[:0] = [below] if isinstance(below, ast.Expr) else []
@@ -342,7 +347,9 @@ def properties(constructor: Function) -> Iterator[ast.stmt]:
 
 def module_source(name: str, module: ast.Module) -> str:
     """A module of the synchronous client, with more imports than it needs."""
-    head, variables, lazy_imports = [IMPORTS], [], {}
+    head = [IMPORTS]
+    variables = []
+    lazy_imports = {}
     source = f"kvstore.client.{PATHS[name].parent.name}.{name}"
     for node in module.body:
         if isinstance(node, ast.ImportFrom):

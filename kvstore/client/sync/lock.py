@@ -48,7 +48,7 @@ class Lock(Handle):
 
         `timeout` replaces that of `lock()`: 0 tries once, and `math.inf` waits without a limit, also through outages.
 
-        Raises LockHeld if another holder has it until the timeout, and WrongMode in a keyspace without a leader. If the
+        Raises LockHeld if another holder has it until the timeout, and WrongMode outside leader mode. If the
         call is cancelled, or fails with an error after which the lock may have been acquired (`maybe_applied`), the
         client releases it in the background. If that fails, too, the lock expires after its ttl.
         """

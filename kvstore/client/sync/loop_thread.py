@@ -400,7 +400,8 @@ class Handle:
     _inner: Any
 
     def __init__(self, inner: Any, thread: Runner) -> None:
-        self._inner, self._thread = inner, thread
+        self._inner = inner
+        self._thread = thread
 
     def __repr__(self) -> str:
         return repr(self._inner).replace("Async", "", 1)

@@ -149,7 +149,7 @@ class Space(DataSpace[V], SpaceHandle[V]):
         """Create or open a numpy array to which `workers` add, stored below `name/` in keys of `block` numbers.
 
         A worker runs at most `delay` iterations ahead of the slowest: 0 is sequential, None is eventual consistency.
-        Raises WrongType if the array exists with other settings, and WrongMode in a keyspace without a leader.
+        Raises WrongType if the array exists with other settings, and WrongMode outside leader mode.
         """
         from kvstore.client.sync.parameters import Parameters
 

@@ -84,9 +84,15 @@ class Isolation(StrEnum):
 
 STRATEGIES: Final = {each.value: each for each in Strategy}
 LEVELS: Final = {each.value: each for each in Isolation}
-_SERIALIZABLE, _PESSIMISTIC = Isolation.SERIALIZABLE, Strategy.PESSIMISTIC  # members of an enum are slow to look up
-_UPDATE, _WRITTEN, _LEADER, _ALL = Kind.UPDATE, Status.WRITTEN, Acks.LEADER, pb.ACKS_ALL
-_MAJORITY_WRITE, _DEFAULT_WRITE = WriteMode(pb.ACKS_MAJORITY), WriteMode(pb.ACKS_UNSPECIFIED)
+# Members of an enum are slow to look up.
+_SERIALIZABLE = Isolation.SERIALIZABLE
+_PESSIMISTIC = Strategy.PESSIMISTIC
+_UPDATE = Kind.UPDATE
+_WRITTEN = Status.WRITTEN
+_LEADER = Acks.LEADER
+_ALL = pb.ACKS_ALL
+_MAJORITY_WRITE = WriteMode(pb.ACKS_MAJORITY)
+_DEFAULT_WRITE = WriteMode(pb.ACKS_UNSPECIFIED)
 _ALL_WRITE = WriteMode(pb.ACKS_ALL)
 
 
@@ -126,8 +132,10 @@ class Attempt:
     def __init__(
         self, runtime: ClientRuntime, strategy: Strategy | None, level: Isolation, seconds: float, earlier: Precedence
     ) -> None:
-        self.runtime, self.strategy, self.level = runtime, strategy, level
-        """If `strategy` is None, that of the first keyspace used applies."""
+        self.runtime = runtime
+        self.level = level
+        self.strategy = strategy
+        """If it is None, that of the first keyspace used applies."""
         self._uses_leaderless = earlier.uses_leaderless
         self.is_serializable = level is _SERIALIZABLE or (earlier.uses_leaderless and strategy is _PESSIMISTIC)
         self.expires_at = runtime.clock() + seconds
@@ -322,7 +330,8 @@ class Attempt:
         while (is_first := not (self.started if locks else self.as_of)) and self._waiting_reads is not None:
             self._waiting_reads.append(turn := runtime.loop.create_future())
             await turn
-        known, weight = runtime.latest_stamp, len(key) + OPERATION_BYTES + route.value_bytes
+        known = runtime.latest_stamp
+        weight = len(key) + OPERATION_BYTES + route.value_bytes
         if self.expires_at < deadline:
             deadline = self.expires_at
         try:
@@ -343,7 +352,8 @@ class Attempt:
                 stamp = receipt.stamp
         finally:
             if is_first:
-                waiting, self._waiting_reads = self._waiting_reads, None
+                waiting = self._waiting_reads
+                self._waiting_reads = None
                 for turn in waiting or ():  # they continue in a later turn of the loop
                     if not turn.done():
                         turn.set_result(None)
@@ -373,7 +383,8 @@ class Attempt:
             self.runtime.in_flight_limit.release(1, weight)
             self.check()
         lock, left_s = self._lock_request(exclusive)
-        runtime, group = self.runtime, route.group_of(key)
+        runtime = self.runtime
+        group = route.group_of(key)
         self._locked[group] = route
         is_contended = (route.info.name, key) in self._written  # a batch would only return it
         target = None if is_contended else route.common_target((group,))
@@ -387,7 +398,8 @@ class Attempt:
     def _lock_request(self, exclusive: bool, keys: KeyRange | None = None) -> tuple[LockRequest, float]:
         """Return the request for a lock, and the seconds for which it may wait."""
         left_s = max(0.001, self.expires_at - self.runtime.clock())
-        client, lease_ms = self.runtime.operation_ids.client, int(min(left_s, self.lease_s) * 1000)
+        client = self.runtime.operation_ids.client
+        lease_ms = int(min(left_s, self.lease_s) * 1000)
         return LockRequest(client, self._id_for_locks().first, self.started, exclusive, lease_ms, keys), left_s
 
     async def scan(self, route: Route, what: Range, until: Callable[[], float]) -> TransactionScan:
@@ -405,7 +417,8 @@ class Attempt:
 
         A first attempt does not: the lock delays all writers of the range, and most scans meet no conflict.
         """
-        runtime, locked = self.runtime, self._locked_ranges
+        runtime = self.runtime
+        locked = self._locked_ranges
         if (
             not Feature.SHARED_GROUPS.is_at(runtime.cluster_map.level)
             or (route, keys) in locked
@@ -413,7 +426,8 @@ class Attempt:
         ):
             return
         exclusive = any(name == route.info.name and key in keys for name, key in self._written)
-        deadline, granted = min(deadline, self.expires_at), []
+        deadline = min(deadline, self.expires_at)
+        granted = []
         first, *others = route.groups_in(keys.start, keys.end)
         try:
             # Rivals wait in the first partition. With a request in each, they could fill the queue of the node.
@@ -480,7 +494,8 @@ class Attempt:
     async def commit(self, deadline: float) -> None:
         """Write everything atomically. Raises TransactionConflict, TransactionExpired and the errors of writes."""
         self.check()
-        writes, self.end_state = self.read_write_set.writes, "may be committed"
+        writes = self.read_write_set.writes
+        self.end_state = "may be committed"
         try:
             is_simple = self._operation is None and not self.leaderless_reads
             single = self.read_write_set.single_write() if is_simple else None
@@ -530,7 +545,9 @@ class Attempt:
 
     async def _write_all(self, deadline: float) -> None:
         """Send the shares of all partitions, and wait for the result."""
-        runtime, ids, size = self.runtime, self.runtime.operation_ids, self.read_write_set.size
+        runtime = self.runtime
+        ids = self.runtime.operation_ids
+        size = self.read_write_set.size
         sequence = (self._operation or self._allocate_id()).first
         snapshot = 0 if self.is_serializable else self.as_of
         shares = self.read_write_set.shares(ids.client, ids.answered_below(), sequence, snapshot)
@@ -565,7 +582,8 @@ class Attempt:
 
     def _send_commit(self, route: Route, shares: Shares, size: int, deadline: float) -> "Future[Result]":
         """Add the commit to the batch of its Raft group, or send it in a call of its own."""
-        runtime, acks = self.runtime, self._mode_of(route).acks
+        runtime = self.runtime
+        acks = self._mode_of(route).acks
         target = _batch_target(route, shares, size, acks)
         if target is not None:
             batch: Commits | None = runtime.batchers.open_batches(Commits).get(target)
@@ -583,7 +601,9 @@ class Attempt:
 
     async def _write_one(self, route: Route, command: Command, condition: int, stamp: int, deadline: float) -> None:
         """Commit a transaction with a single key as a compare-and-set, which is batched with other writes."""
-        runtime, key, value = self.runtime, command.key, command.value
+        runtime = self.runtime
+        key = command.key
+        value = command.value
         batcher = runtime.batchers.writes(route, self._mode_of(route))
         try:
             await batcher.submit(command.kind, key, value, condition, stamp, deadline, b"", command.ttl_ms)
@@ -631,7 +651,8 @@ class Attempt:
 
     def _release(self) -> None:
         """Release all locks without waiting for the responses. Locks that cannot be released expire."""
-        locked, self._locked = self._locked, {}
+        locked = self._locked
+        self._locked = {}
         named = self.operation
         if named is not None:
             for group, route in locked.items():

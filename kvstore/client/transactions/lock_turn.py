@@ -56,7 +56,8 @@ class LockTurn:
 
     async def wait(self, deadline: float) -> None:
         """Wait for the turn, or renew it. Also returns after an error, and shortly before the deadline."""
-        runtime, until = self._runtime, deadline - RESERVE_S
+        runtime = self._runtime
+        until = deadline - RESERVE_S
         if not self._renew_at <= runtime.clock() < until or len(self._key) > KEY_BYTES_MAX:
             return
         with suppress(KvError, TimeoutError):
@@ -69,7 +70,9 @@ class LockTurn:
                 await self._request(until)
 
     async def _request(self, deadline: float) -> None:
-        runtime, route, size = self._runtime, self._route, len(self._key) + OPERATION_BYTES
+        runtime = self._runtime
+        route = self._route
+        size = len(self._key) + OPERATION_BYTES
         if runtime.closed:  # it would stay in the leader's queue
             raise ClientClosed()
         await acquire_capacity(runtime, route, 1, size, deadline)
@@ -89,6 +92,7 @@ class LockTurn:
 
     def close(self) -> None:
         """Leave the queue, without waiting for the response."""
-        operation, self._operation = self._operation, None
+        operation = self._operation
+        self._operation = None
         if operation is not None and self._route.is_valid:  # not after a fork, or in a closed client
             release_locks(self._runtime, self._route, self._route.group_of(self._key), operation)

@@ -33,7 +33,10 @@ from kvstore.v1 import kv_pb2 as pb
 KeyRow = tuple[bytes, StoredValue]
 RoutedKey = tuple[Route, bytes]
 """A key, and its keyspace."""
-_NONE, _STAMP, _ABSENT, _UPDATE = int(Condition.NONE), int(Condition.STAMP), int(Condition.ABSENT), int(Kind.UPDATE)
+_NONE = int(Condition.NONE)
+_STAMP = int(Condition.STAMP)
+_ABSENT = int(Condition.ABSENT)
+_UPDATE = int(Kind.UPDATE)
 
 
 class Remaining(NamedTuple):
@@ -264,7 +267,9 @@ class TransactionScan(ScanCursor):
     may_begin_merged = False
 
     def __init__(self, attempt: "Attempt", route: Route, what: Range, until: Callable[[], float], as_of: int) -> None:
-        self.attempt, self.route, self._as_of = attempt, route, as_of
+        self.attempt = attempt
+        self.route = route
+        self._as_of = as_of
         self._own_writes = attempt.read_write_set.writes_in(route, what)
         hidden = sum(command.kind == Kind.DELETE for command in self._own_writes)
         extended = Range(what.start, what.end, what.limit and what.limit + hidden, what.keys_only)
@@ -282,7 +287,8 @@ class TransactionScan(ScanCursor):
     def _page(self, group: GroupId, start: bytes) -> pb.Page:
         page = super()._page(group, start)
         if self._as_of:
-            page.level, page.as_of = pb.READ_LEVEL_SNAPSHOT, self._as_of
+            page.level = pb.READ_LEVEL_SNAPSHOT
+            page.as_of = self._as_of
         return page
 
     async def chunk(self) -> list[PageRow]:

@@ -61,7 +61,8 @@ class OpenOperation:
     __slots__ = ("finished", "first")
 
     def __init__(self) -> None:
-        self.first, self.finished = 0, False
+        self.first = 0
+        self.finished = False
 
 
 class LockedReads(MultiGetCall):
@@ -73,7 +74,9 @@ class LockedReads(MultiGetCall):
         self, route: Route, group: GroupId, keys: list[bytes], deadline: float, lock: LockRequest, wait_s: float
     ) -> None:
         super().__init__(route, group, deadline, LATEST)
-        self.keys, self.lock, self.poll_s = keys, lock, wait_s
+        self.keys = keys
+        self.lock = lock
+        self.poll_s = wait_s
 
     def fill(self, call: pb.Call) -> None:
         super().fill(call)
@@ -100,7 +103,8 @@ class SharedCall(RequestBatch, Generic[T]):
     def __init__(self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float) -> None:
         """`target` is from `Route.common_target`."""
         super().__init__(route, target, deadline)
-        self._runtime, self._operations = runtime, list[T]()
+        self._runtime = runtime
+        self._operations = list[T]()
 
     def open(self) -> Self:
         """Make it the open batch of its target, and queue it."""
@@ -150,8 +154,10 @@ class SharedCall(RequestBatch, Generic[T]):
     def _alone(self, position: int) -> RequestBatch:
         """Return a call for one of the operations, which continues its attempts."""
         part = self._call_for(self._operations[position], self.deadlines[position])
-        part.futures, part.deadlines = [self.futures[position]], [self.deadlines[position]]
-        part.first_sent, part.maybe_applied = self.first_sent, self.maybe_applied
+        part.futures = [self.futures[position]]
+        part.deadlines = [self.deadlines[position]]
+        part.first_sent = self.first_sent
+        part.maybe_applied = self.maybe_applied
         part.failed_attempts = self.failed_attempts
         return part
 
@@ -170,7 +176,9 @@ class LockBatch(SharedCall[tuple[bytes, LockRequest, float]]):
     def fill(self, call: pb.Call) -> None:
         keys, locks, _ = zip(*self._operations, strict=True)
         call.read.keys.extend(keys)
-        call.read.level, call.read.lock, call.read.spans = pb.READ_LEVEL_LINEARIZABLE, encode(locks), True
+        call.read.level = pb.READ_LEVEL_LINEARIZABLE
+        call.read.lock = encode(locks)
+        call.read.spans = True
 
     def settle(self, reply: pb.Reply) -> None:
         grants = decode_lock_grants(reply.versions)
@@ -199,7 +207,9 @@ class TransactionEnd(RequestBatch):
         self, route: Route, group: GroupId, deadline: float, operation: OperationId, message: bytes, acks: int = 0
     ) -> None:
         super().__init__(route, group, deadline)
-        self.operation, self.message, self.acks = operation, message, acks
+        self.operation = operation
+        self.message = message
+        self.acks = acks
 
     def fill(self, call: pb.Call) -> None:
         call.write.commands = self.message
@@ -358,7 +368,8 @@ async def _compare(attempt: "Attempt", deadline: float, mode: ReadMode) -> None:
 
 async def _validate_keys(attempt: "Attempt", deadline: float, mode: ReadMode) -> None:
     """Compare the keys. Their reads share batches with the other reads of the client."""
-    runtime, checks = attempt.runtime, attempt.read_write_set.checks
+    runtime = attempt.runtime
+    checks = attempt.read_write_set.checks
     batchers: dict[Route, ReadBatcher[StoredValue | None]] = {}
     reads: list[Future[StoredValue | None]] = []
     try:

@@ -76,7 +76,7 @@ def _as_unknown_outcome(failure: Failure, maybe_applied: bool) -> Failure:
 
 
 class WriteAttempts:
-    """Sends the attempts of one write without a single leader, each with its expiry and age
+    """Sends the attempts of one leaderless or multi-leader write, each with its expiry and age
     (`replication/attempts.py`).
     """
 

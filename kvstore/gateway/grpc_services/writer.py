@@ -47,7 +47,7 @@ class Writer:
         """Submit one write, with retries while leaders change. Raises KvError or MaybeApplied.
 
         `repeatable`: the caller may send the call again. `once`: not even the node may, if it may have been applied.
-        Without a single leader, the write follows its `key` to a new partition if the keyspace is split.
+        A leaderless or multi-leader write follows its `key` to a new partition if the keyspace is split.
         """
         runtime = self._runtime
         arrived = time.perf_counter()

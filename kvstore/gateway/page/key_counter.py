@@ -105,12 +105,14 @@ class KeyCounter:
     async def _work(self) -> None:
         while self._requested:
             subject = min(self._requested, key=self._counts.__contains__)  # first counts are preferred
-            began, is_repeated = time.monotonic(), subject in self._counts
+            began = time.monotonic()
+            is_repeated = subject in self._counts
             try:
                 count = await self._count(subject, self._requested[subject])
                 fresh_s = max(FRESH_S, FRESH_FACTOR * (time.monotonic() - began))
             except KvError:  # the overview shows why a keyspace is not available
-                count, fresh_s = self.count_of(subject), FRESH_S
+                count = self.count_of(subject)
+                fresh_s = FRESH_S
             finally:
                 del self._requested[subject]
             self._counts.pop(subject, None)
@@ -132,7 +134,10 @@ class KeyCounter:
 
     async def _estimate(self, keyspace: Keyspace) -> KeyCount:
         """Extrapolate from the rows on this node's disk. They include tombstones, and lack the latest writes."""
-        node, rows, size, estimate = self._runtime.node, 0, 0, NO_KEYS
+        node = self._runtime.node
+        rows = 0
+        size = 0
+        estimate = NO_KEYS
         is_even = not keyspace.settings.hash_tags
         found = (node.replicas.data_id_of(partition.group) for partition in keyspace.partitions)
         for measured, data in enumerate(
@@ -140,7 +145,8 @@ class KeyCounter:
         ):
             factor = len(keyspace.partitions) / measured if is_even else 1
             for more_rows, more_bytes in measure_rows(node.engine, VALUE, data):
-                rows, size = rows + more_rows, size + more_bytes
+                rows = rows + more_rows
+                size = size + more_bytes
                 await asyncio.sleep(SLICE_PAUSE_S if more_rows or node.engine.prefetcher.is_cold else 0)
                 if rows >= SAMPLED_ROWS_MAX or size >= SAMPLED_BYTES_MAX:
                     return KeyCount(round(rows * factor), round(size * factor), "at least")
@@ -159,7 +165,8 @@ async def _scan(space: AsyncSpace[bytes], ranges: Iterable[KeyRange], limit: int
             if keys >= limit or size >= SCANNED_BYTES_MAX:
                 return KeyCount(keys, size, "at least", conflicts)
             values = [each.value for each in record.concurrent] or [record.content or b""]
-            keys, size = keys + 1, size + len(record.key) + sum(map(len, values))
+            keys = keys + 1
+            size = size + len(record.key) + sum(map(len, values))
             conflicts += len(values) > 1
     return KeyCount(keys, size, "exact", conflicts)
 
@@ -170,5 +177,6 @@ async def _in_slices(space: AsyncSpace[bytes], start: bytes, end: bytes) -> Asyn
     while found == SLICE_KEYS and (not end or start < end):
         found = 0
         async for record in space.scan_records(start=start, end=end, limit=SLICE_KEYS, timeout=PAGE_TIMEOUT_S):
-            found, start = found + 1, record.key + b"\0"
+            found = found + 1
+            start = record.key + b"\0"
             yield record

@@ -60,11 +60,13 @@ class KeyspaceSource:
     def __init__(self, runtime: NodeRuntime) -> None:
         self._runtime = runtime
         self.counter = KeyCounter(runtime)
-        self._table, self._sorted = NO_KEYSPACES, list[Keyspace]()
+        self._table = NO_KEYSPACES
+        self._sorted = list[Keyspace]()
 
     async def page(self, caller: Caller, client: AsyncClient, search: str, offset: int) -> KeyspaceList:
         """Return a page of the keyspaces whose name contains `search`, in any case."""
-        visible, search = self._visible(caller), search.lower()
+        visible = self._visible(caller)
+        search = search.lower()
         matching = [each for each in visible if search in each.name.lower()] if search else visible
         listed = matching[offset : offset + PAGE_KEYSPACES]
         with_siblings = (each for each in self._table.with_own_replicas if keeps_siblings(each))

@@ -138,7 +138,8 @@ class OverviewSource:
             self._task.cancel()
 
     async def _gather(self, admin: AdminApi) -> msgspec.Raw:
-        asked_at, at_ms = time.monotonic(), time.time_ns() // 1_000_000
+        asked_at = time.monotonic()
+        at_ms = time.time_ns() // 1_000_000
         status, moves = await asyncio.gather(
             admin.status(pb.StatusRequest(whole_cluster=True), ANSWER_MS_MAX), self._moves(admin)
         )
@@ -176,7 +177,9 @@ class OverviewSource:
 
     async def _unserved(self) -> list[str]:
         """Return the keyspaces that this node cannot serve. Reports lack partitions whose replicas are all down."""
-        node, found, checked = self._runtime.node, [], 0
+        node = self._runtime.node
+        found = []
+        checked = 0
         for keyspace in node.replicas.metadata.keyspaces:
             if not node.readiness.can_serve(keyspace):
                 found.append(keyspace.name)

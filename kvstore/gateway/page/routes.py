@@ -66,7 +66,8 @@ class _Sources:
     """What the open pages of one node share. It exists from the first request until the node ends."""
 
     def __init__(self, runtime: NodeRuntime) -> None:
-        self.overview, self.keyspaces = OverviewSource(runtime), KeyspaceSource(runtime)
+        self.overview = OverviewSource(runtime)
+        self.keyspaces = KeyspaceSource(runtime)
         runtime.ended.add_done_callback(lambda _: _SOURCES.pop(runtime).close())
 
     def close(self) -> None:
@@ -99,7 +100,9 @@ class Overview(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def get_overview(call: Call) -> Overview:
-    runtime, config, caller = call.runtime, call.runtime.config, call.caller
+    runtime = call.runtime
+    config = call.runtime.config
+    caller = call.caller
     cluster = await _sources_of(runtime).overview.get(caller) if caller.allows(Right.READ) else None
     nodes = [node for node in runtime.node.replicas.metadata.nodes if node.is_member]
     seeds = [node.client_address for node in nodes if node.client_address][:SEEDS_MAX]

@@ -77,7 +77,8 @@ class Source(NamedTuple):
         """Return the widest source of a topic that the caller may read. Raises RedisError or PermissionDenied."""
         prefix = topic.prefix
         if expired := _EXPIRED.fullmatch(topic.name):
-            keyspace, prefix = f"redis-{int(expired[1])}", b""
+            keyspace = f"redis-{int(expired[1])}"
+            prefix = b""
         elif prefix.startswith(_NOTIFICATIONS) or (topic.is_pattern and prefix == b"__key"):
             raise RedisError("ERR the only keyspace notification is __keyevent@N__:expired, for one database N")
         else:
@@ -91,7 +92,8 @@ class Feed:
     """One watch, and the subscriptions that it serves."""
 
     def __init__(self, source: Source, database: Database) -> None:
-        self.source, self._database = source, database
+        self.source = source
+        self._database = database
         self.has_messages = source.keyspace == CHANNELS
         """Otherwise it has expirations."""
         self.subscribers: dict[Topic, dict[Session, float]] = {}
@@ -145,7 +147,8 @@ class Feed:
         except KvError as error:
             log.warning("closed the connections of Redis subscribers, which would miss messages: %s", error)
         finally:  # the protocol has no other way to end a subscription
-            self.has_ended, self._task = True, None  # a cancelled task refers to this frame
+            self.has_ended = True
+            self._task = None  # a cancelled task refers to this frame
             for session in {session for sessions in self.subscribers.values() for session in sessions}:
                 session.connection.close()
 

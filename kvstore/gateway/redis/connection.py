@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kvstore.gateway.redis")
 
-WINDOW_MIN, WINDOW_MAX = 16, 256
+WINDOW_MIN = 16
+WINDOW_MAX = 256
 """Commands that are started and not answered. The number grows while their replies are small."""
 WINDOW_BYTES: Final = 4 << 20
 """Approximate size of these commands, and of their replies."""
@@ -70,7 +71,8 @@ class Connection(asyncio.Protocol):
     slot: limits.Connection
 
     def __init__(self, server: "RedisServer") -> None:
-        self._server, self._loop = server, server.runtime.loop
+        self._server = server
+        self._loop = server.runtime.loop
         self._context = Context()
         """Commands must not inherit the deadline of a task that has called `push`."""
         self._parser = RequestParser()
@@ -176,7 +178,8 @@ class Connection(asyncio.Protocol):
     def _serve(self) -> None:
         """Write the replies that are due, and accept commands as far as there is room."""
         self._is_scheduled = False
-        queue, parser = self._queue, self._parser
+        queue = self._queue
+        parser = self._parser
         if queue:
             self._write()
         is_starved = not (parser.parsed or parser.buffer) or self._accept_commands()
@@ -198,7 +201,8 @@ class Connection(asyncio.Protocol):
 
     def _start_at_once(self) -> bool:
         """Start the only command of an idle connection, if it has a shortcut and `_accept` has nothing to decide."""
-        session, parsed = self.session, self._parser.parsed
+        session = self.session
+        parsed = self._parser.parsed
         words = parsed[0]
         command = COMMANDS.get(words[0]) or COMMANDS.get(words[0].upper())
         if command is None or not command.words_min <= len(words) <= command.words_max:
@@ -216,7 +220,9 @@ class Connection(asyncio.Protocol):
 
     def _accept_commands(self) -> bool:
         """Return whether all complete commands were accepted."""
-        session, queue, parser = self.session, self._queue, self._parser
+        session = self.session
+        queue = self._queue
+        parser = self._parser
         for _ in range(self._window - len(queue)):
             if self._is_alone or self._is_closing or self._is_output_full or self._window_bytes > WINDOW_BYTES:
                 return False
@@ -273,14 +279,17 @@ class Connection(asyncio.Protocol):
         count = len(waiting) - self._is_alone
         if count < TOGETHER_MIN:
             count = 1
-        started, self._waiting, self._running = waiting[:count], waiting[count:], count
+        started = waiting[:count]
+        self._waiting = waiting[count:]
+        self._running = count
         if self.session.delay is not None:
             self.session.delay.on_command(self, started[0].command.writes)
         if count > 1 or not self._start_shortcut(started[0]):
             self._work = self._loop.create_task(run_in_order(self.session, started, self._finish))
 
     def _start_shortcut(self, pending: Pending) -> bool:
-        shortcut, database = pending.command.shortcut, self.session.database
+        shortcut = pending.command.shortcut
+        database = self.session.database
         if shortcut is None or database is None or (future := shortcut.start(database, pending.words)) is None:
             return False
         future.add_done_callback(partial(self._end_shortcut, pending, shortcut, database), context=self._context)
@@ -306,7 +315,8 @@ class Connection(asyncio.Protocol):
         if self._running:
             self._schedule()
             return
-        self._work, parser = None, self._parser
+        self._work = None
+        parser = self._parser
         if len(self._queue) > 1 or parser.parsed or parser.buffer or self.has_ended or self.transport.is_closing():
             self._serve()
             return
@@ -337,7 +347,8 @@ class Connection(asyncio.Protocol):
         self._queue.append(_Answered(self._encode(reply, unread_bytes_max)))
 
     def _write(self) -> None:
-        queue, replies = self._queue, []
+        queue = self._queue
+        replies = []
         while queue and (reply := queue[0].reply) is not None:
             replies.append(reply)
             queue.popleft()

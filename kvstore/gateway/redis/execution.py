@@ -53,7 +53,9 @@ class KeyTurns:
 
 async def run_command(session: Session, command: Command, words: list[bytes]) -> Reply:
     """Run a command of a connection. Raises RedisError or KvError."""
-    arguments, keys, flags = words[command.name_words :], words[command.keys], command.flags
+    arguments = words[command.name_words :]
+    keys = words[command.keys]
+    flags = command.flags
     client_address.set(session.origin.address)
     if Flag.BEFORE_LOGIN in flags:
         return await command.run(Call(session, NoKeys()), *arguments)
@@ -81,7 +83,8 @@ async def run_in_transaction(
 
     async def attempt(transaction: AsyncTransaction[bytes]) -> Reply:
         nonlocal written, access
-        written, access = None, TransactionKeys(database, transaction, writes)
+        written = None
+        access = TransactionKeys(database, transaction, writes)
         reply = await work(Call(session, access))
         written = access.written
         return reply

@@ -113,7 +113,8 @@ class Database(AsyncSpace[bytes]):
 
     def __init__(self, client: AsyncClient, name: str, written: dict[int, bytes]) -> None:
         super().__init__(client._runtime, name, b"", codecs.stored, client._options)
-        self._client, self.name = client, name
+        self._client = client
+        self.name = name
         self.written = written
         """A key of each partition in which a write of the connection was acknowledged, for WAIT."""
 
@@ -131,7 +132,8 @@ class Database(AsyncSpace[bytes]):
 
     def start_get(self, key: bytes) -> Future[Any] | None:
         """Start the read of a StoredValue without a coroutine, if nothing has to be awaited or refused."""
-        batcher, runtime = self._default_read_batcher, self._runtime
+        batcher = self._default_read_batcher
+        runtime = self._runtime
         if batcher is None or not (batcher.version.is_current and batcher.reads_latest):
             return None
         weight = len(key) + OPERATION_BYTES + batcher.route.value_bytes
@@ -141,7 +143,8 @@ class Database(AsyncSpace[bytes]):
 
     def start_put(self, key: bytes, stored: bytes, ttl_ms: int) -> Future[Any] | None:
         """Start a put in the same way."""
-        batcher, runtime = self._default_write_batcher, self._runtime
+        batcher = self._default_write_batcher
+        runtime = self._runtime
         if batcher is None or not (batcher.version.is_current and batcher.is_plain):
             return None
         fits = 0 < len(key) <= KEY_BYTES_MAX and len(stored) <= batcher.value_bytes_max
@@ -154,12 +157,14 @@ class Database(AsyncSpace[bytes]):
 
         Raises TransactionConflict if the leader refuses to read them together.
         """
-        deadline, route = self._deadline(None), await self.route()
+        deadline = self._deadline(None)
+        route = await self.route()
         target = route.common_target(route.group_of(self._stored_key(key)) for key in keys)
         if target is None or len(keys) > CALL_OPERATIONS_MAX:
             return None
         call = _UndividedReads(route, target, deadline, LATEST)
-        call.keys, call.may_span = keys, reads_may_span(route, LATEST)
+        call.keys = keys
+        call.may_span = reads_may_span(route, LATEST)
         call.size = len(keys) * (route.value_bytes + OPERATION_BYTES)
         await acquire_capacity(self._runtime, route, call.count, call.size, deadline)
         rows = call.create_future(self._runtime.loop)
@@ -221,7 +226,8 @@ class Keys:
 
     async def delete(self, key: bytes) -> bool:
         """Delete a key, and return whether it existed."""
-        route, existed = await self.database.route(), await self.database.delete(key)
+        route = await self.database.route()
+        existed = await self.database.delete(key)
         self._note_write(route, key)
         return existed
 
@@ -289,7 +295,8 @@ class TransactionKeys(_LocalKeys):
 
     def __init__(self, database: Database, transaction: AsyncTransactionSpace[bytes], writes: bool) -> None:
         super().__init__(database)
-        self.transaction, self._writes = transaction, writes
+        self.transaction = transaction
+        self._writes = writes
         self.written: dict[int, bytes] = {}
         """Added to `Database.written` after the commit."""
 

@@ -42,7 +42,9 @@ class Matcher:
     """Tests many names, and lets the node run meanwhile. Raises RedisError."""
 
     def __init__(self, pattern: bytes) -> None:
-        self._test, self._length, self._steps = compile_pattern(pattern), len(pattern), 0
+        self._test = compile_pattern(pattern)
+        self._length = len(pattern)
+        self._steps = 0
 
     async def matches(self, name: bytes) -> bool:
         if len(name) * self._length > MATCH_STEPS_MAX:

@@ -37,7 +37,9 @@ class Pending:
     __slots__ = ("command", "reply", "since", "size", "words")
 
     def __init__(self, command: Command, words: list[bytes]) -> None:
-        self.command, self.words, self.since = command, words, monotonic()
+        self.command = command
+        self.words = words
+        self.since = monotonic()
         self.size = 0
         """Its part of the connection's window, in bytes."""
         self.reply: bytes | None = None
@@ -74,7 +76,8 @@ async def run_in_order(session: Session, commands: Sequence[Pending], finish: Fi
 async def _run_together(session: Session, commands: Sequence[Pending], finish: Finish) -> bool:
     """Return False if nothing was done, and the commands have to run in parts."""
     keys = list(dict.fromkeys(key for each in commands for key in each.words[each.command.keys]))
-    writes, is_committing = any(each.command.writes for each in commands), False
+    writes = any(each.command.writes for each in commands)
+    is_committing = False
     try:
         database = await session.open_database()
         if (await database.route()).is_causal:

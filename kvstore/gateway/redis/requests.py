@@ -57,7 +57,8 @@ class RequestParser:
         """Return the number of bytes that were parsed. Only commands in their canonical form count."""
         if _LONG_AGGREGATE.search(data):
             return 0
-        reader, position = self._reader, 0
+        reader = self._reader
+        position = 0
         reader.feed(data)
         try:
             while position < len(data) and type(words := reader.gets()) is list and words:
@@ -89,7 +90,8 @@ class RequestParser:
             del self.buffer[: end + 1]
             if not line.startswith(b"*"):
                 return _inline_words(line)
-            self._words_left, self._bytes_left = _word_count(line, limits), limits.bytes
+            self._words_left = _word_count(line, limits)
+            self._bytes_left = limits.bytes
             if not self._words_left:
                 return []
         return self._rest_of_command(limits)
@@ -115,7 +117,8 @@ class RequestParser:
             del buffer[: stop + 2]
             self._words_left -= 1
             self._bytes_left -= length
-        words, self._words = self._words, []
+        words = self._words
+        self._words = []
         return words
 
 

@@ -40,7 +40,8 @@ class Session:
     """The state of one connection."""
 
     def __init__(self, server: "RedisServer", connection: "Connection", number: int) -> None:
-        self.server, self.id = server, number
+        self.server = server
+        self.id = number
         self.connection: Connection = proxy(connection)
         """A cycle would keep a connection that has become old until one of the rare full garbage collections."""
         self.origin = origin_of(connection.transport)
@@ -94,7 +95,8 @@ class Session:
         return self.databases[keyspace]
 
     def select(self, keyspace: str) -> None:
-        self.keyspace, self.database = keyspace, None
+        self.keyspace = keyspace
+        self.database = None
 
     async def log_in(self, credentials: Credentials) -> None:
         """Continue as the user of these credentials. Raises Unauthenticated, Overloaded or NotReady."""
@@ -102,7 +104,8 @@ class Session:
 
     async def log_in_by_certificate(self) -> None:
         """Continue as the user that the client's certificate names, or else without a login. Raises Overloaded."""
-        gate, name = self.server.runtime.gate, self.origin.certificate_name
+        gate = self.server.runtime.gate
+        name = self.origin.certificate_name
         self._continue_as(gate.anonymous)
         if (access := gate.authenticator.access) is not None and name in access.users:
             await self.log_in(Credentials(certificate_name=name))
@@ -111,7 +114,9 @@ class Session:
         if caller is not self.caller:
             self.connection.slot.assign(caller)
             self._end_subscriptions()
-            self.caller, self.database, self.databases = caller, None, {}
+            self.caller = caller
+            self.database = None
+            self.databases = {}
             self.check_login()
 
     @property
@@ -125,7 +130,8 @@ class Session:
 
     def reset(self) -> None:
         """End MULTI, watches and subscriptions."""
-        self.multi, self.watched = None, {}
+        self.multi = None
+        self.watched = {}
         self._end_subscriptions()
 
     def _end_subscriptions(self) -> None:

@@ -76,7 +76,8 @@ class _Queue:
             if error.retryable:  # the others have waited as long
                 failed = len(self.waiting)
             elif failed > 1:  # a limit or a missing right must fail only its own command
-                self._suspects, failed = failed, 0
+                self._suspects = failed
+                failed = 0
         for _ in range(failed):
             if not (reply := self._pop().reply).cancelled():
                 reply.set_exception(error)

@@ -215,7 +215,8 @@ async def _written_databases(session: Session) -> list[Database]:
 
 @command("WAIT", Flag.NOT_NESTED)
 async def wait(call: Call, replicas: bytes, timeout: bytes) -> Reply:
-    wanted, timeout_ms = integer_of(replicas), integer_of(timeout, "ERR timeout is not an integer or out of range")
+    wanted = integer_of(replicas)
+    timeout_ms = integer_of(timeout, "ERR timeout is not an integer or out of range")
     if timeout_ms < 0:
         raise RedisError("ERR timeout is negative")
     deadline = monotonic() + timeout_ms / 1000 if timeout_ms else inf

@@ -38,7 +38,8 @@ async def quit_(call: Call, *ignored: bytes) -> Reply:
 async def reset(call: Call) -> Reply:
     session = call.session
     session.reset()
-    session.protocol, session.labels["name"] = 2, b""
+    session.protocol = 2
+    session.labels["name"] = b""
     session.select("redis-0")
     await session.log_in_by_certificate()
     session.push("RESET")  # after the last message of its subscriptions
@@ -48,7 +49,8 @@ async def reset(call: Call) -> Reply:
 async def _log_in(session: Session, user: bytes, secret: bytes) -> None:
     """Without a user, the secret is a token, or the password of the user `default`."""
     try:
-        name, text = user.decode(), secret.decode()
+        name = user.decode()
+        text = secret.decode()
         is_token = text.startswith("kvt_") and name in ("", "default")
         await session.log_in(Credentials(token=text) if is_token else Credentials(name or "default", text))
     except (Unauthenticated, UnicodeDecodeError):
@@ -63,24 +65,29 @@ async def auth(call: Call, first: bytes, second: bytes | None = None) -> Reply:
 
 @command("HELLO", Flag.BEFORE_LOGIN | Flag.NOT_NESTED)
 async def hello(call: Call, version: bytes | None = None, *options: bytes) -> Reply:
-    session, protocol = call.session, call.session.protocol
+    session = call.session
+    protocol = call.session.protocol
     if version is not None:
         protocol = integer_of(version, "ERR Protocol version is not an integer or out of range")
     if protocol not in (2, 3):
         raise RedisError("NOPROTO unsupported protocol version")
-    login, name = None, session.labels["name"]
+    login = None
+    name = session.labels["name"]
     while options:
         if options[0].upper() == b"AUTH" and len(options) > 2:
-            login, options = options[1:3], options[3:]
+            login = options[1:3]
+            options = options[3:]
         elif options[0].upper() == b"SETNAME" and len(options) > 1:
-            name, options = _label_of(options[1]), options[2:]
+            name = _label_of(options[1])
+            options = options[2:]
         else:
             raise RedisError("ERR Syntax error in HELLO option: expected AUTH username password, or SETNAME name")
     if login is not None:
         await _log_in(session, *login)
     if not session.check_login():
         raise session.refusal()
-    session.protocol, session.labels["name"] = protocol, name
+    session.protocol = protocol
+    session.labels["name"] = name
     return {
         b"server": b"redis",
         b"version": REDIS_VERSION.encode(),

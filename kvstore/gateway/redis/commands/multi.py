@@ -36,7 +36,8 @@ async def unwatch(call: Call) -> Reply:
 
 @command("WATCH", Flag.NOT_NESTED | Flag.ALONE, ALL_KEYS)
 async def watch(call: Call, key: bytes, *keys: bytes) -> Reply:
-    session, database = call.session, call.keys.database
+    session = call.session
+    database = call.keys.database
     names = [
         name for name in dict.fromkeys((key, *keys)) if session.watched.get((database.name, name), UNREAD) == UNREAD
     ]
@@ -82,7 +83,8 @@ async def _is_unchanged(call: Call, watched: dict[tuple[str, bytes], WatchedKey]
 @command("EXEC", Flag.NOT_QUEUED | Flag.WRITE, NO_KEYS)
 async def execute(call: Call) -> Reply:
     session = call.session
-    queued, watched = session.multi, session.watched
+    queued = session.multi
+    watched = session.watched
     if queued is None:
         raise RedisError("ERR EXEC without MULTI")
     await discard(call)

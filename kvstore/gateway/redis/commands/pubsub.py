@@ -44,7 +44,8 @@ def _add_commands(letter: str, is_pattern: bool) -> None:
 
     @command(letter + "UNSUBSCRIBE", _SUBSCRIPTION)
     async def unsubscribe(call: Call, *names: bytes) -> Reply:
-        session, channels = call.session, call.session.server.channels
+        session = call.session
+        channels = call.session.server.channels
         topics = [Topic(name, is_pattern) for name in names]
         topics = topics or [topic for topic in channels.topics(session) if topic.is_pattern == is_pattern]
         for topic in topics:

@@ -79,7 +79,9 @@ async def scan(call: Call, cursor: bytes, *words: bytes) -> Reply:
 
 @command("KEYS", Flag.READ, NO_KEYS)
 async def keys(call: Call, pattern: bytes) -> Reply:
-    matcher, prefix, found = Matcher(pattern), prefix_of(pattern), []
+    matcher = Matcher(pattern)
+    prefix = prefix_of(pattern)
+    found = []
     async for key in call.keys.scan_keys(prefix, range_after(prefix)):
         if await matcher.matches(key):
             found.append(key)

@@ -78,7 +78,8 @@ async def _evaluate(call: Call, source: bytes, count: bytes, words: tuple[bytes,
         raise RedisError("ERR Number of keys can't be negative")
     if number > len(words):
         raise RedisError("ERR Number of keys can't be greater than number of args")
-    keys, arguments = list(words[:number]), list(words[number:])
+    keys = list(words[:number])
+    arguments = list(words[number:])
     if isinstance(call.keys, TransactionKeys):
         return await _run(call, source, keys, arguments, writes)
     return await call.session.server.commits.run(

@@ -52,7 +52,8 @@ async def strlen(call: Call, key: bytes) -> Reply:
 
 @command("GETRANGE", Flag.READ)
 async def getrange(call: Call, key: bytes, start: bytes, end: bytes) -> Reply:
-    first, last = integer_of(start), integer_of(end)
+    first = integer_of(start)
+    last = integer_of(end)
     value = await get(call, key) or b""
     if last < first < 0:
         return b""
@@ -85,10 +86,14 @@ def _parse_options(
     call: Call, name: str, words: Sequence[bytes], switches: Collection[bytes]
 ) -> tuple[set[bytes], Expiry]:
     """Return the options of SET or GETEX, and the expiry among them. Raises RedisError."""
-    given, unit, time, rest = set(), b"", b"", iter(words)
+    given = set()
+    unit = b""
+    time = b""
+    rest = iter(words)
     for option in map(bytes.upper, rest):
         if option in UNITS_MS and (word := next(rest, None)) is not None:
-            unit, time = option, word
+            unit = option
+            time = word
         elif option not in switches:
             raise RedisError(SYNTAX)
         given.add(option)
