@@ -1,4 +1,4 @@
-"""Rules whose absence was a bug in another store. `docs/internals/testing.md` lists them and their tests."""
+"""Rules whose absence was a bug in another store."""
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
