@@ -90,9 +90,6 @@ nav:
       - reference/glossary.md
   - Examples:
       - examples/README.md
-      - examples/photo_sql.md
-      - examples/access_log.md
-      - examples/documents.md
       - examples/events.md
       - examples/erasure.md
       - examples/lambda_architecture.md

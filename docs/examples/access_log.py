@@ -1,6 +1,13 @@
 """The most requested paths of an access log, as map, shuffle and reduce: Dask runs one task for each partition.
 
 It computes the same as `awk '{print $7}' access.log | sort | uniq -c | sort -rn | head`.
+
+The bytes that it reports are those of the Arrow columns, without keys and replication. The result of each step is kept
+to count them, so it must fit into the workers' memory. The generated log compresses better than most real ones.
+
+Only leader mode has snapshots; in the others the log must not change during the job. In multileader mode the blocks are
+written to all replicas, because a task reads only one. That excludes --kill. With --url, give the login in KVSTORE_USER
+and KVSTORE_PASSWORD, because the workers do not get a password that is in the URL.
 """
 
 import logging

@@ -1,4 +1,13 @@
-"""The photo service as documents with secondary indexes, while two versions of its program write them."""
+"""The photo service as documents with secondary indexes, while two versions of its program write them.
+
+Index entries are computed from the stored JSON, not from the writer's type. So version 1 keeps the index of `tags`,
+although it has no such field.
+
+A write that has not seen the new index either commits before the index is added, or conflicts and runs again. In the
+first case the backfill finds its document. A backfill and a write of the same document conflict, too.
+
+A unique value has one entry. Transactions that race for it all read and write that key, so only one of them commits.
+"""
 
 import asyncio
 from collections.abc import Coroutine, Iterable

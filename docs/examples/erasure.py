@@ -1,4 +1,9 @@
-"""Erase one person from the event store, and search the files, logs and backups of the cluster for what is left."""
+"""Erase one person from the event store, and search the files, logs and backups of the cluster for what is left.
+
+The search reads every byte of the data directories, the logs at level debug, both backups and the key folder; none of
+them is compressed. It looks for the account name, the e-mail address, up to 20 photo paths and the key, in several
+encodings. There is no --url, because the script stops the nodes and reads their files.
+"""
 
 import json
 import os

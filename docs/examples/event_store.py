@@ -5,6 +5,17 @@
     erased/PERSON        an empty value: the erasure was requested
 
 Commits and snapshots are encrypted before they leave this process. The encryption keys never reach the cluster.
+
+Rights: `load` and `states` need `read` on log/ and view/. `catch_up` and `rebuild` also need `write` on view/, `append`
+and `execute` also on log/, and `erase` also on erased/. All of them need the key folder, so they run on its machine.
+
+Limits:
+- Streams have no common order, and one append changes one stream.
+- A projection has a part for each person, which erasure needs. A query over all persons reads all parts.
+- `catch_up` visits every stream; it does not follow a watch. A projection is incomplete during its `rebuild`.
+- A commit and a snapshot must each fit into a value. A replay holds the commits of one stream in memory.
+- A missing or changed commit raises Unreadable. The removal of a stream's last commits is not detected.
+- A write that races with an erasure can leave one more value, which the destroyed key has encrypted.
 """
 
 import asyncio
@@ -67,7 +78,10 @@ class KeyFolder:
         self._write(person, os.urandom(KEY_BYTES), overwrite=False)
 
     def destroy(self, person: int) -> None:
-        """Overwrite the key in place: deleting the file would leave its bytes in a free block."""
+        """Overwrite the key in place: deleting the file would leave its bytes in a free block.
+
+        The file also remains as a mark, so that a late writer cannot create a new key.
+        """
         self._write(person, DESTROYED, overwrite=True)
 
     def _write(self, person: int, content: bytes, *, overwrite: bool) -> None:
@@ -173,7 +187,11 @@ class EventStore(Generic[E]):
         return expected + 1
 
     async def execute(self, view: type[V], person: int, decide: Callable[[V], Sequence[E]]) -> int:
-        """Append the events that `decide` returns for the current state. After a conflict it is called again."""
+        """Append the events that `decide` returns for the current state. After a conflict it is called again.
+
+        After `ATTEMPTS` failures it raises the client's error, whose `maybe_applied` says whether the events may be
+        stored. To survive that or a crash, save the arguments of `append` and repeat it, or look for its effect.
+        """
         command_id = uuid4().hex
         while True:
             current = await retry(lambda: self.project(view, person, SNAPSHOT_EVERY))

@@ -5,6 +5,34 @@ An event is a key `SECONDS/PHOTO/TAG` in a keyspace of any mode. The serving key
     epoch/speed, epoch/batch    the number of the consumer, and of the batch job, that may write
     checkpoint, speed/WINDOW    the speed view: written together
     manifest, batch/RUN/WINDOW  the batch view: the manifest names the run that is served
+
+Why the counts are right:
+- Crashes lose nothing. One transaction writes the changed windows, the cursor and the watermark. It writes absolute
+  values, so it can be repeated. The output of a batch job is unused until one write of the manifest names it.
+- Duplicates do not count. An open window is a set of events, and a closed one accepts none.
+- Paused processes are fenced. Each increments its layer's epoch at its start, and each commit reads that epoch.
+- Each window comes from one view. The batch view replaces only closed windows, whose events the job has archived.
+- Bugs are corrected. A new consumer counts the open windows again, and a batch run all closed ones.
+
+A consumer whose cursor is too old gets a snapshot of the input. The watermark stands still meanwhile, and all older
+keys count as late. An event is lost only if its key vanishes before it is counted or archived. The write of a
+multi-leader replica that was cut off may be late, too.
+
+The consumer and the batch job need `read` on the input, and `read` and `write` on the serving keyspace. `serve` needs
+only `read` there, and its lineage shows keys of the input.
+
+Limits:
+- One consumer reads all partitions, and nothing restarts it. Without it, the horizon does not advance.
+- A window of the speed view is one value: 1 MiB holds about 38,000 keys of 24 bytes. After ValueTooLarge, raise the
+  serving keyspace's `value_bytes_max`, and start the consumer again.
+- During a snapshot all windows are open, and in memory. A consumer with another version of the code stores the open
+  windows in one transaction, so change the version after the snapshot.
+- A batch run scans the whole input, and holds its events in memory. `serve` reads all windows.
+- All batch jobs must share the folder of the Parquet files. Files of killed jobs are not removed.
+- Deleting a key does not retract its event.
+
+`SpeedView` takes the place of a stream engine. Bytewax 0.21.1 has no wheels for Python 3.13 and 3.14, Quix Streams 3.28
+needs Kafka, and the free version of Pathway 0.33 processes events only at least once.
 """
 
 import asyncio
