@@ -14,9 +14,9 @@ from kvstore.core.staged_names import is_intents
 from kvstore.core.text_format import format_count, format_names
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.placement.cluster_plan import Advice, Grouping
-from kvstore.placement.keyspaces import REDIS_CHANNELS, Keyspace
+from kvstore.placement.keyspaces import MODES, REDIS_CHANNELS, Keyspace
 from kvstore.placement.ring import Ring
-from kvstore.placement.ring_plan import partitions_for
+from kvstore.placement.ring_plan import default_replicas, partitions_for
 from kvstore.placement.split import Split
 
 NAMES_MAX: Final = 5
@@ -28,13 +28,17 @@ def keyspace_advice(
     ring: Ring, split: Split | None, is_balancing: bool, groupings: Mapping[KeyspaceId, Grouping]
 ) -> tuple[Advice, ...]:
     """Return at most one piece of advice of each kind. Its command is for the first keyspace that it names."""
-    nodes = sum(node.may_hold_replicas for node in ring.nodes.values())
+    holders = [node for node in ring.nodes.values() if node.may_hold_replicas]
+    nodes = len(holders)
     if nodes < REPLICAS_DEFAULT:  # a second replica alone would tolerate no failure either
         return ()
+
     advice = []
     keyspaces = [each for each in ring.keyspaces if not (each.is_marked or is_intents(each.name))]
-    if fragile := [each for each in keyspaces if each.settings.replicas < REPLICAS_DEFAULT]:
+    enough_replicas = {mode: min(REPLICAS_DEFAULT, default_replicas(mode, holders)) for mode in MODES}
+    if fragile := [each for each in keyspaces if each.settings.replicas < enough_replicas[each.settings.mode]]:
         advice.append(_more_replicas(fragile, nodes))
+
     splitting = None if split is None else split.keyspace
     whole = [number for number, grouping in groupings.items() if grouping is not Grouping.DIVIDED]
     exempt = {splitting, *whole}
@@ -43,6 +47,7 @@ def keyspace_advice(
         advice.append(_more_partitions(to_split, nodes))
     if to_copy := [each for each in narrow if each.settings.mode == "leader"]:
         advice.append(_more_partitions(to_copy, nodes))
+
     if not is_balancing and (crowded := [each for each in keyspaces if _is_unspread(each, nodes)]):
         advice.append(_spreading(crowded))
     return tuple(advice)

@@ -24,7 +24,7 @@ import msgspec
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
-from kvstore.core.limits import PARTITIONS_DEFAULT
+from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT
 from kvstore.placement.balancing import (
     AssignmentTable,
     Candidate,
@@ -40,7 +40,7 @@ from kvstore.placement.balancing import (
 from kvstore.placement.failure_domains import machine_of
 from kvstore.placement.hashing import check_partitions, key_hash
 from kvstore.placement.keyspace_table import KeyspaceTable
-from kvstore.placement.keyspaces import Keyspace, Partition
+from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition
 from kvstore.placement.nodes import NodeInfo
 
 Rows = Sequence[Sequence[NodeId]]
@@ -336,11 +336,26 @@ def partitions_for(nodes: int) -> int:
     return max(PARTITIONS_DEFAULT, 1 << (nodes - 1).bit_length())
 
 
+def default_replicas(mode: str, nodes: Collection[NodeInfo]) -> int:
+    """Return the replicas of a keyspace that does not choose their number. `nodes` are those that may hold replicas.
+
+    A multi-leader replica works without the others, so one in each zone is enough.
+    """
+    zones = len({node.zone for node in nodes})
+    wanted = zones if mode == "multileader" and zones > 1 else REPLICAS_DEFAULT
+    return min(wanted, REPLICAS_MAX, len(nodes))
+
+
 def choose_groups(
-    groups: Sequence[CarrierGroup], partitions: int, nodes: Collection[NodeInfo], other_load: NodeLoad
+    groups: Sequence[CarrierGroup],
+    partitions: int,
+    nodes: Collection[NodeInfo],
+    other_load: NodeLoad,
+    *,
+    is_whole: bool = False,
 ) -> list[tuple[CarrierGroup, int]]:
     """Return the groups for a new keyspace, out of those with its number of replicas, and how many partitions each
-    gets. `nodes` are those that may hold replicas.
+    gets. `nodes` are those that may hold replicas. A *whole* keyspace gets one group.
 
     Each next group is the one whose leader's machine, and then whose nodes, have the least of this keyspace so far.
     The load of other keyspaces decides between equals.
@@ -360,7 +375,7 @@ def choose_groups(
         return on_machine, round(on_leader + on_replicas, 9)  # rounding errors must not decide
 
     is_on_all_nodes = len(groups[0].replicas) == len(nodes)
-    count = 1 if is_on_all_nodes else min(partitions, len(groups))
+    count = 1 if is_whole or is_on_all_nodes else min(partitions, len(groups))
 
     # `min` returns the first of equal groups, so this order breaks its ties.
     candidates = sorted(groups, key=lambda group: (group.size, load_on(group, other_load), group.id))

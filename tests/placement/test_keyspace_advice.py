@@ -22,6 +22,16 @@ def test_more_replicas_are_advised_from_three_nodes_on():
     assert cluster.show().advice == ()
 
 
+def test_a_multileader_keyspace_needs_only_one_replica_in_each_of_two_zones():
+    cluster = ModelCluster(6, zones=2)
+    cluster.create("notes", mode="multileader")
+    assert cluster.ring.keyspace("notes").settings.replicas == 2
+    assert cluster.show().advice == ()
+
+    cluster.create("carts", mode="leaderless", replicas=2)
+    assert [each.command for each in cluster.show().advice] == ["kvstore keyspace alter carts -n 3"]
+
+
 def test_keyspaces_that_cannot_use_a_new_node_are_named_together():
     cluster = ModelCluster(3)
     cluster.create("default")

@@ -12,21 +12,16 @@ from msgspec.structs import replace
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import NodeId
-from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
-from kvstore.core.staged_names import final_name, is_staged
+from kvstore.core.limits import PARTITIONS_DEFAULT, SHARED_PARTITIONS_MAX
+from kvstore.core.staged_names import final_name, is_staged, owner_name
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.keyspaces import CreateInGroups, new_groups
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.keyspaces import REPLICAS_MAX, Settings, check_settings, with_default_quorums
+from kvstore.placement.cluster_plan import Grouping
+from kvstore.placement.keyspaces import Settings, check_settings, with_default_quorums
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.ring_plan import NodeLoad, choose_groups, groups_for, partitions_for, plan_rows
+from kvstore.placement.ring_plan import NodeLoad, choose_groups, default_replicas, groups_for, partitions_for, plan_rows
 from kvstore.placement.zones import home_zone
-
-
-def _default_replicas(mode: str, nodes: Collection[NodeInfo]) -> int:
-    zones = len({node.zone for node in nodes})
-    wanted = zones if mode == "multileader" and zones > 1 else REPLICAS_DEFAULT
-    return min(wanted, REPLICAS_MAX, len(nodes))
 
 
 def with_defaults(requested: Settings, nodes: Collection[NodeInfo]) -> Settings:
@@ -35,7 +30,7 @@ def with_defaults(requested: Settings, nodes: Collection[NodeInfo]) -> Settings:
     Raises InvalidRequest with the expected form.
     """
     nodes = [node for node in nodes if node.may_hold_replicas]
-    settings = replace(requested, replicas=requested.replicas or _default_replicas(requested.mode, nodes))
+    settings = replace(requested, replicas=requested.replicas or default_replicas(requested.mode, nodes))
     settings = with_default_quorums(settings)
     check_settings(settings)
     if settings.replicas > len(nodes):
@@ -56,7 +51,7 @@ def default_partitions(mode: str, replicas: int, nodes: Collection[NodeInfo], li
     if mode == "leader":
         return wanted
 
-    is_everywhere = (replicas or _default_replicas(mode, nodes)) >= len(nodes)
+    is_everywhere = (replicas or default_replicas(mode, nodes)) >= len(nodes)
     largest_allowed = 1 << (limits.keyspace_partitions_max.bit_length() - 1)
     return 1 if is_everywhere else min(wanted, largest_allowed)
 
@@ -149,6 +144,17 @@ def plan_in_groups(state: Metadata, settings: Settings, leader_zone: str = "", *
     groups += new_groups(state.next_group + settings.partitions, new_rows)
 
     nodes = [node for node in state.nodes if node.may_hold_replicas]
-    chosen = choose_groups(groups, settings.partitions, nodes, _present_load(state))
+    is_whole = _restores_whole_keyspace(state, settings.name)
+    chosen = choose_groups(groups, settings.partitions, nodes, _present_load(state), is_whole=is_whole)
     shares = tuple((group.id, count) for group, count in chosen)
     return CreateInGroups(settings, shares, new_rows, if_absent)
+
+
+def _restores_whole_keyspace(state: Metadata, name: str) -> bool:
+    """Return whether a restore creates this keyspace to replace one that is kept in one group."""
+    replaced = state.keyspaces.get(final_name(name))
+    if replaced is None or not is_staged(owner_name(name)):
+        return False
+
+    grouping = state.plan.groupings.get(state.keyspaces.decider_of(replaced).id)
+    return grouping in (Grouping.PINNED, Grouping.KEPT_FOR_LOAD)

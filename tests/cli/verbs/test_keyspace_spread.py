@@ -62,6 +62,22 @@ def test_the_transactions_of_a_leaderless_keyspace_are_gathered_while_they_run()
         assert len(spread(cluster, "carts", "--leaders", "1")["leaders"]) == 1
 
 
+def test_restored_keyspaces_stay_in_one_group_like_those_that_they_replace(tmp_path):
+    with SimCluster(4) as cluster:
+        db = cluster.client()
+        db.create_keyspace("carts", mode="leaderless", transactions="serializable")
+        db.create_keyspace("divided")
+        db.put_many(ROWS)
+        for name in ("default", "carts"):
+            spread(cluster, name, "--leaders", "1")
+
+        db.backup(tmp_path)
+        db.restore(tmp_path, replace=True)
+        assert [len(leaders(db, name)) for name in ("default", "carts~txn", "divided")] == [1, 1, 4]
+        assert "because of `keyspace spread --leaders 1` (likewise" in db.cluster.plan().advice[-1].text
+        assert dict(db.scan()) == ROWS
+
+
 def count_twice(tx):
     for key in "ab":
         tx.put(key, b"%d" % (int(tx.get(key) or 0) + 1))

@@ -33,16 +33,28 @@ def plan_switches(state: Metadata, request: SwitchKeyspacesRequest) -> SwitchKey
 def with_switches(state: Metadata, change: SwitchKeyspaces) -> Metadata:
     """Raises UnknownKeyspace, KeyspaceExists or Unavailable."""
     for switch in change.switches:
+        staged = _restored_keyspace(state.keyspaces, switch)
         if (replaced := replaced_by(state.keyspaces, switch)) is not None:
             if switch.revision not in (state.keyspaces.decider_of(replaced).revision, None):
                 raise Unavailable(f"nothing was replaced: {quoted(switch.name)} was changed meanwhile; try again")
+            state = _with_grouping_of(state, replaced, staged)
             state = without_keyspace(state, DropKeyspace(switch.name))
-        staged = _restored_keyspace(state.keyspaces, switch)
+
         if is_staged(staged.name):
             if (intents := state.keyspaces.intents_of(staged)) is not None:
                 state = _renamed(state, intents, intents_name(switch.name))
             state = _renamed(state, staged, switch.name)
     return state
+
+
+def _with_grouping_of(state: Metadata, replaced: Keyspace, staged: Keyspace) -> Metadata:
+    """Pass on whether the keyspace stays in one group, because the same application will use the restored one."""
+    groupings = state.plan.groupings
+    grouping = groupings.get(state.keyspaces.decider_of(replaced).id)
+    heir = state.keyspaces.decider_of(staged)
+    if grouping is None or heir.settings.mode != "leader":
+        return state
+    return replace(state, plan=replace(state.plan, groupings=groupings | {heir.id: grouping}))
 
 
 def _renamed(state: Metadata, staged: Keyspace, name: str) -> Metadata:
