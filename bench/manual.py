@@ -41,11 +41,14 @@ PAGES: Final = (ROOT / "docs" / "reference" / "benchmarks.md", ROOT / "docs" / "
 PEERS: Final = ("etcd", "valkey")
 OTHER_MODES: Final = ("leaderless", "multileader")
 WORKERS: Final = 16
+WINDOW_S: Final = 8.0
+"""A shorter window can fall between two flushes, and then shows too many writes."""
 WARMUP_SHARE: Final = 0.2
 KEYS_PER_RECORD: Final = 5
 """The records of YCSB are ten times as large as the other values, so fewer are loaded."""
-ORDER: Final = ("get", "C", "B", "D", "E", "A", "F", "put", "rmw")
+ORDER: Final = ("get", "B", "E", "A", "put", "rmw")
 """Reads come first in a store's turn, since etcd reads slowly after many writes."""
+COLD_PLAN: Final = cold.Plan(loads=("get", "put_many"))
 IDLE_CORES: Final = 0.3
 IDLE_SAMPLE_S: Final = 0.3
 
@@ -61,7 +64,7 @@ class Table(NamedTuple):
 
 
 TABLES: Final = (
-    Table("ycsb", tuple(CORE_WORKLOADS), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, "etcd")),
+    Table("ycsb", ("A", "B", "E"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, "etcd")),
     Table("workers", ("put", "get"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, *PEERS)),
     Table("one worker", ("put", "get"), 1, has_workers=True, stores=(OURS, *PEERS)),
     Table("pipelined", ("put", "get", "rmw"), 64, has_workers=False, stores=(OURS, *PEERS)),
@@ -185,7 +188,7 @@ def filled(page: str, sections: Mapping[str, str]) -> str:
 
 
 @click.command("manual")
-@click.option("--seconds", type=click.FloatRange(0.1), default=2.5, show_default=True, help="Each measured window.")
+@click.option("--seconds", type=click.FloatRange(0.1), default=WINDOW_S, show_default=True, help="Of each window.")
 @click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="The median is shown.")
 @click.option("--keys", type=click.IntRange(100), default=KEY_COUNT_DEFAULT, show_default=True)
 @click.option("--cold/--no-cold", "with_cold", default=can_limit_reads, help="Default: if this user can limit reads.")
@@ -195,7 +198,7 @@ def filled(page: str, sections: Mapping[str, str]) -> str:
 def command(
     seconds: float, rounds: int, keys: int, with_cold: bool, write: bool, folder: Path | None, output: str
 ) -> None:
-    """Measure every table of the manual, beside etcd and Valkey. A round takes about five minutes."""
+    """Measure every table of the manual, beside etcd and Valkey. A round takes about seven minutes."""
     common = Measurement(
         op="put", outstanding=WORKERS, seconds=seconds, warmup_s=seconds * WARMUP_SHARE, key_count=keys
     )
@@ -214,7 +217,7 @@ def command(
         cold_figures = []
         try:
             if with_cold:
-                cold_figures = list(cold.measure_all(cold.Plan(rounds=rounds), folder))
+                cold_figures = list(cold.measure_all(replace(COLD_PLAN, seconds=seconds), folder))
                 sections["cold"] = cold.as_markdown(cold_figures)
         finally:  # a failure of that scenario does not discard the other tables
             if write:

@@ -56,8 +56,8 @@ class Plan:
     loads: Sequence[str] = LOADS
     key_count: int = 300_000
     iops: int = 3_000
-    seconds: float = 3.0
-    """Of each cold load; a warm one takes half as long."""
+    seconds: float = 8.0
+    """Of each load."""
     rounds: int = 1
 
 
@@ -113,7 +113,7 @@ class _Run:
         keys = 0
         failed = 0
         began = time.perf_counter()
-        while (seconds := time.perf_counter() - began) < self._plan.seconds / (1 if is_cold else 2):
+        while (seconds := time.perf_counter() - began) < self._plan.seconds:
             try:
                 keys += self._call(load)
             except KvError:
@@ -222,7 +222,7 @@ def as_markdown(figures: Sequence[Figure]) -> str:
 @click.option("--load", "loads", type=CommaList(click.Choice(LOADS)), default=",".join(LOADS), help="Comma list.")
 @click.option("--keys", "key_count", type=click.IntRange(READ_KEYS), default=Plan().key_count, help="Of 1 kB each.")
 @click.option("--iops", type=click.IntRange(0), default=Plan().iops, help="Reads a second of each node; 0: no limit.")
-@click.option("--seconds", type=click.FloatRange(0.1), default=Plan().seconds, help="Of each cold load.")
+@click.option("--seconds", type=click.FloatRange(0.1), default=Plan().seconds, help="Of each load.")
 @click.option("--rounds", type=click.IntRange(1), default=1, help="The median is shown, and the longest pair.")
 @folder_option
 @output_option
