@@ -19,13 +19,13 @@ from weakref import WeakKeyDictionary
 
 from kvstore import __version__
 from kvstore.client.aio.batch import AsyncBatch
-from kvstore.client.aio.causal_transaction import CausalSpace
+from kvstore.client.aio.causal_transaction import BufferedLocation, CausalSpace
 from kvstore.client.aio.crdt_values import AsyncCrdtHandle
 from kvstore.client.aio.documents import AsyncDocuments
 from kvstore.client.aio.edits import AsyncContainer
 from kvstore.client.aio.lock import AsyncLock
-from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
-from kvstore.client.aio.view import KeyspaceView
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, attempt_of
+from kvstore.client.aio.view import KeyspaceView, view_of
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.sync.transaction import Transaction
 from kvstore.client.transactions.attempt import Attempt
@@ -120,6 +120,8 @@ class _Call(NamedTuple):
     view: KeyspaceView[Any]
     key: object = None
     batch: object = None
+    attempt: Attempt | None = None
+    """That of the transaction to which the call belongs."""
 
 
 def _describe(operation: str, receiver: Any, arguments: dict[str, Any]) -> _Call:
@@ -128,16 +130,21 @@ def _describe(operation: str, receiver: Any, arguments: dict[str, Any]) -> _Call
         case Handle():
             return _describe(operation, receiver._inner, arguments)
         case AsyncBatch():
-            return _Call(operation, receiver, batch=receiver)
+            return _Call(operation, view_of(receiver), batch=receiver)
         case AsyncContainer():
-            return _Call(operation, receiver._space, receiver._key)
+            return _describe(operation, receiver._space, {"key": receiver._key})
         case AsyncCrdtHandle():
-            return _Call(operation, receiver._location.view, receiver._location.key)
+            location = receiver._location
+            attempt: Attempt | None = location.attempt if isinstance(location, BufferedLocation) else None
+            return _Call(operation, location.view, location.key, attempt=attempt)
         case AsyncLock():
-            return _Call(operation, receiver._keys, receiver._name)
+            return _Call(operation, receiver._view, receiver._name)
         case AsyncDocuments():
             return _describe(operation, receiver._space, {})
-    return _Call(operation, receiver, arguments.get("key"), arguments.get("keys", arguments.get("items")))
+
+    batch = arguments.get("keys", arguments.get("items"))
+    attempt = attempt_of(receiver) if isinstance(receiver, AsyncTransactionSpace) else None
+    return _Call(operation, view_of(receiver), arguments.get("key"), batch, attempt)
 
 
 class _Spans:
@@ -149,22 +156,22 @@ class _Spans:
     @contextmanager
     def transaction_block(self, call: _Call) -> Iterator[None]:
         """Like `current`, for a block that may run and end in other contexts, as a dependency of FastAPI does."""
-        assert isinstance(call.view, AsyncTransactionSpace), "only transactions have blocks"
+        assert call.attempt is not None, "only transactions have blocks"
         with self.detached(call) as span:
-            self._blocks[call.view._attempt] = span
+            self._blocks[call.attempt] = span
             entered = _entered_blocks.set((*_entered_blocks.get(), span))
             attached = context.attach(trace.set_span_in_context(span))
             try:
                 yield
             finally:
-                self._blocks.pop(call.view._attempt, None)
+                self._blocks.pop(call.attempt, None)
                 with suppress(ValueError):  # another context has nothing to undo, and `detach` would log an error
                     _entered_blocks.reset(entered)
                     context.detach(attached)
 
     def _parent_of(self, call: _Call) -> context.Context | None:
         """Return the block of a call's transaction if that has begun in another context; None for the current span."""
-        block = self._blocks.get(call.view._attempt) if isinstance(call.view, AsyncTransactionSpace) else None
+        block = None if call.attempt is None else self._blocks.get(call.attempt)
         return None if block is None or block in _entered_blocks.get() else trace.set_span_in_context(block)
 
     @contextmanager
@@ -184,7 +191,7 @@ class _Spans:
     def detached(self, call: _Call) -> Iterator[trace.Span]:
         """Record a block as a span. Of an error only the type is recorded: its message may quote keys and values."""
         kind = trace.SpanKind.INTERNAL if call.operation in _PARENTS else trace.SpanKind.CLIENT
-        name = f"{call.operation} {call.view._keyspace}"
+        name = f"{call.operation} {call.view.keyspace}"
         span = self._tracer.start_span(name, self._parent_of(call), kind=kind, attributes=self._attributes(call))
         try:
             yield span
@@ -203,10 +210,10 @@ class _Spans:
     def _attributes(self, call: _Call) -> dict[str, str | int]:
         attributes: dict[str, str | int] = {
             "db.system.name": "kvstore",
-            "db.namespace": call.view._keyspace,
+            "db.namespace": call.view.keyspace,
             "db.operation.name": call.operation,
         }
-        if (target := call.view._runtime.target) is not None:
+        if (target := call.view.runtime.target) is not None:
             host, _, port = target.endpoints[0].rpartition(":")
             attributes["server.address"] = host.strip("[]")
             attributes["server.port"] = int(port)
@@ -214,7 +221,7 @@ class _Spans:
             attributes["db.operation.batch.size"] = len(call.batch)
         if self._record_keys and isinstance(call.key, str | bytes):
             key = call.key.encode(errors="backslashreplace") if isinstance(call.key, str) else call.key
-            attributes["kvstore.key"] = (call.view._prefix + key).decode(errors="backslashreplace")
+            attributes["kvstore.key"] = (call.view.prefix + key).decode(errors="backslashreplace")
         return attributes
 
 

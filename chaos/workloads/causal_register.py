@@ -318,5 +318,6 @@ class CausalRegisters(Workload):
 
 async def _sweep(me: RecordingClient, key: str, quorum: WriteQuorum) -> Written:
     """Delete without a context. The Python client reads first; clients in other languages may not."""
-    options = me.db._options.changed(**quorum.options)
-    return await me.db._write_with_receipt(int(Kind.DELETE), key, b"", WriteCondition(), me.db._deadline(None), options)
+    view = me.db._view
+    options = view.options.changed(**quorum.options)
+    return await me.db._write_with_receipt(int(Kind.DELETE), key, b"", WriteCondition(), view.deadline(None), options)

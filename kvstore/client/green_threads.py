@@ -153,8 +153,8 @@ class _StateSwitcher:
 
     def swap(self, owner: object) -> None:
         loop, hooks = self.inactive[owner]
-        self.inactive[owner] = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
-        asyncio._set_running_loop(loop)
+        self.inactive[owner] = asyncio._get_running_loop(), sys.get_asyncgen_hooks()  # noqa: SLF001
+        asyncio._set_running_loop(loop)  # noqa: SLF001
         sys.set_asyncgen_hooks(*hooks)
 
 

@@ -371,7 +371,7 @@ class Options:
         Snapshot reads raise WrongMode if the keyspace keeps no old versions, and WrongTimeline.
         """
         if self.snapshot is not None:
-            self._reject_snapshot(keyspace)
+            self.reject_snapshot(keyspace)
             if self.snapshot.version is not None:
                 self.snapshot.version.check(timeline)
             return ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=self.snapshot.stamp)
@@ -416,7 +416,7 @@ class Options:
         return self.acks
 
     @staticmethod
-    def _reject_snapshot(keyspace: KeyspaceInfo) -> None:
+    def reject_snapshot(keyspace: KeyspaceInfo) -> None:
         if keyspace.mode != "leader":
             raise WrongMode(
                 f"keyspace {keyspace.name!r} is {keyspace.mode} and keeps no old versions, so as_of is not possible: "

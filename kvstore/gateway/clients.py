@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple, TypeVar
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.aio.view import view_of
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import Corruption, KvError, NotConnected, Overloaded, QuorumNotMet, QuorumUnreachable
 from kvstore.gateway.commit_delay import CommitDelay
@@ -70,7 +71,7 @@ class LocalClients:
         if found is None:
             delay = CommitDelay(self._runtime)
             client = AsyncClient(URL, link=lambda address: LocalTransport(self._runtime, kind.caller, address, delay))
-            client._runtime.final_errors = kind.final_errors
+            view_of(client).runtime.final_errors = kind.final_errors
             found = self._clients[kind] = _LocalClient(client, delay)
         return found
 

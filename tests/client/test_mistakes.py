@@ -118,7 +118,7 @@ def test_a_client_in_a_second_event_loop(name: str) -> None:
         await db.get("a")
         await db.delete("a")
         held["lock"], held["transaction"] = db.lock("mine"), db.transaction()
-        held["scan"] = db._open_scan(db._range_of("", "", "", None, False), db._options)
+        held["scan"] = db._view.open_scan(db._view.range_of("", "", "", None, False), db._view.options)
         await held["lock"].acquire()
 
     async def go_on() -> None:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.aio import parameters
-from kvstore.client.aio.parameters import AsyncParameters
+from kvstore.client.aio.parameters import StoredParameters
 from kvstore.core import edits
 
 
@@ -38,11 +38,11 @@ RULES = (
     Rule(
         "delays-are-bounded",
         "A worker waits while the slowest one is more than the delay behind.",
-        wrap_with(AsyncParameters, "_wait_for", _without_wait_for("added")),
+        wrap_with(StoredParameters, "wait_for", _without_wait_for("added")),
     ),
     Rule(
         "sequential-pushes-wait",
         "With delay 0, no push is added before all workers have committed theirs.",
-        wrap_with(AsyncParameters, "_wait_for", _without_wait_for("committed")),
+        wrap_with(StoredParameters, "wait_for", _without_wait_for("committed")),
     ),
 )

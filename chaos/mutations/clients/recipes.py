@@ -21,8 +21,8 @@ async def _remove_unread(self: HeldJob, tx: Any) -> bool:
 
 async def _delete_newer_unchecked(self: AsyncTransactionSpace[Any], key: Any, version: Any) -> bool:
     await self.delete(key)
-    route = await self._route(self._deadline(None))
-    del self._attempt.read_write_set.checks[route, self._stored_key(key)]
+    route = await self._view.route(self._view.deadline(None))
+    del self._attempt.read_write_set.checks[route, self._view.stored_key(key)]
     return True
 
 

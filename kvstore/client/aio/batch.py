@@ -5,11 +5,11 @@ from contextlib import contextmanager
 from types import TracebackType
 from typing import NamedTuple, Self, TypeVar
 
-from kvstore.client.aio.view import KeyspaceView, check_size, combined_error
+from kvstore.client.aio.view import KeyspaceView, ViewHolder, check_size, combined_error
 from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key, Token, WriteCondition, delete_condition_of, is_newer_than, write_condition_of
 from kvstore.client.method_hints import refers_to
-from kvstore.client.options import Options, Ttl, ttl_ms_of
+from kvstore.client.options import Ttl, ttl_ms_of
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, Ended, WriteColumns, check_atomic_size, in_slices
 from kvstore.client.rpc.request_batch import copy_error
 from kvstore.client.rpc.routing import Route
@@ -46,9 +46,20 @@ class _BufferedWrite(NamedTuple):
     def is_conditional(self) -> bool:
         return self.if_absent or self.if_version is not None or self.context is not None
 
+    def with_terms(self, route: Route, known: Versions | None) -> BulkWrite:
+        """Return the write with its condition or context. `known` is what the read before a delete has found."""
+        write = self.write
+        if known is not None:
+            terms = WriteCondition(context=encode_context(known.context))
+        elif write.kind == Kind.DELETE:
+            terms = delete_condition_of(route, write.key, self.if_version, self.context)
+        else:
+            terms = write_condition_of(route, write.key, self.if_absent, self.if_version, self.context, write.ttl_ms)
+        return BulkWrite(write.kind, write.key, write.value, *terms)
+
 
 @refers_to("db.{}(…) or a transaction, because a batch has only put and delete", "counter", "get", "increment")
-class AsyncBatch(KeyspaceView[V]):
+class AsyncBatch(ViewHolder[V]):
     """Buffered writes. Created by `batch()` and used as a context manager.
 
         async with db.batch() as b:
@@ -65,8 +76,8 @@ class AsyncBatch(KeyspaceView[V]):
     keys one by one (by hints, read repair and anti-entropy), so for a while it has only some of them.
     """
 
-    def __init__(self, view: KeyspaceView[V], atomic: bool, options: Options, timeout: Duration | None) -> None:
-        super().__init__(view._runtime, view._keyspace, view._prefix, view._codec, options)
+    def __init__(self, view: KeyspaceView[V], atomic: bool, timeout: Duration | None) -> None:
+        super().__init__(view)
         self._atomic = atomic
         self._send_timeout = timeout
         self._buffered: dict[bytes, _BufferedWrite] = {}
@@ -100,7 +111,7 @@ class AsyncBatch(KeyspaceView[V]):
     ) -> None:
         """Add a put. Key, value and ttl are validated now; conditions, contexts and sizes when the batch is sent."""
         try:
-            write = BulkWrite(Kind.PUT, self._stored_key(key), self._encode(value), ttl_ms=ttl_ms_of(ttl))
+            write = BulkWrite(Kind.PUT, self._view.stored_key(key), self._view.encode(value), ttl_ms=ttl_ms_of(ttl))
         except KeyTooLarge as error:
             self._refusal = copy_error(error)
             raise
@@ -110,16 +121,20 @@ class AsyncBatch(KeyspaceView[V]):
         """Add a delete. In a leaderless keyspace, without a `context`, it deletes the versions that exist when the
         batch is sent.
         """
-        self._buffer(_BufferedWrite(key, BulkWrite(Kind.DELETE, self._stored_key(key)), False, if_version, context))
+        self._buffer(
+            _BufferedWrite(key, BulkWrite(Kind.DELETE, self._view.stored_key(key)), False, if_version, context)
+        )
 
     def _buffer(self, item: _BufferedWrite) -> None:
         if self._sent:
             raise InvalidRequest("this batch was already sent: create a new one")
+
         earlier = self._buffered.get(item.write.key)
         if earlier is not None and (earlier.is_conditional or item.is_conditional):
             raise InvalidRequest(
                 f"{item.original_key!r} is already in this batch, and one of the two writes is conditional"
             )
+
         if self._atomic:
             size = self._size + item.write.weight - (earlier.write.weight if earlier is not None else 0)
             try:
@@ -153,40 +168,37 @@ class AsyncBatch(KeyspaceView[V]):
             raise copy_error(self._refusal)
         if not self._buffered:
             return
-        deadline = self._deadline(self._send_timeout)
-        route = await self._route(deadline)
-        way = self._options.write_mode(route.info)
+
+        view = self._view
+        deadline = view.deadline(self._send_timeout)
+        route = await view.route(deadline)
+        mode = view.options.write_mode(route.info)
         seen = await self._read_before_deletes(route, deadline) if route.is_causal else {}
+
         # Where the last writer wins, the delete of an absent key must still beat the put of a concurrent batch.
-        sends_all = self._atomic and route.info.conflicts == "lww"
+        deletes_absent_keys = self._atomic and route.info.conflicts == "lww"
         absent: list[Key] = []
         items = []
         writes = []
-        every = list(self._buffered.values())
-        async for some in in_slices(self._runtime, every, deadline):
+        async for some in in_slices(self._runtime, list(self._buffered.values()), deadline):
             for item in some:
                 check_size(route, item.write.key, item.write.value)
+
                 known = seen.get(item.write.key)
                 if known is not None and known.is_deleted:
                     absent.append(item.original_key)
-                    if not sends_all:
+                    if not deletes_absent_keys:
                         self.versions[item.original_key] = None
                         continue
+
+                # The context may be from a split that the route lacks.
                 if item.context is not None and is_newer_than(route, item.context):
-                    await self._fetch_latest_ring(deadline)
-                write = item.write
-                if known is not None:
-                    terms = WriteCondition(context=encode_context(known.context))
-                elif write.kind == Kind.DELETE:
-                    terms = delete_condition_of(route, write.key, item.if_version, item.context)
-                else:
-                    terms = write_condition_of(
-                        route, write.key, item.if_absent, item.if_version, item.context, write.ttl_ms
-                    )
+                    await view.fetch_latest_ring(deadline)
                 items.append(item)
-                writes.append(BulkWrite(write.kind, write.key, write.value, *terms))
+                writes.append(item.with_terms(route, known))
+
         if writes:
-            ended = await Bulk(self._runtime, route, deadline).write(WriteColumns.of(writes), way, atomic=self._atomic)
+            ended = await Bulk(self._runtime, route, deadline).write(WriteColumns.of(writes), mode, atomic=self._atomic)
             self._store_outcomes(items, ended)
             self.versions.update(dict.fromkeys(absent))
 
@@ -199,9 +211,10 @@ class AsyncBatch(KeyspaceView[V]):
     async def _read_readable(self, route: Route, keys: list[bytes], deadline: float) -> dict[bytes, Versions]:
         """Return the versions of these keys. Unreadable ones are found by halving, and left out."""
         with unless_unreadable():
-            way = self._options.read_mode(route.info, route.timeline)
+            way = self._view.options.read_mode(route.info, route.timeline)
             rows = await Bulk(self._runtime, route, deadline).read(keys, way)
             return {key: row for key, row in zip(keys, rows, strict=True) if isinstance(row, Versions)}
+
         if len(keys) == 1:
             return {}
         half = len(keys) // 2
@@ -212,7 +225,7 @@ class AsyncBatch(KeyspaceView[V]):
         """Store the outcome of each write. Raises an error if some failed."""
         for item, end in zip(items, ended, strict=True):
             if isinstance(end, KvError):
-                self.failed[item.original_key] = self._convert_error(end)
+                self.failed[item.original_key] = self._view.convert_error(end)
             else:
                 self.versions[item.original_key] = end
         if self.failed:

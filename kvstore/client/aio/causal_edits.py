@@ -8,8 +8,8 @@ with CRDTs, and then reads the sum.
 from typing import TYPE_CHECKING, Any
 
 from kvstore.client.aio.crdt_edits import after_addition, send_crdt_edit, sum_in
-from kvstore.client.aio.transaction import AsyncTransaction
-from kvstore.client.aio.view import KeyspaceView, time_limit_of
+from kvstore.client.aio.transaction import AsyncTransaction, attempt_of
+from kvstore.client.aio.view import KeyspaceView, view_of
 from kvstore.client.deadlines import clocks
 from kvstore.client.options import LAST_WRITER_WINS
 from kvstore.client.records import conflict_error
@@ -29,46 +29,53 @@ if TYPE_CHECKING:
 
 
 async def edit_without_leader(
-    space: "AsyncDataSpace[Any]", route: Route, key: bytes, edit: Edit, ttl_ms: int, deadline: float
+    view: KeyspaceView[Any],
+    plain: "AsyncDataSpace[bytes]",
+    route: Route,
+    key: bytes,
+    edit: Edit,
+    ttl_ms: int,
+    deadline: float,
 ) -> EditResult:
-    """Apply an edit to a stored key. Raises WrongMode for those that need a leader."""
-    await space._runtime.direct_calls.move_to_loop()
+    """Apply an edit to a stored key. `plain` runs its transaction. Raises WrongMode for edits that need a leader."""
+    await view.runtime.direct_calls.move_to_loop()
     if isinstance(edit, Expire):
-        return await _expire(space, route, key, edit, deadline)
+        return await _expire(view, plain, route, key, edit, deadline)
     if not (isinstance(edit, Increment) and edit.field is None and route.info.merges):
         raise edits_unavailable(route.info.mode, route.info.conflicts)
 
-    await send_crdt_edit(space, route, key, edit, deadline, ttl_ms=ttl_ms)
+    await send_crdt_edit(view, route, key, edit, deadline, ttl_ms=ttl_ms)
     with after_addition(key):
-        known, _ = await space._read_siblings(key, deadline)
+        known, _ = await view.read_siblings(key, deadline)
         return EditResult(True, sum_in(key, known, edit.amount))
 
 
-async def _expire(space: "AsyncDataSpace[Any]", route: Route, key: bytes, edit: Expire, deadline: float) -> EditResult:
-    space._options.write_mode(route.info)  # refuses the options of another mode, even if nothing is written
-    if route.info.has_intents and space._options.session is None:
-        plain = space._raw_space(space._options)  # the transactions of the Redis port serve only leader mode
-        with time_limit_of(space, max(0.001, deadline - space._runtime.clock())):
+async def _expire(
+    view: KeyspaceView[Any], plain: "AsyncDataSpace[bytes]", route: Route, key: bytes, edit: Expire, deadline: float
+) -> EditResult:
+    view.options.write_mode(route.info)  # refuses the options of another mode, even if nothing is written
+    if route.info.has_intents and view.options.session is None:
+        with view.time_limit(view.seconds_until(deadline)):
             committed = await plain.run_transaction(_expire_in, route, key, edit, deadline)
         if committed is not None:
             return committed
 
-    known, _ = await space._read_siblings(key, deadline)
-    result, edited = _decide(space, route, key, known, edit)
+    known, _ = await view.read_siblings(key, deadline)
+    result, edited = _decide(view, route, key, known, edit)
     if not result.changed:
         return result
 
     left = [each for each in edited if each.value is not None]
     if not left:
-        await _replace(space, route, known, [BulkWrite(Kind.DELETE, key)], deadline)
+        await _replace(view, route, known, [BulkWrite(Kind.DELETE, key)], deadline)
     elif route.info.merges:
-        await send_crdt_edit(space, route, key, Expire(edit.ttl_ms, edit.expires), deadline, seen=known.context)
+        await send_crdt_edit(view, route, key, Expire(edit.ttl_ms, edit.expires), deadline, seen=known.context)
     else:
-        require_level(Feature.KEPT_EXPIRY, space._runtime.cluster_map.level)
+        require_level(Feature.KEPT_EXPIRY, view.runtime.cluster_map.level)
         writes = [_put_of(key, each, edit) for each in left]
         if _has_hidden_values(route, known, edited):
-            writes.append(_hiding_delete(space, route, key, known))
-        await _replace(space, route, known, writes, deadline)
+            writes.append(_hiding_delete(view, route, key, known))
+        await _replace(view, route, known, writes, deadline)
     return result
 
 
@@ -79,9 +86,9 @@ async def _expire_in(
 
     Return None, and write nothing, if the key has siblings: a transaction writes only one value.
     """
-    attempt = tx._attempt
+    attempt = attempt_of(tx)
     known, _ = await leaderless.read(attempt, route, key, deadline, exclusive=True)
-    result, edited = _decide(tx, route, key, known, edit)
+    result, edited = _decide(view_of(tx), route, key, known, edit)
     if not result.changed:
         return result
     if len(edited) > 1 or _has_hidden_values(route, known, edited):
@@ -100,12 +107,12 @@ def _decide(
     view: KeyspaceView[Any], route: Route, key: bytes, known: Versions, edit: Expire
 ) -> tuple[EditResult, list[Edited]]:
     """Return the result for the caller, and the values after the edit. Raises ConflictError."""
-    if not is_present(known, view._options.resolver):
+    if not is_present(known, view.options.resolver):
         return EditResult(False), []
 
     edited = _edit_each(known, edit)
     if edit.returns_value and len(edited) > 1:
-        raise conflict_error(view._record(route, key, known))
+        raise conflict_error(view.record(route, key, known))
     return EditResult(any(each.result.changed for each in edited), 0, edited[0].result.value), edited
 
 
@@ -137,7 +144,7 @@ def _hiding_delete(view: KeyspaceView[Any], route: Route, key: bytes, known: Ver
         return BulkWrite(Kind.DELETE, key)
 
     # In multileader mode a delete leaves no tombstone.
-    record = view._record(route, key, known)
+    record = view.record(route, key, known)
     raise ConflictError(
         f"the newest sibling of {record.key!r} expires before older ones, which a new expiry would bring back for the "
         "resolver lww; nothing was written: resolve the key to the value that you want, or delete it",
@@ -154,12 +161,12 @@ def _put_of(key: bytes, edited: Edited, edit: Expire) -> BulkWrite:
 
 
 async def _replace(
-    space: "AsyncDataSpace[Any]", route: Route, known: Versions, writes: list[BulkWrite], deadline: float
+    view: KeyspaceView[Any], route: Route, known: Versions, writes: list[BulkWrite], deadline: float
 ) -> None:
     """Replace what was read by these writes, all or none. They become siblings of each other, in their order."""
     context = encode_context(known.context)
     columns = WriteColumns.of([write._replace(context=context) for write in writes])
-    bulk = Bulk(space._runtime, route.latest, deadline)
-    for ended in await bulk.write(columns, space._options.write_mode(route.info), atomic=len(writes) > 1):
+    bulk = Bulk(view.runtime, route.latest, deadline)
+    for ended in await bulk.write(columns, view.options.write_mode(route.info), atomic=len(writes) > 1):
         if isinstance(ended, KvError):
             raise ended

@@ -2,18 +2,17 @@
 
 from asyncio import sleep
 from collections.abc import Awaitable, Iterable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any, NoReturn, TypeVar
 
-from kvstore.client import codecs
 from kvstore.client.aio.conditions import expected_version, meets, unmet_error
 from kvstore.client.aio.crdt_values import CrdtLocation, Timeout, has_effect
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, duration_of, retry_delay_s
 from kvstore.client.aio.view import KeyspaceView, check_codec
 from kvstore.client.codecs import Codec
 from kvstore.client.crdt_rows import state_of
-from kvstore.client.keys import Key, Token, encode_key_part
+from kvstore.client.keys import Key, Token
 from kvstore.client.options import Options, TransactionStrategy
 from kvstore.client.records import Record, Written
 from kvstore.client.rpc.routing import Route
@@ -38,46 +37,46 @@ class CausalSpace(AsyncTransactionSpace[V]):
     _attempt: CausalAttempt
 
     async def _rows(self, stored: list[bytes], timeout: Timeout) -> tuple[Route, list[Row]]:
-        deadline = self._deadline(timeout)
-        route = self._known_route() or await self._route(deadline)
+        deadline = self._view.deadline(timeout)
+        route = self._view.known_route() or await self._view.route(deadline)
         return route, await self._attempt.rows(route, stored, deadline)
 
     async def get(self, key: Key, default: Any = None, *, timeout: Timeout = None) -> Any:
-        stored = self._stored_key(key)
+        stored = self._view.stored_key(key)
         route, (row,) = await self._rows([stored], timeout)
-        values = self._resolved_values(route, stored, row, self._options)
+        values = self._view.resolved_values(route, stored, row, self._view.options)
         return values[0] if values else default
 
     async def get_for_update(self, key: Key, default: Any = None, *, timeout: Timeout = None) -> Any:
         return await self.get(key, default, timeout=timeout)
 
     async def get_many(self, keys: Iterable[K], *, timeout: Timeout = None) -> dict[K, V]:
-        stored = {key: self._stored_key(key) for key in keys}
+        stored = {key: self._view.stored_key(key) for key in keys}
         route, rows = await self._rows(list(stored.values()), timeout)
         return {
             key: value
             for key, row in zip(stored, rows, strict=True)
-            for value in self._resolved_values(route, stored[key], row, self._options)
+            for value in self._view.resolved_values(route, stored[key], row, self._view.options)
         }
 
     async def read(self, key: Key, *, timeout: Timeout = None) -> Record[V]:
-        stored = self._stored_key(key)
+        stored = self._view.stored_key(key)
         route, (row,) = await self._rows([stored], timeout)
-        record = self._record(route, stored, row)
+        record = self._view.record(route, stored, row)
         return record if isinstance(row, Versions) else replace(record, version=None)
 
     async def prefetch(self, keys: Iterable[Key]) -> None:
         """Read keys in one request. Later reads of them need none."""
-        await self._rows([self._stored_key(key) for key in keys], None)
+        await self._rows([self._view.stored_key(key) for key in keys], None)
 
     async def has_version(self, key: Key, token: Token | None) -> bool:
         """Read a key, and return whether it has the values of this version and no others; None: it has no value."""
-        stored = self._stored_key(key)
+        stored = self._view.stored_key(key)
         route, (row,) = await self._rows([stored], None)
         assert isinstance(row, Versions), "conditions come before writes"
         if token is not None and route.info.merges:
             raise WrongMode("the version of a CRDT does not show removals: compare its value in a causal transaction")
-        return meets(route, row, await expected_version(self, stored, token, self._deadline(None)))
+        return meets(route, row, await expected_version(self._view, stored, token, self._view.deadline(None)))
 
     def _write(self, route: Route, command: Command, deadline: float) -> Awaitable[None]:
         return self._attempt.write(route, command, deadline)
@@ -90,44 +89,51 @@ class CausalSpace(AsyncTransactionSpace[V]):
 
     def _crdt_location(self, key: Key) -> CrdtLocation:
         try:
-            self._stored_key(key)
+            self._view.stored_key(key)
         except KeyTooLarge as error:
             self._on_limit(error)
             raise
-        return _BufferedLocation(self, key)
+        return BufferedLocation(self._view, key, attempt=self._attempt)
 
     def space(self, prefix: str | bytes = "", *, codec: Codec[Any] | None = None) -> "CausalSpace[Any]":
-        check_codec(codec or self._codec)
-        below = self._prefix + encode_key_part(prefix)
-        return CausalSpace(self, self._keyspace, below, codec or self._codec, self._attempt)
+        codec = codec or self._view.codec
+        check_codec(codec)
+        return CausalSpace(self._view.below(prefix, codec), self._attempt)
 
     def keyspace(self, name: str) -> "CausalSpace[bytes]":
-        return CausalSpace(self, name, b"", codecs.raw, self._attempt)
+        return CausalSpace(self._view.of_keyspace(name), self._attempt)
 
 
 class CausalTransaction(CausalSpace[V], AsyncTransaction[V]):
     """What `transaction(level="causal")` returns."""
 
 
-class _BufferedLocation(CrdtLocation):
+@dataclass(slots=True, kw_only=True)
+class BufferedLocation(CrdtLocation):
     """A CRDT whose updates wait for the commit."""
 
-    view: CausalSpace[Any]
+    attempt: CausalAttempt
 
     async def _state(self, timeout: Timeout) -> State:
-        stored = self.view._stored_key(self.key)
-        _, (row,) = await self.view._rows([stored], timeout)
+        view = self.view
+        stored = view.stored_key(self.key)
+        deadline = view.deadline(timeout)
+        route = view.known_route() or await view.route(deadline)
+
+        (row,) = await self.attempt.rows(route, [stored], deadline)
         return state_of(stored, row)
 
     async def _send(self, update: Update, timeout: Timeout, *, full: bool) -> CausalVersion | None:
         if full:
             raise InvalidRequest("an update in a transaction has no receipt: use add")
-        stored = self.view._stored_key(self.key)
+
+        stored = self.view.stored_key(self.key)
         if update.verb == Verb.REMOVE and not has_effect(stored, await self._state(timeout), update):
             return None
-        deadline = self.view._deadline(timeout)
-        route = await self.view._route(deadline)
-        await self.view._attempt.write(route, Command(0, Kind.UPDATE, stored, encode(update)), deadline)
+
+        deadline = self.view.deadline(timeout)
+        route = await self.view.route(deadline)
+        await self.attempt.write(route, Command(0, Kind.UPDATE, stored, encode(update)), deadline)
         return written_version(route, stored, 0, NOTHING_SEEN)
 
 
@@ -138,8 +144,8 @@ def begin_causal(
     is_retry = earlier is not FIRST_ATTEMPT  # for which `run_transaction` proposes locks
     if strategy not in (None, "optimistic") and not is_retry:
         raise InvalidRequest(f"a causal transaction takes no locks, so its strategy is optimistic, not {strategy!r}")
-    attempt = CausalAttempt(view._runtime, view._options, duration_of(timeout), earlier)
-    return CausalTransaction(view, view._keyspace, view._prefix, view._codec, attempt)
+    attempt = CausalAttempt(view.runtime, view.options, duration_of(timeout), earlier)
+    return CausalTransaction(view, attempt)
 
 
 def check_condition(level: str, if_absent: bool, if_version: Token | None, context: Token | None) -> None:
@@ -154,25 +160,29 @@ async def write_if(
     view: KeyspaceView[Any], options: Options, command: Command, version: Token | None, deadline: float
 ) -> Written:
     """Execute a put or delete if its key has this version at the committing leader; None: if it has no value."""
-    runtime = view._runtime
-    key = command.key[len(view._prefix) :]
+    runtime = view.runtime
+    key = command.key[len(view.prefix) :]
+
     for tries in count():
-        route = await view._route(deadline)
+        route = await view.route(deadline)
         attempt = CausalAttempt(runtime, options, DURATION_S_MAX, FIRST_ATTEMPT)
         (row,) = await attempt.rows(route, [command.key], deadline)
         assert isinstance(row, Versions), "it has not written yet"
-        if not await CausalSpace(view, view._keyspace, view._prefix, view._codec, attempt).has_version(key, version):
+        if not await CausalSpace(view, attempt).has_version(key, version):
             raise unmet_error(view, route, command.key, row)
+
         await attempt.write(route, command, deadline)
         try:
             await attempt.commit(deadline)
             break
-        except TransactionConflict:
+        except TransactionConflict:  # the condition is tested again, on what the key has now
             delay_s = retry_delay_s(tries, runtime.rng)
             if runtime.clock() + delay_s >= deadline:
                 raise
         await sleep(delay_s)
+
     assert attempt.operation is not None and attempt.receipt is not None and isinstance(row, Versions), "it has written"
     (result,) = attempt.results
     written = written_version(route.latest, command.key, result.stamp, result.context)
-    return Written(key, written if command.is_put or not row.is_deleted else None, attempt.operation, attempt.receipt)
+    has_deleted_nothing = not command.is_put and row.is_deleted
+    return Written(key, None if has_deleted_nothing else written, attempt.operation, attempt.receipt)

@@ -15,6 +15,7 @@ from kvstore.client.aio.access_admin import AsyncAccessAdmin
 from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.split_admin import AsyncSplitAdmin
+from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
 from kvstore.client.config import Target, target_of
 from kvstore.client.convergence import SETTLE_TIMEOUT_S, wait_for_agreement
@@ -137,21 +138,27 @@ class AsyncClient(AsyncSpace[bytes]):
             resolver=resolver,
         )
         tls = target.tls_files(tls_ca, tls_cert, tls_key)
-        credentials = ClientCredentials(user, password, token, fspath(password_file)).or_else(target.credentials)
+        self._target = replace(target, keyspace=keyspace or target.keyspace, options=options, tls=tls)
+
         is_networked = link is create_transport
-        credentials = credentials.or_environment() if is_networked else credentials
+        credentials = ClientCredentials(user, password, token, fspath(password_file)).or_else(target.credentials)
+        if is_networked:
+            credentials = credentials.or_environment()
         self._authorization = Authorization(credentials)
+
         if tls is not None and is_networked:
             link = partial(create_transport, tls=ClientCertificates(tls))
         if self._authorization.metadata():
             link = partial(_authorized_transport, link, self._authorization)
-        self._target = replace(target, keyspace=keyspace or target.keyspace, options=options, tls=tls)
-        super().__init__(self._create_runtime(target.endpoints, link), self._target.keyspace, b"", codecs.raw, options)
-        self._runtime.cluster_map.zone = target.zone
-        self._runtime.cluster_map.local = target.local
+
+        runtime = self._create_runtime(target.endpoints, link)
+        runtime.cluster_map.zone = target.zone
+        runtime.cluster_map.local = target.local
         if is_networked:
+            # Other processes may get this target (`arrow/portable.py`), so it has no password and no token.
             login = ClientCredentials(credentials.user, password_file=credentials.password_file)
-            self._runtime.target = Target(target.endpoints, zone=target.zone, tls=tls, credentials=login)
+            runtime.target = Target(target.endpoints, zone=target.zone, tls=tls, credentials=login)
+        super().__init__(KeyspaceView(runtime, self._target.keyspace, b"", codecs.raw, options))
 
     def _create_runtime(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> ClientRuntime:
         """Create the runtime. Tests override this to replace the clock and the random numbers."""
@@ -161,10 +168,10 @@ class AsyncClient(AsyncSpace[bytes]):
         """Connect now. Raises NotConnected (exit code 8) as soon as every endpoint has failed. One that does not
         respond is tried until the timeout. The default timeout is extended while a name server is slow.
         """
-        deadline = self._deadline(timeout)
-        if timeout is None and self._options.timeout_s == TIMEOUT_DEFAULT_S:
-            extended = self._deadline(SLOW_LOOKUP_TIMEOUT_S)
-            checked_at = self._deadline(SLOW_LOOKUP_S)
+        deadline = self._view.deadline(timeout)
+        if timeout is None and self._view.options.timeout_s == TIMEOUT_DEFAULT_S:
+            extended = self._view.deadline(SLOW_LOOKUP_TIMEOUT_S)
+            checked_at = self._view.deadline(SLOW_LOOKUP_S)
             try:
                 await self._runtime.ready(checked_at, keeps_trying=False)
             except KvError:
@@ -184,7 +191,7 @@ class AsyncClient(AsyncSpace[bytes]):
         as a write if it is a follower. `zone` is preferred wherever any replica may serve a request. Raises
         InvalidRequest if the cluster has no such node or zone.
         """
-        await self._runtime.ready(self._deadline(timeout))
+        await self._runtime.ready(self._view.deadline(timeout))
         cluster_map = self._runtime.cluster_map
         zones = {name: each.zone for name, each in cluster_map.nodes.items() if each.is_member}
         if node and node not in zones:
@@ -220,7 +227,7 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         if not name or not isinstance(name, str):
             raise InvalidRequest(f"a keyspace name must be non-empty text, got {name!r}")
-        return AsyncSpace(self._runtime, name, b"", codecs.raw, self._options)
+        return AsyncSpace(self._view.of_keyspace(name))
 
     async def create_keyspace(
         self,
@@ -302,11 +309,11 @@ class AsyncClient(AsyncSpace[bytes]):
         if acks and not write_quorum:
             check_acks_apply(request.mode)
         if request.ttl_ms or request.quota_bytes:
-            await self._require(Feature.KEYSPACE_LIMITS, self._deadline(timeout))
+            await self._require(Feature.KEYSPACE_LIMITS, self._view.deadline(timeout))
         if hash_tags:
-            await self._require(Feature.HASH_TAGS, self._deadline(timeout))
+            await self._require(Feature.HASH_TAGS, self._view.deadline(timeout))
         if request.transactions == SERIALIZABLE:
-            await self._require(Feature.LEADERLESS_TRANSACTIONS, self._deadline(timeout))
+            await self._require(Feature.LEADERLESS_TRANSACTIONS, self._view.deadline(timeout))
         if history_versions is not None:
             request.history_versions = check_count("history_versions", history_versions)
         if history_seconds is not None:
@@ -320,7 +327,7 @@ class AsyncClient(AsyncSpace[bytes]):
         self._runtime.cluster_map.add_keyspace(made)
         info = KeyspaceInfo.of(made)
         if info.has_intents:  # the reply lacks their keyspace
-            await fetch_ring(self._runtime, self._deadline(timeout), latest=True)
+            await fetch_ring(self._runtime, self._view.deadline(timeout), latest=True)
         report_unmet_settings(request, info)
         return info
 
@@ -402,7 +409,7 @@ class AsyncClient(AsyncSpace[bytes]):
                 setattr(request, field, check_count(field, count))
         if partitions is not None:
             return await self._split(request, partitions, hash_tags, None if timeout is ALTER_TIMEOUT_S else timeout)
-        deadline = self._deadline(timeout)
+        deadline = self._view.deadline(timeout)
         if acks and not write_quorum:
             check_acks_apply((await self.describe_keyspace(name, timeout=timeout)).mode)
         if hash_tags:
@@ -434,12 +441,12 @@ class AsyncClient(AsyncSpace[bytes]):
         A node that has just started or is cut off may have an outdated list. `latest` excludes that, and needs a
         majority of the nodes.
         """
-        await fetch_ring(self._runtime, self._deadline(timeout), latest=latest)
+        await fetch_ring(self._runtime, self._view.deadline(timeout), latest=latest)
         return self._runtime.cluster_map.keyspaces()
 
     async def describe_keyspace(self, name: str, *, timeout: Duration | None = None) -> KeyspaceInfo:
         """Return the settings of a keyspace. Raises UnknownKeyspace."""
-        deadline = self._deadline(timeout)
+        deadline = self._view.deadline(timeout)
         await fetch_ring(self._runtime, deadline)
         return (await find_route(self._runtime, name, deadline)).info
 
@@ -458,7 +465,7 @@ class AsyncClient(AsyncSpace[bytes]):
         backups include it again. Its ttl and quota may be missing, because a restore sets them last.
         """
         request = build_message(admin_pb2.AcceptKeyspaceRequest, name=name)
-        await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True)
+        await call_admin(self._runtime, request, self._view.deadline(timeout), repeatable=True)
 
     async def drop_keyspace(
         self, name: str, *, if_exists: bool = False, force: bool = False, timeout: Duration | None = None
@@ -471,7 +478,7 @@ class AsyncClient(AsyncSpace[bytes]):
         their part of its last commits.
         """
         request = build_message(admin_pb2.DropKeyspaceRequest, name=name, force=force)
-        deadline = self._deadline(timeout)
+        deadline = self._view.deadline(timeout)
         await pin_drop(self._runtime, request, deadline)
         dropped = self._runtime.cluster_map.id_of(name)
         try:
@@ -544,7 +551,7 @@ class AsyncClient(AsyncSpace[bytes]):
         from kvstore.client.backup.schedule import set_schedule, settings_of
 
         settings = settings_of(target, every, keep, full_every, rate)
-        return await set_schedule(self._runtime, settings, self._deadline(timeout))
+        return await set_schedule(self._runtime, settings, self._view.deadline(timeout))
 
     async def backup_schedule(self, *, timeout: Duration | None = None) -> "BackupSchedule | None":
         """Return the backup schedule with its last success and failure; None if the cluster has none.
@@ -553,7 +560,7 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         from kvstore.client.backup.schedule import read_schedule
 
-        return await read_schedule(self._runtime, self._deadline(timeout))
+        return await read_schedule(self._runtime, self._view.deadline(timeout))
 
     async def remove_backup_schedule(self, *, timeout: Duration | None = None) -> bool:
         """End scheduled backups, also a running one. Returns whether there was a schedule. Its backups remain.
@@ -625,7 +632,7 @@ class AsyncClient(AsyncSpace[bytes]):
 
         await db.cluster.drain("n2")
         """
-        return AsyncClusterAdmin(self._runtime, self._deadline)
+        return AsyncClusterAdmin(self._runtime, self._view.deadline)
 
     @property
     def splits(self) -> AsyncSplitAdmin:
@@ -633,7 +640,7 @@ class AsyncClient(AsyncSpace[bytes]):
 
         print((await db.splits.show()).running)
         """
-        return AsyncSplitAdmin(self._runtime, self._deadline)
+        return AsyncSplitAdmin(self._runtime, self._view.deadline)
 
     @property
     def access(self) -> AsyncAccessAdmin:
@@ -641,7 +648,7 @@ class AsyncClient(AsyncSpace[bytes]):
 
         print(await db.access.whoami())
         """
-        return AsyncAccessAdmin(self._runtime, self._deadline, self._authorization)
+        return AsyncAccessAdmin(self._runtime, self._view.deadline, self._authorization)
 
     async def status(self, *, whole_cluster: bool = True, timeout: Duration | None = None) -> ClusterStatus:
         """Return the status reports of all nodes; `.healthy` summarizes them.
@@ -649,7 +656,9 @@ class AsyncClient(AsyncSpace[bytes]):
         status = await db.status()
         print(status.healthy)
         """
-        return ClusterStatus(await fetch_reports(self._runtime, self._deadline(timeout), whole_cluster=whole_cluster))
+        return ClusterStatus(
+            await fetch_reports(self._runtime, self._view.deadline(timeout), whole_cluster=whole_cluster)
+        )
 
     async def settle(self, *, without: Collection[str] = (), timeout: Duration = SETTLE_TIMEOUT_S) -> None:
         """Wait until the replicas of all keyspaces agree, for example after a network partition has healed.
@@ -659,7 +668,7 @@ class AsyncClient(AsyncSpace[bytes]):
         `without` names nodes that are known to be down. Raises Unavailable after the timeout, with what is missing.
         """
         ignored = [without] if isinstance(without, str) else without
-        await wait_for_agreement(self._runtime, ignored, self._deadline(timeout))
+        await wait_for_agreement(self._runtime, ignored, self._view.deadline(timeout))
 
     async def repair(
         self,
@@ -698,7 +707,7 @@ class AsyncClient(AsyncSpace[bytes]):
 
     async def nodes(self, *, timeout: Duration | None = None) -> list[NodeInfo]:
         """Return all nodes of the cluster, running or not, sorted by name, with their zones and addresses."""
-        await self._runtime.ready(self._deadline(timeout))
+        await self._runtime.ready(self._view.deadline(timeout))
         return sorted(self._runtime.cluster_map.nodes.values(), key=lambda node: node.id)
 
     async def transfer_leader(self, group: int, to: str = "", *, timeout: Duration | None = None) -> None:
@@ -738,7 +747,7 @@ class AsyncClient(AsyncSpace[bytes]):
         return list((await self._request(request, timeout, repeatable=True)).silent)
 
     async def _request(self, request: Message, timeout: Duration | None, *, repeatable: bool) -> Any:
-        return await call_admin(self._runtime, request, self._deadline(timeout), repeatable=repeatable)
+        return await call_admin(self._runtime, request, self._view.deadline(timeout), repeatable=repeatable)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._target}{' (closed)' if self._runtime.closed else ''}>"

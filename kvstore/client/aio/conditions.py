@@ -19,9 +19,9 @@ async def expected_version(
     if token is None:
         return None
 
-    route = await view._route(deadline)
+    route = await view.route(deadline)
     if is_newer_than(route, token):
-        await view._fetch_latest_ring(deadline)
+        await view.fetch_latest_ring(deadline)
     context_of(route, key, token)
 
     version = version_of(token)
@@ -40,9 +40,9 @@ def unmet_error(
     view: KeyspaceView[Any], route: Route, key: bytes, known: Versions, receipt: Receipt | None = None
 ) -> PreconditionFailed:
     """Return the error of a condition that the record of a stored key does not meet."""
-    inner = key[len(view._prefix) :]
+    inner = key[len(view.prefix) :]
     try:
-        current = view._record(route, key, known, receipt)
+        current = view.record(route, key, known, receipt)
     except CodecError:  # the condition has failed all the same
         version = record_of(route, key, inner, known, bytes, receipt).version
         current = Record(inner, True, None, version, receipt)

@@ -4,8 +4,8 @@ from datetime import UTC, datetime
 from typing import TypeVar
 
 from kvstore.client import codecs
-from kvstore.client.aio.data_space import AsyncDataSpace, subspace
-from kvstore.client.aio.view import KeyspaceView, time_limit_of
+from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.aio.view import ViewHolder
 from kvstore.client.deadlines import Duration
 from kvstore.client.keys import encode_key_part
 from kvstore.client.options import check_limit
@@ -20,22 +20,18 @@ from kvstore.v1 import admin_pb2 as pb
 V = TypeVar("V")
 
 
-class AsyncConflicts(KeyspaceView[V]):
+class AsyncConflicts(ViewHolder[V]):
     """The conflict ledger of a space: values that were dropped or refused because of a concurrent write.
 
     Each node keeps the values that it dropped for a day, or as configured in its section `[conflicts]`.
     """
-
-    def __init__(self, space: AsyncDataSpace[V]) -> None:
-        super().__init__(space._runtime, space._keyspace, space._prefix, space._codec, space._options)
-        self._space = space
 
     async def show(self, lost: OperationReference | LostValue[V], *, timeout: Duration | None = None) -> LostValue[V]:
         """Return a dropped value by its id. Raises NotFound, or Unavailable if a node that may have it did not respond.
 
         print(await db.conflicts.show("3f9a-1c"))
         """
-        return self._to_lost_value(await self._find(lost, self._deadline(timeout)))
+        return self._to_lost_value(await self._find(lost, self._view.deadline(timeout)))
 
     async def restore(self, lost: OperationReference | LostValue[V], *, timeout: Duration | None = None) -> Written:
         """Write a dropped value again, in place of all current values of its key. A dropped delete deletes the key.
@@ -47,28 +43,36 @@ class AsyncConflicts(KeyspaceView[V]):
         expiry time of the value is kept. Raises the errors of `show` and `put`, and InvalidRequest if the value has
         expired.
         """
-        with time_limit_of(self, timeout):
-            found = await self._find(lost, self._deadline(None))
-            key = found.key[len(self._prefix) :]
-            keys = self._space._raw_space(self._options)
-            is_causal = (await self._route(self._deadline(None))).is_causal
-            seen = await keys.read(key) if is_causal else None
+        view = self._view
+        with view.time_limit(timeout):
+            found = await self._find(lost, view.deadline(None))
+            key = found.key[len(view.prefix) :]
+
+            # In the modes leaderless and multileader, a write replaces only the values that its context covers.
+            keys = AsyncDataSpace(view.with_codec(codecs.raw))
+            route = await view.route(view.deadline(None))
+            seen = await keys.read(key) if route.is_causal else None
             if not found.loser.HasField("value"):
                 return await keys.erase(key, context=seen)
+
             ends = expiry_time(found.loser.expires_ms)
             left = None if ends is None else ends - datetime.now(UTC)
             if left is not None and left.total_seconds() <= 0:
                 raise InvalidRequest(
                     f"that value expired at {ends:%Y-%m-%d %H:%M:%S} UTC: put it if it is still wanted"
                 )
-            return await subspace(keys, codecs.stored).write(key, found.loser.value, context=seen, ttl=left)
+
+            as_stored = AsyncDataSpace(view.with_codec(codecs.stored))
+            return await as_stored.write(key, found.loser.value, context=seen, ttl=left)
 
     async def count(self, prefix: str | bytes = "", *, timeout: Duration | None = None) -> LostCount:
         """Return the number of dropped values by reason, for keys with a prefix. The result also names nodes that
         did not respond.
         """
-        request = pb.CountConflictsRequest(keyspace=self._keyspace, prefix=self._prefix + encode_key_part(prefix))
-        reply = await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True)
+        request = pb.CountConflictsRequest(
+            keyspace=self._view.keyspace, prefix=self._view.prefix + encode_key_part(prefix)
+        )
+        reply = await call_admin(self._runtime, request, self._view.deadline(timeout), repeatable=True)
         return LostCount(dict(sorted(reply.reasons.items())), tuple(reply.silent))
 
     async def list(
@@ -82,10 +86,13 @@ class AsyncConflicts(KeyspaceView[V]):
         The result also names nodes that did not respond.
         """
         check_limit(limit)
-        deadline = self._deadline(timeout)
-        request = pb.ListConflictsRequest(keyspace=self._keyspace, prefix=self._prefix + encode_key_part(prefix))
-        # one more, to find out whether there are more
+        deadline = self._view.deadline(timeout)
+        request = pb.ListConflictsRequest(
+            keyspace=self._view.keyspace, prefix=self._view.prefix + encode_key_part(prefix)
+        )
+        # One further value shows whether there are more. A limit of 0 means all.
         request.limit = 0 if limit is None or limit >= 1 << 31 else limit + 1
+
         found: dict[str, pb.LostValue] = {}
         silent: set[str] = set()
         while True:
@@ -96,12 +103,16 @@ class AsyncConflicts(KeyspaceView[V]):
             request.before = reply.upto
             if not reply.upto or (limit is not None and len(found) > limit):
                 break
-        shown = tuple(self._to_lost_value(value) for value in found.values())
-        return LostValues(shown[:limit], limit is not None and len(shown) > limit, tuple(sorted(silent)))
+
+        values = tuple(self._to_lost_value(value) for value in found.values())
+        has_more = limit is not None and len(values) > limit
+        return LostValues(values[:limit], has_more, tuple(sorted(silent)))
 
     async def _find(self, lost: OperationReference | LostValue[V], deadline: float) -> pb.LostValue:
         operation = lost.id if isinstance(lost, LostValue) else operation_of(lost)[0]
-        request = pb.ListConflictsRequest(keyspace=self._keyspace, prefix=self._prefix, operation=str(operation))
+        request = pb.ListConflictsRequest(
+            keyspace=self._view.keyspace, prefix=self._view.prefix, operation=str(operation)
+        )
         reply = await self._fetch_page(request, deadline)
         if reply.values:
             return reply.values[0]
@@ -110,7 +121,8 @@ class AsyncConflicts(KeyspaceView[V]):
                 f"{' and '.join(reply.silent)} did not respond and may have {operation}; no other node has it"
             )
         raise NotFound(
-            f"no node has a lost value {operation} of {self._keyspace}: the id is wrong, or the value is no longer kept"
+            f"no node has a lost value {operation} of {self._view.keyspace}: the id is wrong, or the value is no "
+            "longer kept"
         )
 
     async def _fetch_page(self, request: pb.ListConflictsRequest, deadline: float) -> pb.ListConflictsReply:
@@ -120,16 +132,16 @@ class AsyncConflicts(KeyspaceView[V]):
     def _to_lost_value(self, value: pb.LostValue) -> LostValue[V]:
         return LostValue(
             id=OperationId.parse(value.operation),
-            key=value.key[len(self._prefix) :],
+            key=value.key[len(self._view.prefix) :],
             reason=value.reason,
             loser=self._to_lost_version(value.key, value.loser),
             winner=self._to_lost_version(value.key, value.winner) if value.HasField("winner") else None,
             noted=time_of_stamp(value.noted),
-            keyspace=self._keyspace,
+            keyspace=self._view.keyspace,
             partition=value.partition,
             node=value.node,
         )
 
     def _to_lost_version(self, stored: bytes, version: pb.LostVersion) -> LostVersion[V]:
-        value = self._decode(stored, version.value) if version.HasField("value") else None
+        value = self._view.decode(stored, version.value) if version.HasField("value") else None
         return LostVersion(value, time_of_stamp(version.stamp), expiry_time(version.expires_ms))

@@ -30,9 +30,9 @@ async def send_crdt_edit(
     seen: Context | None = None,
 ) -> Version:
     """Send an edit of a stored key to a replica that has the writes in `seen`."""
-    require_level(Feature.CRDT_EDITS, view._runtime.cluster_map.level)
+    require_level(Feature.CRDT_EDITS, view.runtime.cluster_map.level)
     request_type = UnretriableWrites if isinstance(edit, edits.Increment) else SingleWrites
-    batcher = view._runtime.batchers.writes(route, view._options.write_mode(route.info), batch_type=request_type)
+    batcher = view.runtime.batchers.writes(route, view.options.write_mode(route.info), batch_type=request_type)
     context = encode_context(seen) if seen else b""
     version: Version = await batcher.submit(Kind.EDIT.value, key, edits.encode(edit), 0, 0, deadline, context, ttl_ms)
     return version

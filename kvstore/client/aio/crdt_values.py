@@ -10,9 +10,9 @@ Handles raise WrongType if the key has a value of another type, and the errors o
 """
 
 from asyncio import sleep
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from kvstore.client.aio.crdt_edits import after_addition, send_crdt_edit, sum_in
 from kvstore.client.aio.view import KeyspaceView, check_size
@@ -61,7 +61,8 @@ client has computed it. Rounding removes this delay: otherwise each addition wou
 Timeout = Duration | None
 
 
-class CrdtLocation(NamedTuple):
+@dataclass(slots=True)
+class CrdtLocation:
     """Location of a CRDT value: a key of a view, and the path of field names in the map that is stored there."""
 
     view: KeyspaceView[Any]
@@ -71,7 +72,7 @@ class CrdtLocation(NamedTuple):
     def field(self, name: Any) -> "CrdtLocation":
         """Return the location of a field of this map. Raises InvalidRequest."""
         check_name(name)
-        return self._replace(path=(*self.path, name))
+        return replace(self, path=(*self.path, name))
 
     async def update(self, kind: Type, verb: Verb, arguments: tuple[Any, ...], timeout: Timeout) -> Version | None:
         """Send an update. Returns None if there was nothing to remove."""
@@ -93,24 +94,28 @@ class CrdtLocation(NamedTuple):
         check `outcome(error)`.
         """
         view = self.view
-        stored = view._stored_key(self.key)
-        deadline = view._deadline(timeout)
-        route = await view._route(deadline)
+        stored = view.stored_key(self.key)
+        deadline = view.deadline(timeout)
+        route = await view.route(deadline)
+
         seen = b""
-        request_type = SingleWrites
+        if route.is_causal and update.verb == Verb.REMOVE:
+            known, _ = await view.read_siblings(stored, deadline)
+            if not has_effect(stored, state_of(stored, known), update):
+                return None
+            seen = encode_context(known.context)
+
+        mode = view.options.write_mode(route.info)
         if route.is_causal:
-            request_type = SingleWrites if update.is_repeatable else UnretriableWrites
-            if update.verb == Verb.REMOVE:
-                _, row, _ = await view._read_row_with_receipt(stored, deadline, view._options)
-                assert isinstance(row, Versions), "a leaderless keyspace has no other rows"
-                if not has_effect(stored, state_of(stored, row), update):
-                    return None
-                seen = encode_context(row.context)
-        batcher = view._runtime.batchers.writes(
-            route, view._options.write_mode(route.info), full=full, batch_type=request_type
-        )
-        batch_max = UPDATES_PER_BATCH if not route.is_causal and update.rewrites_collection else CALL_OPERATIONS_MAX
-        data = encode(update) if route.is_causal else encode_keeping_expiry(update, view._runtime.cluster_map.level)
+            data = encode(update)
+            batch_type = SingleWrites if update.is_repeatable else UnretriableWrites
+            batch_max = CALL_OPERATIONS_MAX
+        else:
+            data = encode_keeping_expiry(update, view.runtime.cluster_map.level)
+            batch_type = SingleWrites
+            batch_max = UPDATES_PER_BATCH if update.rewrites_collection else CALL_OPERATIONS_MAX
+
+        batcher = view.runtime.batchers.writes(route, mode, full=full, batch_type=batch_type)
         try:
             return await batcher.submit(_UPDATE, stored, data, 0, 0, deadline, seen, 0, batch_max)
         except PreconditionFailed as error:
@@ -127,33 +132,40 @@ class CrdtLocation(NamedTuple):
         """
         view = self.view
         update = self._create_update(kind, verb, arguments)
-        stored = view._stored_key(self.key)
-        deadline = view._deadline(timeout)
-        route = await view._route(deadline)
+        stored = view.stored_key(self.key)
+        deadline = view.deadline(timeout)
+        route = await view.route(deadline)
         if route.is_causal:
             return await self._add_without_leader(route, update, ttl_ms, deadline)
-        writes = view._runtime.batchers.writes(route, view._options.write_mode(route.info))
-        reads = view._runtime.batchers.snapshot_reads(route, 0)
+
+        writes = view.runtime.batchers.writes(route, view.options.write_mode(route.info))
+        reads = view.runtime.batchers.snapshot_reads(route, 0)
         for tries in count(1):
             row, receipt = await reads.submit(stored, deadline)  # its stamp is the leader's present time
             assert not isinstance(row, Versions), "there is a leader"
+
+            # The expiry that the key has is rounded down to a step, and a new one is rounded up.
             now_ms = wall_of(Stamp(receipt.stamp))
-            expires = row.expires // EXPIRY_STEP_MS * EXPIRY_STEP_MS if row is not None else 0
+            expires = 0 if row is None else row.expires // EXPIRY_STEP_MS * EXPIRY_STEP_MS
             is_over = 0 < expires <= now_ms
             if ttl_ms and (is_over or not expires):
                 expires = -(-(now_ms + ttl_ms) // EXPIRY_STEP_MS) * EXPIRY_STEP_MS
+            left_ms = min(max(0, expires - now_ms), TTL_MS_MAX)
+
             data = updated_value(stored, None if is_over else row, encode(update))
             check_size(route, stored, data)
-            terms = (Condition.ABSENT, 0) if row is None else (Condition.STAMP, row.stamp)
-            left_ms = min(max(0, expires - now_ms), TTL_MS_MAX)
+
+            # A plain put without a ttl would give a persistent counter the default ttl of the keyspace.
             avoids_default_ttl = row is not None and not expires and route.info.ttl_ms
             put = Kind.PUT_UNTIL.value if avoids_default_ttl else _PUT
+            terms = (Condition.ABSENT, 0) if row is None else (Condition.STAMP, row.stamp)
             try:
                 version = await writes.submit(put, stored, data, *terms, deadline, b"", left_ms)
             except PreconditionFailed as error:
-                await view._runtime.direct_calls.move_to_loop()
-                await sleep(delay_s(error, tries, "", view._runtime.rng))
+                await view.runtime.direct_calls.move_to_loop()
+                await sleep(delay_s(error, tries, "", view.runtime.rng))
                 continue
+
             assert version is not None, "a put that succeeds has a version"
             return version, value_at(decode(data).fields, self.path, kind)
         raise AssertionError("it returns or raises")
@@ -163,14 +175,14 @@ class CrdtLocation(NamedTuple):
     ) -> tuple[Version, int]:
         """Add to a counter and read it. Return the version and the sum."""
         view = self.view
-        stored = view._stored_key(self.key)
+        stored = view.stored_key(self.key)
         if ttl_ms and not update.is_bounded and route.info.merges:
             version = await send_crdt_edit(view, route, stored, Increment(update.arguments[0]), deadline, ttl_ms=ttl_ms)
         else:
-            version = await self._send(update, max(0.001, deadline - view._runtime.clock()), full=False)
+            version = await self._send(update, view.seconds_until(deadline), full=False)
 
         with after_addition(stored):
-            known, _ = await view._read_siblings(stored, deadline)
+            known, _ = await view.read_siblings(stored, deadline)
             if ttl_ms and fully_expired_at(known) is None:
                 await send_crdt_edit(view, route, stored, Expire(ttl_ms), deadline, seen=known.context)
             return version, sum_in(stored, known, update.arguments[0], self.path)
@@ -189,8 +201,8 @@ class CrdtLocation(NamedTuple):
 
     async def _state(self, timeout: Timeout) -> State:
         view = self.view
-        stored = view._stored_key(self.key)
-        _, row, _ = await view._read_row_with_receipt(stored, view._deadline(timeout), view._options)
+        stored = view.stored_key(self.key)
+        _, row, _ = await view.read_row_with_receipt(stored, view.deadline(timeout), view.options)
         return state_of(stored, row)
 
     def __str__(self) -> str:

@@ -2,6 +2,8 @@
 
 `put` and `get` are the hot path of the client. `AsyncSpace` adds the methods that create locks, queues and the like.
 Those objects need only this class, so it imports none of them.
+
+`view.py` defines stored keys, routes, batchers and rows.
 """
 
 from asyncio import sleep
@@ -21,8 +23,8 @@ from kvstore.client.aio.leaderless_conditions import check_one_condition, commit
 from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS, LockedUpdate
 from kvstore.client.aio.range_delete import delete_atomically, delete_in_steps
 from kvstore.client.aio.transaction import RETRIES, AsyncTransaction, begin_attempt, retry_delay_s, strategy_after
-from kvstore.client.aio.view import check_size, combined_error, current_record_of, time_limit_of
-from kvstore.client.codecs import Codec, V
+from kvstore.client.aio.view import check_size, combined_error, current_record_of
+from kvstore.client.codecs import V
 from kvstore.client.deadlines import Duration
 from kvstore.client.key_replicas import CopyComparison, KeyReplicas
 from kvstore.client.keys import (
@@ -49,7 +51,6 @@ from kvstore.client.options import (
     expires_ms_of,
     ttl_ms_of,
 )
-from kvstore.client.recipes.location import Location
 from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
 from kvstore.client.results import WhyNotGc
 from kvstore.client.rpc.bulk import Bulk, WriteColumns, in_slices
@@ -78,7 +79,6 @@ from kvstore.core.versions import CausalVersion, Version
 from kvstore.placement.ring import KeyLocation
 from kvstore.v1 import admin_pb2
 
-W = TypeVar("W")
 T = TypeVar("T")
 K = TypeVar("K", str, bytes)
 D = TypeVar("D")
@@ -139,12 +139,13 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         if unknown:
             raise unknown_argument("put", unknown)
 
-        data = self._stored_key(key)
-        encoded = self._encode(value)
-        deadline = self._deadline(timeout)
+        view = self._view
+        data = view.stored_key(key)
+        encoded = view.encode(value)
+        deadline = view.deadline(timeout)
 
-        batcher = self._default_write_batcher
-        options = self._options
+        batcher = view.default_write_batcher
+        options = view.options
         if acks is not None or write is not None or sloppy is not None:
             options = options.changed(acks=acks, write=write, sloppy=sloppy)
             batcher = None  # a batcher sends all its writes with the same options
@@ -159,7 +160,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
             condition, stamp, seen, ttl_ms = prepared
 
         if batcher is None or not batcher.version.is_current:
-            batcher = await self._write_batcher(deadline, options)
+            batcher = await view.write_batcher(deadline, options)
         if len(encoded) > batcher.value_bytes_max:
             raise ValueTooLarge(key=data, size=len(encoded), limit=batcher.value_bytes_max)
 
@@ -190,9 +191,11 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         written = await db.write("user:1", b"Ada", acks="all")
         written.version, written.operation, written.receipt.on_disk
         """
-        options = self._options.changed(acks=acks, write=write, sloppy=sloppy)
-        deadline = self._deadline(timeout)
-        command = Command(0, _PUT, self._stored_key(key), self._encode(value), ttl_ms=ttl_ms_of(ttl))
+        view = self._view
+        options = view.options.changed(acks=acks, write=write, sloppy=sloppy)
+        deadline = view.deadline(timeout)
+        command = Command(0, _PUT, view.stored_key(key), view.encode(value), ttl_ms=ttl_ms_of(ttl))
+
         prepared = await self._prepare_write(command, if_absent, if_version, level, context, options, deadline)
         if isinstance(prepared, Written):
             return prepared
@@ -219,10 +222,12 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         In the modes leaderless and multileader, a call without a `context` reads the key first, and deletes the
         versions found. A value that the read did not find remains. Raises the errors of `put`.
         """
-        data = self._stored_key(key)
-        deadline = self._deadline(timeout)
-        batcher = self._default_write_batcher
-        options = self._options
+        view = self._view
+        data = view.stored_key(key)
+        deadline = view.deadline(timeout)
+
+        batcher = view.default_write_batcher
+        options = view.options
         if acks is not None or write is not None or sloppy is not None:
             options = options.changed(acks=acks, write=write, sloppy=sloppy)
             batcher = None
@@ -233,7 +238,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
             return terms.found
 
         if batcher is None or not batcher.version.is_current:
-            batcher = await self._write_batcher(deadline, options)
+            batcher = await view.write_batcher(deadline, options)
         try:
             version = await batcher.submit(_DELETE, data, b"", terms.condition, terms.stamp, deadline, terms.context)
         except PreconditionFailed as error:
@@ -256,9 +261,10 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
 
         If a key of a leaderless keyspace does not exist, no write is sent, and the receipt is that of the read.
         """
-        options = self._options.changed(acks=acks, write=write, sloppy=sloppy)
-        command = Command(0, _DELETE, self._stored_key(key))
-        deadline = self._deadline(timeout)
+        options = self._view.options.changed(acks=acks, write=write, sloppy=sloppy)
+        command = Command(0, _DELETE, self._view.stored_key(key))
+        deadline = self._view.deadline(timeout)
+
         prepared = await self._prepare_write(command, False, if_version, level, context, options, deadline)
         if isinstance(prepared, Written):
             return prepared
@@ -279,20 +285,21 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         That is so in three cases: a condition at the level causal, a condition in a leaderless keyspace with
         transactions, and a delete whose read finds no value.
         """
+        view = self._view
         key = command.key
-        batcher = self._default_write_batcher
-        route = batcher.route if batcher is not None and batcher.version.is_current else await self._route(deadline)
+        batcher = view.default_write_batcher
+        route = batcher.route if batcher is not None and batcher.version.is_current else await view.route(deadline)
         check_size(route, key, command.value)
 
         if level is not None:
             check_condition(level, if_absent, if_version, context)
-            return await write_if(self, options, command, if_version, deadline)
+            return await write_if(view, options, command, if_version, deadline)
         if (if_absent or if_version is not None) and route.info.has_intents:
             check_one_condition(if_absent, if_version, context)
-            return await commit_if(self, options, command, if_version, deadline)
+            return await commit_if(view, self._raw_space(options), options, command, if_version, deadline)
 
         if context is not None and is_newer_than(route, context):  # it may be from a split that the route lacks
-            await self._fetch_latest_ring(deadline)
+            await view.fetch_latest_ring(deadline)
         if command.kind == _PUT:
             return write_condition_of(route, key, if_absent, if_version, context, command.ttl_ms)
         terms = delete_condition_of(route, key, if_version, context)
@@ -302,10 +309,10 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         # A delete removes only the versions that its context covers, so they are read first.
         options.write_mode(route.info)  # wrong options are refused even if there is nothing to delete
         with unless_unreadable():
-            known, receipt = await self._read_siblings(key, deadline)
+            known, receipt = await view.read_siblings(key, deadline)
             if known.is_deleted:
-                ids = self._runtime.operation_ids
-                return Written(key[len(self._prefix) :], None, OperationId(ids.client, ids.allocate(1)), receipt)
+                ids = view.runtime.operation_ids
+                return Written(key[len(view.prefix) :], None, OperationId(ids.client, ids.allocate(1)), receipt)
             terms = WriteCondition(context=encode_context(known.context))
         return terms
 
@@ -360,8 +367,8 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         In the other modes `change` gets the same value as `get` returns, resolved if there are siblings, and the
         result replaces all of them. Concurrent updates remain as siblings; with `lww`, all but one are lost.
         """
-        with time_limit_of(self, timeout):
-            record, value = await self._read_for_update(key, read=read, resolver=resolver)
+        with self._view.time_limit(timeout):
+            record, value = await self._view.read_for_update(key, read=read, resolver=resolver)
 
             # Leaderless and multileader mode: the write has a context in place of a condition, so one attempt suffices.
             if isinstance(record.version, CausalVersion):
@@ -379,7 +386,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
                     # Later attempts wait first, and the record in the error would be outdated by then.
                     current: Record[V] | None = None if conflicts else current_record_of(error)
 
-                if conflicts + 1 >= LOCK_AFTER_CONFLICTS and self._options.session is None:
+                if conflicts + 1 >= LOCK_AFTER_CONFLICTS and self._view.options.session is None:
                     break
                 if conflicts:  # without a delay, each success would cost an attempt of every other caller
                     await sleep(retry_delay_s(conflicts, self._runtime.rng))
@@ -387,7 +394,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
                 conflicts += 1
 
             # Faster writers could win every attempt, so the remaining ones lock the key.
-            locked = self._locked_update(key, acks)
+            locked = LockedUpdate(self._view, key, acks)
             try:
                 while True:
                     value = change(await locked.read())
@@ -411,37 +418,41 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         # `put` takes a duration, but the expiry must stay at exactly the same time.
         if is_causal:
             require_level(Feature.KEPT_EXPIRY, self._runtime.cluster_map.level)
-        stored = self._stored_key(record.key)
-        deadline = self._deadline(None)
-        route = await self._route(deadline)
-        data = self._encode_checked(value, stored, route)
+        stored = self._view.stored_key(record.key)
+        deadline = self._view.deadline(None)
+        route = await self._view.route(deadline)
+        data = self._view.encode_checked(value, stored, route)
 
         expires = 0 if route.info.merges else expires_ms_of(record.expires)  # a CRDT keeps its expiry by itself
         terms = write_condition_of(route, stored, False, version, context, expires)
         kind = _PUT if route.info.merges else Kind.PUT_UNTIL.value
-        await self._write_with_receipt(kind, record.key, data, terms, deadline, self._options.changed(**options))
+        await self._write_with_receipt(kind, record.key, data, terms, deadline, self._view.options.changed(**options))
 
     async def _edit_without_leader(
         self, route: Route, key: Key, edit: Edit, ttl_ms: int, deadline: float
     ) -> EditResult:
-        return await edit_without_leader(self, route, self._stored_key(key), edit, ttl_ms, deadline)
+        plain = self._raw_space(self._view.options)
+        return await edit_without_leader(self._view, plain, route, self._view.stored_key(key), edit, ttl_ms, deadline)
 
-    def _locked_update(self, key: Key, acks: AcksLevel | None) -> LockedUpdate[V]:
-        options = self._options.changed(acks=acks)
-        return LockedUpdate(AsyncDataSpace(self._runtime, self._keyspace, self._prefix, self._codec, options), key)
+    def _raw_space(self, options: Options) -> "AsyncDataSpace[bytes]":
+        """Return a space for the same keys without a codec, whose transactions are those of this class.
+
+        A subclass may have other ones: those of the Redis port serve only leader mode.
+        """
+        return AsyncDataSpace(self._view.with_codec(codecs.raw).with_options(options))
 
     async def _write_with_receipt(
         self, kind: int, key: Key, encoded: bytes, terms: WriteCondition, deadline: float, options: Options
     ) -> Written:
-        data = self._stored_key(key)
-        batcher = await self._write_batcher(deadline, options, full=True)
+        data = self._view.stored_key(key)
+        batcher = await self._view.write_batcher(deadline, options, full=True)
         try:
             written: Written = await batcher.submit(
                 kind, data, encoded, terms.condition, terms.stamp, deadline, terms.context, terms.ttl_ms
             )
         except PreconditionFailed as error:
             raise await self._add_current_record(error, key, deadline) from None
-        return replace(written, key=data[len(self._prefix) :])
+        return replace(written, key=data[len(self._view.prefix) :])
 
     async def _add_current_record(self, error: PreconditionFailed, key: Key, deadline: float) -> KvError:
         """Add the current record to a failed condition. The node returns only its version, so the value must be
@@ -454,7 +465,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
                 return error
         except KvError as failed:
             error.add_note(f"the current record could not be read: {failed}")
-        return self._convert_error(error)
+        return self._view.convert_error(error)
 
     # --- reads of single keys -----------------------------------------------------------------------------------------
 
@@ -515,35 +526,36 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         `resolver`. This is a function of the key and the list of values, oldest first, or `lww` for the newest write.
         Its result is returned but not stored; `update` stores it.
         """
+        view = self._view
         has_read_options = consistency is not None or read is not None or max_staleness is not None
         has_read_options = has_read_options or resolver is not None or as_of is not None
 
-        if self._runtime.direct_node is not None and not has_read_options and timeout is None:
+        if view.runtime.direct_node is not None and not has_read_options and timeout is None:
             with suppress(KvError):  # a request is necessary, or reports the same error
-                value = self._read_directly(key, default)
+                value = view.read_directly(key, default)
                 await sleep(0)  # other tasks run as during a request
                 return value
 
-        data = self._stored_key(key)
-        deadline = self._deadline(timeout)
+        data = view.stored_key(key)
+        deadline = view.deadline(timeout)
 
-        batcher = self._default_read_batcher
-        options = self._options
+        batcher = view.default_read_batcher
+        options = view.options
         if has_read_options:
             options = options.changed(
                 consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of, resolver=resolver
             )
             batcher = None  # a batcher sends all its reads with the same options
         if batcher is None or not batcher.version.is_current:
-            batcher = await self._read_batcher(deadline, options)
+            batcher = await view.read_batcher(deadline, options)
 
         row = await batcher.submit(data, deadline)
         if row is None:
             return default
         if isinstance(row, Versions):  # leaderless or multileader mode: there may be siblings, or only tombstones
-            values = self._resolved_values(batcher.route, data, row, options)
+            values = view.resolved_values(batcher.route, data, row, options)
             return values[0] if values else default
-        return self._decode(data, row.value)
+        return view.decode(data, row.value)
 
     async def read(
         self,
@@ -563,10 +575,12 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         In a leaderless keyspace the record has all siblings, and a version even if the key does not exist. `put(…,
         context=record)` replaces exactly what was read.
         """
-        options = self._options.changed(consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of)
-        data = self._stored_key(key)
-        route, row, receipt = await self._read_row_with_receipt(data, self._deadline(timeout), options)
-        return self._record(route, data, row, receipt)
+        options = self._view.options.changed(
+            consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of
+        )
+        data = self._view.stored_key(key)
+        route, row, receipt = await self._view.read_row_with_receipt(data, self._view.deadline(timeout), options)
+        return self._view.record(route, data, row, receipt)
 
     async def exists(
         self,
@@ -579,8 +593,12 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         as_of: AsOf | None = None,
     ) -> bool:
         """Return whether a key exists. The value is transferred, too, so this is not cheaper than `get`."""
-        options = self._options.changed(consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of)
-        _, row, _ = await self._read_row_with_receipt(self._stored_key(key), self._deadline(timeout), options)
+        options = self._view.options.changed(
+            consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of
+        )
+        _, row, _ = await self._view.read_row_with_receipt(
+            self._view.stored_key(key), self._view.deadline(timeout), options
+        )
         return is_present(row, options.resolver) if isinstance(row, Versions) else row is not None
 
     async def history(
@@ -603,15 +621,15 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         are in `conflicts`.
         """
         check_limit(limit)
-        options = self._options.changed(consistency=consistency, max_staleness=max_staleness)
-        stored = self._stored_key(key)
-        deadline = self._deadline(timeout)
+        options = self._view.options.changed(consistency=consistency, max_staleness=max_staleness)
+        stored = self._view.stored_key(key)
+        deadline = self._view.deadline(timeout)
 
-        route = await self._route(deadline)
+        route = await self._view.route(deadline)
         mode = options.read_mode(route.info, route.timeline)
         kept = max(1, route.info.history_versions)  # a keyspace without history still has the current version
         versions = await read_history(self._runtime, route, mode, stored, min(kept, limit or kept), deadline)
-        return [self._old_record(route, stored, version) for version in versions]
+        return [self._view.old_record(route, stored, version) for version in versions]
 
     # --- many keys ----------------------------------------------------------------------------------------------------
 
@@ -635,13 +653,13 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         has siblings.
         """
         given = list(dict.fromkeys(keys))
-        options = self._options.changed(
+        options = self._view.options.changed(
             consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of, resolver=resolver
         )
-        route, stored, rows = await self._read_rows(given, options, timeout)
+        route, stored, rows = await self._view.read_rows(given, options, timeout)
 
         if not route.is_causal:
-            decode = self._decode
+            decode = self._view.decode
             return {
                 key: decode(inner, row.value)
                 for key, inner, row in zip(given, stored, rows, strict=True)
@@ -650,7 +668,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
 
         found: dict[K, V] = {}
         for key, inner, row in zip(given, stored, rows, strict=True):
-            for value in self._resolved_values(route, inner, row, options):
+            for value in self._view.resolved_values(route, inner, row, options):
                 found[key] = value
         return found
 
@@ -669,10 +687,12 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         records = await carts.read_many(["41", "42"])
         """
         given = list(dict.fromkeys(keys))
-        options = self._options.changed(consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of)
-        route, stored, rows = await self._read_rows(given, options, timeout)
+        options = self._view.options.changed(
+            consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of
+        )
+        route, stored, rows = await self._view.read_rows(given, options, timeout)
         found = zip(given, stored, rows, strict=True)
-        return {key: self._record(route, inner, row) for key, inner, row in found}
+        return {key: self._view.record(route, inner, row) for key, inner, row in found}
 
     async def put_many(
         self,
@@ -696,20 +716,20 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         pass contexts.
         """
         wanted = dict(items)
-        deadline = self._deadline(timeout)
-        options = self._options.changed(acks=acks, write=write, sloppy=sloppy)
+        deadline = self._view.deadline(timeout)
+        options = self._view.options.changed(acks=acks, write=write, sloppy=sloppy)
         ttl_ms = ttl_ms_of(ttl)
         if not wanted:
             return {}
 
-        route = await self._route(deadline)
+        route = await self._view.route(deadline)
         given = list(wanted)
         writes = WriteColumns([], [], {}, {})
         try:
             # Encoding many values at once would block the event loop.
             async for some in in_slices(self._runtime, given, deadline):
-                keys = [self._stored_key(key) for key in some]
-                values = [self._encode(wanted[key]) for key in some]
+                keys = [self._view.stored_key(key) for key in some]
+                values = [self._view.encode(wanted[key]) for key in some]
                 if max(map(len, values)) > route.info.value_bytes_max:
                     for stored, value in zip(keys, values, strict=True):
                         check_size(route, stored, value)
@@ -753,11 +773,14 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         """
         if bool(prefix or start or end) == everything:
             raise InvalidRequest("delete_range takes a prefix, start and end, or everything=True")
-        what = self._range_of(prefix, start, end, None, keys_only=True)
+        what = self._view.range_of(prefix, start, end, None, keys_only=True)
 
         # The range has stored keys, which include the prefix of this space.
-        space = AsyncDataSpace(self._runtime, self._keyspace, b"", codecs.raw, self._options.changed(timeout=timeout))
-        return await (delete_atomically if atomic else delete_in_steps)(space, what)
+        options = self._view.options.changed(timeout=timeout)
+        whole = self._view.of_keyspace(self._view.keyspace).with_options(options)
+        if atomic:
+            return await delete_atomically(AsyncDataSpace(whole), what)
+        return await delete_in_steps(AsyncDataSpace(whole), whole, what)
 
     def batch(
         self,
@@ -779,7 +802,8 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         With `atomic=True` all keys must be in one partition, and the writes succeed or fail together. In a leaderless
         keyspace a replica that was down may receive them one by one. See `AsyncBatch`.
         """
-        return AsyncBatch(self, atomic, self._options.changed(acks=acks, write=write, sloppy=sloppy), timeout)
+        options = self._view.options.changed(acks=acks, write=write, sloppy=sloppy)
+        return AsyncBatch(self._view.with_options(options), atomic, timeout)
 
     # --- scans --------------------------------------------------------------------------------------------------------
 
@@ -847,7 +871,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         """
         if unknown:
             raise unknown_argument("scan", unknown)
-        options = self._options.changed(
+        options = self._view.options.changed(
             consistency=consistency,
             read=read,
             timeout=timeout,
@@ -855,10 +879,10 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
             as_of=as_of,
             resolver=resolver,
         )
-        scan = self._open_scan(self._range_of(prefix, start, end, limit, keys_only), options)
+        scan = self._view.open_scan(self._view.range_of(prefix, start, end, limit, keys_only), options)
         if keys_only:
-            return self._iterate(scan, self._key_of)
-        return self._iterate(scan, lambda row: self._pair_of(scan, row))
+            return self._iterate(scan, self._view.key_of)
+        return self._iterate(scan, lambda row: self._view.pair_of(scan, row))
 
     def scan_records(
         self,
@@ -876,7 +900,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         """Iterate like `scan`, but return records with version, siblings and time of the write. They have no
         receipts.
         """
-        options = self._options.changed(
+        options = self._view.options.changed(
             consistency=consistency,
             read=read,
             timeout=timeout,
@@ -884,8 +908,8 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
             as_of=as_of,
             resolver="raise",
         )
-        scan = self._open_scan(self._range_of(prefix, start, end, limit, False), options)
-        return self._iterate(scan, lambda row: self._record(scan.route, *row))
+        scan = self._view.open_scan(self._view.range_of(prefix, start, end, limit, False), options)
+        return self._iterate(scan, lambda row: self._view.record(scan.route, *row))
 
     async def _iterate(self, scan: ScanCursor, shape: Callable[[PageRow], T]) -> AsyncIterator[T]:
         try:
@@ -940,9 +964,8 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
     ) -> "AsyncTransaction[V]":
         """Begin an attempt of a transaction. It keeps the age of earlier ones, so that it has priority for locks."""
         if level == CAUSAL:
-            return begin_causal(self, strategy, timeout, earlier)
-        attempt = begin_attempt(self, strategy, level, timeout, earlier)
-        return AsyncTransaction(self, self._keyspace, self._prefix, self._codec, attempt)
+            return begin_causal(self._view, strategy, timeout, earlier)
+        return AsyncTransaction(self._view, begin_attempt(self._view, strategy, level, timeout, earlier))
 
     async def run_transaction(
         self,
@@ -1029,16 +1052,16 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
 
     async def info(self, *, timeout: Duration | None = None) -> KeyspaceInfo:
         """Return the settings of this keyspace: mode, replicas, limits, default options."""
-        return (await self._route(self._deadline(timeout))).info
+        return (await self._view.route(self._view.deadline(timeout))).info
 
     async def where(self, key: Key, *, timeout: Duration | None = None) -> KeyLocation:
         """Return where a key is stored: hash, partition, group, replicas, and the leader if known.
 
         print(await db.where("user:1"))
         """
-        stored = self._stored_key(key)
-        await self._route(self._deadline(timeout))
-        return self._runtime.cluster_map.where(self._keyspace, stored)
+        stored = self._view.stored_key(key)
+        await self._view.route(self._view.deadline(timeout))
+        return self._runtime.cluster_map.where(self._view.keyspace, stored)
 
     async def replicas(self, key: Key, *, timeout: Duration | None = None) -> KeyReplicas[V]:
         """Return each replica's own copy of a key, and whether it is current or stale. Nothing is repaired.
@@ -1048,22 +1071,22 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
 
         A replica that does not answer in time is included as `unknown`. It needs the right to read the key.
         """
-        stored = self._stored_key(key)
-        deadline = self._deadline(timeout)
-        route = await self._route(deadline)
+        stored = self._view.stored_key(key)
+        deadline = self._view.deadline(timeout)
+        route = await self._view.route(deadline)
 
-        location = self._runtime.cluster_map.where(self._keyspace, stored)
+        location = self._runtime.cluster_map.where(self._view.keyspace, stored)
         answers = await read_replicas(self._runtime, location, deadline, with_hints=route.info.mode == "leaderless")
 
         comparison = CopyComparison(
-            route.info, location.replicas, answers, route.actor_names, partial(self._decode, stored)
+            route.info, location.replicas, answers, route.actor_names, partial(self._view.decode, stored)
         )
-        return comparison.result(stored[len(self._prefix) :], location.partition)
+        return comparison.result(stored[len(self._view.prefix) :], location.partition)
 
     async def partitions(self, *, timeout: Duration | None = None) -> list[Partition]:
         """Return the partitions of this keyspace with their replicas, and their leaders if known."""
-        await self._route(self._deadline(timeout))
-        return self._runtime.cluster_map.partitions(self._keyspace)
+        await self._view.route(self._view.deadline(timeout))
+        return self._runtime.cluster_map.partitions(self._view.keyspace)
 
     async def why_not_gc(self, key: Key, *, timeout: Duration | None = None) -> WhyNotGc:
         """Return why the tombstone of a deleted key is still kept, or collect it now if nothing prevents that.
@@ -1073,8 +1096,8 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
 
         In a multileader keyspace this only reports. Raises WrongMode if the keyspace is in mode `leader`.
         """
-        request = admin_pb2.WhyNotGcRequest(keyspace=self._keyspace, key=self._stored_key(key))
-        return WhyNotGc.of(await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True))
+        request = admin_pb2.WhyNotGcRequest(keyspace=self._view.keyspace, key=self._view.stored_key(key))
+        return WhyNotGc.of(await call_admin(self._runtime, request, self._view.deadline(timeout), repeatable=True))
 
     async def outcome(
         self, operation: OperationReference, *, key: Key | None = None, timeout: Duration | None = None
@@ -1091,29 +1114,6 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
         `operation` is the error, an OperationId or its text, or the result of `write`. If it is only an id and no `key`
         is given, all partitions of the keyspace are queried.
         """
-        deadline = self._deadline(timeout)
-        stored = None if key is None else self._stored_key(key)
-        return await find_outcome(self._runtime, await self._route(deadline), operation, stored, deadline)
-
-    # --- the same keys for other parts of the client ------------------------------------------------------------------
-
-    def _raw_space(self, options: Options) -> "AsyncDataSpace[bytes]":
-        """Return a space for the same keys without a codec."""
-        return AsyncDataSpace(self._runtime, self._keyspace, self._prefix, codecs.raw, options)
-
-    def _location(self, options: Options) -> Location[V]:
-        """Return these keys for a recipe, whose requests have these options."""
-        return Location(
-            runtime=self._runtime,
-            keyspace=self._keyspace,
-            prefix=self._prefix,
-            codec=self._codec,
-            keys=self._raw_space(options),
-            options=options,
-            deadline_of=self._deadline,
-        )
-
-
-def subspace(space: AsyncDataSpace[Any], codec: Codec[W], prefix: bytes = b"") -> AsyncDataSpace[W]:
-    """Return the keys of a space that have a prefix, with another codec and the same options."""
-    return AsyncDataSpace(space._runtime, space._keyspace, space._prefix + prefix, codec, space._options)
+        deadline = self._view.deadline(timeout)
+        stored = None if key is None else self._view.stored_key(key)
+        return await find_outcome(self._runtime, await self._view.route(deadline), operation, stored, deadline)

@@ -9,13 +9,14 @@ from msgspec.inspect import type_info
 
 from kvstore.client import codecs
 from kvstore.client import document_format as form
-from kvstore.client.aio.transaction import AsyncTransactionSpace
+from kvstore.client.aio.transaction import AsyncTransactionSpace, attempt_of
+from kvstore.client.aio.view import KeyspaceView, view_of
 from kvstore.client.document_format import CATALOG, DOCUMENTS, Index, as_json, stored_terms, terms_of
 from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import Key, encode_key
-from kvstore.client.options import ConsistencyLevel, Options, TransactionLevel, TransactionStrategy, Ttl
+from kvstore.client.options import ConsistencyLevel, TransactionLevel, TransactionStrategy, Ttl
 from kvstore.client.pydantic_models import is_model, json_value_of
-from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.client.records import KeyspaceInfo
 from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError, WrongMode
 from kvstore.core.format_levels import Feature
@@ -32,10 +33,6 @@ _WRITE_LOCKS: WeakKeyDictionary[object, Lock] = WeakKeyDictionary()  # by transa
 
 class _Space(Protocol):
     """What documents use of an `AsyncSpace`. That class is built on transactions, which create documents, too."""
-
-    _runtime: ClientRuntime
-    _prefix: bytes
-    _options: Options
 
     def space(self, prefix: Key, *, codec: codecs.Codec[bytes]) -> "_Space": ...
 
@@ -55,10 +52,14 @@ class _Space(Protocol):
 class AsyncDocuments(Generic[V]):
     """Documents of one type. Each call is a transaction, or part of one, and raises WrongMode outside leader mode."""
 
-    def __init__(self, view: _Space | AsyncTransactionSpace[Any], prefix: Key, kind: type[V]) -> None:
-        if view._options.snapshot is not None:
+    def __init__(
+        self, space: _Space | AsyncTransactionSpace[Any], view: KeyspaceView[Any], prefix: Key, kind: type[V]
+    ) -> None:
+        if view.options.snapshot is not None:
             raise InvalidRequest("documents cannot be used with as_of: use a view without it")
-        self._space: _Space | Tx = view.space(prefix, codec=codecs.raw)
+
+        self._space: _Space | Tx = space.space(prefix, codec=codecs.raw)
+        self._view = view.below(prefix, codecs.raw)
         self._codec = codecs.typed_json(kind)
         self._fields = form.fields_of(kind)
         self._kind = kind
@@ -72,7 +73,7 @@ class AsyncDocuments(Generic[V]):
         """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue."""
         name = encode_key(key)
         data = self._codec.encode(document)
-        if len(name) > (limit := KEY_BYTES_MAX - len(self._space._prefix) - form.ENTRY_BYTES):
+        if len(name) > (limit := KEY_BYTES_MAX - len(self._view.prefix) - form.ENTRY_BYTES):
             raise KeyTooLarge(f"the key of a document has at most {limit} bytes here, not {len(name)}", key=name)
         await self._write(name, data, ttl)
 
@@ -95,11 +96,12 @@ class AsyncDocuments(Generic[V]):
 
         A path such as `user.email` names a field of a nested object, or of each object in a list.
         """
-        index_id = f"{form.PATHS_MARK}{self._space._runtime.rng.getrandbits(60):015x}"
+        index_id = f"{form.PATHS_MARK}{self._view.runtime.rng.getrandbits(60):015x}"
         new = Index(*self._field(field), bool(unique), index_id)
         index = await self._change_catalog(lambda catalog: catalog.setdefault(new.field, new))
         if index.unique != new.unique:
             raise InvalidRequest(f"{field!r} has an index with unique={index.unique}: drop it first")
+
         if rebuild or not index.ready or index.may_lack_nested_values:
             space = self._space_for_indexes()
             documents = space.space(DOCUMENTS, codec=codecs.raw)
@@ -136,34 +138,48 @@ class AsyncDocuments(Generic[V]):
     async def _write(self, key: bytes, data: bytes | None, ttl: Ttl | None) -> bool:
         if not isinstance(self._space, AsyncTransactionSpace):
             return await self._space.run_transaction(self._replace, key, data, ttl)
-        async with _WRITE_LOCKS.setdefault(attempt := self._space._attempt, Lock()):
+
+        attempt = attempt_of(self._space)
+        async with _WRITE_LOCKS.setdefault(attempt, Lock()):
             try:
                 return await self._replace(self._space, key, data, ttl)
             except BaseException:  # the application may catch this, but must not commit a part of the write
                 if attempt.is_open:
-                    attempt._fail(TransactionError("the write of a document failed, and with it the transaction"))
+                    attempt.fail(TransactionError("the write of a document failed, and with it the transaction"))
                 raise
 
     async def _replace(self, tx: Tx, key: bytes, data: bytes | None, ttl: Ttl | None) -> bool:
+        """Write a document, or delete it if `data` is None, with its index entries. Return whether it existed."""
         catalog = await _catalog(tx, for_write=True)
         old = await tx.get_for_update(DOCUMENTS + key)
+
         for index in catalog.values():
             for term in stored_terms(old, index.field, index.default):
+                # The one entry of a unique term may name another document.
                 if not index.is_unique(term) or await tx.get_for_update(index.entry(term)) == key:
                     await tx.delete(index.entry(term, key))
+
         if data is not None and old is not None:
             data = form.replacement(old, self._decode(key, old), data, self._codec)
         if ttl is None:  # the entries follow the default that this client knows, so the document must do so, too
-            ttl = (await tx._route(tx._deadline(None))).info.ttl_ms / 1000 or None
-        await (tx.delete(DOCUMENTS + key) if data is None else tx.put(DOCUMENTS + key, data, ttl=ttl))
+            ttl = (await _keyspace_of(tx)).ttl_ms / 1000 or None
+
+        if data is None:
+            await tx.delete(DOCUMENTS + key)
+        else:
+            await tx.put(DOCUMENTS + key, data, ttl=ttl)
+
         for index in catalog.values():
             await _add_entries(tx, index, key)
         return old is not None
 
     async def _change_catalog(self, change: Callable[[dict[str, Index]], T]) -> T:
         async def work(tx: Tx) -> T:
-            result = change(catalog := await _catalog(tx))
-            if (data := codecs.json.encode(catalog)) != await tx.get(CATALOG, b"{}"):
+            catalog = await _catalog(tx)
+            result = change(catalog)
+
+            data = codecs.json.encode(catalog)
+            if data != await tx.get(CATALOG, b"{}"):
                 await _put(tx, CATALOG, data, 0)
             return result
 
@@ -175,11 +191,19 @@ class AsyncDocuments(Generic[V]):
         return self._space
 
 
+async def _keyspace_of(tx: Tx) -> KeyspaceInfo:
+    view = view_of(tx)
+    route = await view.route(view.deadline(None))
+    return route.info
+
+
 async def _catalog(tx: Tx, for_write: bool = False) -> dict[str, Index]:
     """Read the indexes. A write must conflict with their change, also at level `snapshot`."""
-    if (info := (await tx._route(tx._deadline(None))).info).is_leaderless:
+    info = await _keyspace_of(tx)
+    if info.is_leaderless:
         raise WrongMode(f"keyspace {info.name!r} is {info.mode}, and documents need a keyspace with a leader")
-    read = tx.get_for_update if for_write and not tx._attempt.is_serializable else tx.get
+
+    read = tx.get_for_update if for_write and not attempt_of(tx).is_serializable else tx.get
     return _CATALOG_CODEC.decode(await read(CATALOG, b"{}"))
 
 
@@ -194,41 +218,63 @@ async def _backfill(tx: Tx, index: Index, key: bytes) -> None:
 
 
 async def _add_entries(tx: Tx, index: Index, key: bytes) -> None:
-    if (row := await tx.read_stored(DOCUMENTS + key, for_update=True)) is None:
+    """Write the entries of one document to an index. Raises DuplicateValue."""
+    row = await tx.read_stored(DOCUMENTS + key, for_update=True)
+    if row is None:
         return
+
     values = form.stored_values(row.value, index.field, index.default)
     if any(isinstance(each, list | dict) for each in values):
         warn_once(
             f"the index of {index.field!r} skips objects and inner lists: index a path such as {index.field}.NAME"
         )
+
+    expires = row.expires + EXPIRY_MARGIN_MS if row.expires else 0
     for term in terms_of(values):
+        # An entry outlives its document, so only the document that it names shows whether the term is taken.
         holder = await tx.get_for_update(index.entry(term), key) if index.is_unique(term) else key
         other = None if holder == key else await tx.get_for_update(DOCUMENTS + holder)
         if term in stored_terms(other, index.field, index.default):
             raise DuplicateValue(f"{key!r} has the {index.field!r} of {holder!r}, which must be unique", key=holder)
-        await _put(tx, index.entry(term, key), key, row.expires and row.expires + EXPIRY_MARGIN_MS)
+
+        await _put(tx, index.entry(term, key), key, expires)
 
 
 async def _put(tx: Tx, key: bytes, value: bytes, expires: int) -> None:
     """Write a value that expires at this time (0: never), also if the keyspace has just got a default ttl."""
-    route = await tx._route(until := tx._deadline(None))
-    key = tx._stored_key(key)
-    kind = Kind.PUT_UNTIL if expires or Feature.EDITS.is_at(tx._runtime.cluster_map.level) else Kind.PUT
-    await tx._attempt.write(route, Command(0, kind, key, tx._encode_checked(value, key, route), ttl_ms=expires), until)
+    view = view_of(tx)
+    deadline = view.deadline(None)
+    route = await view.route(deadline)
+
+    stored = view.stored_key(key)
+    data = view.encode_checked(value, stored, route)
+    kind = Kind.PUT_UNTIL if expires or Feature.EDITS.is_at(view.runtime.cluster_map.level) else Kind.PUT
+    await attempt_of(tx).write(route, Command(0, kind, stored, data, ttl_ms=expires), deadline)
 
 
 async def _find(tx: Tx, wanted: list[tuple[bytes, str, Any]]) -> list[tuple[bytes, bytes]]:
     """Return the documents that match each term, field and default. An entry may be stale, so they are checked."""
     catalog = await _catalog(tx)
-    found = list[Any]()
     indexed = [(catalog[field], term, default) for term, field, default in wanted if field in catalog]
-    if not (usable := [(index, term) for index, term, default in indexed if index.has_all(term, default)]):
+    usable = [(index, term) for index, term, default in indexed if index.has_all(term, default)]
+    if not usable:
         raise InvalidRequest("no field has a finished index: call create_index (after drop_index for a new default)")
+
+    # A unique term is preferred, because it has at most one document.
     index, term = max(usable, key=lambda each: each[0].is_unique(each[1]))
     if index.is_unique(term):
-        keys = [holder] if (holder := await tx.get(index.entry(term))) else []
+        holder = await tx.get(index.entry(term))
+        keys = [holder] if holder else []
     else:
         keys = [key async for _, key in tx.scan(index.entry(term))]
-    for step in (keys[at : at + STEP_KEYS] for at in range(0, len(keys), STEP_KEYS)):
-        found += zip(step, await gather(*(tx.get(DOCUMENTS + key) for key in step)), strict=True)
-    return [(key, data) for key, data in found if all(each[0] in stored_terms(data, *each[1:]) for each in wanted)]
+
+    found = list[Any]()
+    for first in range(0, len(keys), STEP_KEYS):
+        some = keys[first : first + STEP_KEYS]
+        documents = await gather(*(tx.get(DOCUMENTS + key) for key in some))
+        found += zip(some, documents, strict=True)
+
+    def matches(data: bytes | None) -> bool:
+        return all(term in stored_terms(data, field, default) for term, field, default in wanted)
+
+    return [(key, data) for key, data in found if matches(data)]

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Literal, TypeVar, overload
 
-from kvstore.client.aio.view import KeyspaceView, check_size
+from kvstore.client.aio.view import ViewHolder, check_size
 from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.options import Ttl, expires_ms_of, ttl_ms_of
@@ -32,7 +32,7 @@ _EDIT = int(Kind.EDIT)
 BUSY_DELAY_S = 0.01
 
 
-class AsyncEditableSpace(KeyspaceView[V]):
+class AsyncEditableSpace(ViewHolder[V]):
     """The edits of a space or a transaction. Each is atomic, and a retry returns the result of the first attempt.
 
     They need a keyspace with a leader, and raise WrongMode in others; `expire`, `persist` and `increment` say what they
@@ -49,12 +49,14 @@ class AsyncEditableSpace(KeyspaceView[V]):
         an `Assign` replaces without a time of its own or `keeps_expiry`.
         """
         try:
-            stored = self._stored_key(key)
-            deadline = self._deadline(timeout)
+            stored = self._view.stored_key(key)
+            deadline = self._view.deadline(timeout)
             data = edits.encode(edit)
-            route = await self._route(deadline)
+
+            route = await self._view.route(deadline)
             if route.is_causal:
                 return await self._edit_without_leader(route, key, edit, ttl_ms_of(ttl), deadline)
+
             if not Feature.EDITS.is_at(self._runtime.cluster_map.level):
                 raise edits_unavailable()
             if len(data) > route.info.value_bytes_max + EDIT_OVERHEAD_BYTES:
@@ -80,7 +82,7 @@ class AsyncEditableSpace(KeyspaceView[V]):
     ) -> EditResult:
         runtime = self._runtime
         while True:
-            batcher = runtime.batchers.writes(route, self._options.write_mode(route.info))
+            batcher = runtime.batchers.writes(route, self._view.options.write_mode(route.info))
             batch_max = 1 if edits.returns_string(edit) else CALL_OPERATIONS_MAX
             reply = await batcher.submit(_EDIT, key, data, 0, 0, deadline, b"", ttl_ms, batch_max)
             try:
@@ -96,10 +98,10 @@ class AsyncEditableSpace(KeyspaceView[V]):
 
         Hashes, sets and CRDTs stay encoded. `for_update` applies to transactions, as in `get_for_update`.
         """
-        return await self._read_stored(self._stored_key(key), self._deadline(timeout), for_update)
+        return await self._read_stored(self._view.stored_key(key), self._view.deadline(timeout), for_update)
 
     async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> StoredValue | None:
-        batcher = await self._read_batcher(deadline, self._options)
+        batcher = await self._view.read_batcher(deadline, self._view.options)
         if batcher.route.is_causal:
             raise WrongMode(
                 f"hashes, sets of members and read_stored work in leader mode, not in {batcher.route.info.mode} mode: "
@@ -135,7 +137,7 @@ class AsyncEditableSpace(KeyspaceView[V]):
 
     async def swap(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: Timeout = None) -> V | None:
         """Write a value like `put`, and return the previous one; None if the key did not exist."""
-        edit = edits.Assign(self._codec.encode(value), ttl_ms=ttl_ms_of(ttl), returns_value=True)
+        edit = edits.Assign(self._view.codec.encode(value), ttl_ms=ttl_ms_of(ttl), returns_value=True)
         previous = (await self.edit(key, edit, timeout=timeout)).value
         return None if previous is None else self._decode_removed(key, previous)
 
@@ -147,9 +149,9 @@ class AsyncEditableSpace(KeyspaceView[V]):
     def _decode_removed(self, key: Key, data: bytes) -> V:
         """Decode the value that an edit has removed. The error keeps it, because the key has it no longer."""
         try:
-            return self._codec.decode(data)
+            return self._view.codec.decode(data)
         except CodecError as error:
-            name = self._stored_key(key)[len(self._prefix) :]
+            name = self._view.stored_key(key)[len(self._view.prefix) :]
             message = f"key {name!r} was changed, but its previous value, now in facts['value'], cannot be read"
             raise CodecError(f"{message}: {error}", key=name, value=data) from error.__cause__
 

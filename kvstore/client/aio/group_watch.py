@@ -19,6 +19,7 @@ from kvstore.client import codecs
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.group_leases import SCANNED, PartitionAssignment
 from kvstore.client.aio.group_subscription import Subscription, SubscriptionGuard, bind_to_tag
+from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.options import Options
 from kvstore.client.recipes.renewal import TIMER_S_MIN, Heartbeat
@@ -193,13 +194,13 @@ class AsyncGroupWatch(AsyncWatch[V]):
         request = admin_pb2.CreateKeyspaceRequest(name=WATCH_GROUPS, mode="leader", partitions=1, if_absent=True)
         if WATCH_GROUPS not in self._runtime.cluster_map.names:
             self._runtime.cluster_map.add_keyspace(
-                await call_admin(self._runtime, request, self._deadline(None), repeatable=True)
+                await call_admin(self._runtime, request, self._view.deadline(None), repeatable=True)
             )
 
     def _group_state(self, keyspace_id: int) -> AsyncDataSpace[bytes]:
         """Return the space of the group's state."""
         prefix = f"{keyspace_id}/{self._group_name}/"
-        return AsyncDataSpace(self._runtime, WATCH_GROUPS, prefix.encode(), codecs.raw, Options())
+        return AsyncDataSpace(KeyspaceView(self._runtime, WATCH_GROUPS, prefix.encode(), codecs.raw, Options()))
 
     def _lasting_state(self, route: Route) -> AsyncDataSpace[bytes]:
         """Return the group's state under the first id of the keyspace, where it outlasts splits."""
@@ -257,7 +258,9 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._cursor = self._cursor._replace(positions=left)
         group_of = self._route_found.group_of
         kept = [
-            each for each in self._events if each.kind in NOTICES or group_of(self._prefix + each.key) not in groups
+            each
+            for each in self._events
+            if each.kind in NOTICES or group_of(self._view.prefix + each.key) not in groups
         ]
         self._events.clear()
         self._events.extend(kept)
@@ -344,7 +347,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
     def _mark_handled(self) -> None:
         self._last_handled = self._last_event or self._last_handled
         if (event := self._last_event) is not None and (event.raw or event).kind == EventKind.SNAPSHOT:
-            key = self._prefix + event.key
+            key = self._view.prefix + event.key
             if (group := self._route_found.group_of(key)) in self._scanned:
                 self._scanned[group] = key
         if self._recovery is not None and self._last_event is self._recovery[0] and self._assignment is not None:

@@ -16,12 +16,12 @@ from math import inf
 from types import TracebackType
 from typing import Any, Final, Self
 
-from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.codecs import Structured
 from kvstore.client.deadlines import Duration, block_deadline, wait_seconds_of
-from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl, ttl_ms_of
+from kvstore.client.recipes.location import Location
 from kvstore.client.recipes.owned_key import OwnedKey
 from kvstore.client.recipes.renewal import RENEWALS_PER_TTL, Renewal
 from kvstore.client.recipes.retries import RETRY_S, Retries
@@ -64,11 +64,11 @@ def check_mode(info: KeyspaceInfo) -> None:
         )
 
 
-async def create_turn(keys: AsyncDataSpace[bytes], name: bytes, ttl_s: float, deadline: float) -> LockTurn:
+async def create_turn(view: KeyspaceView[Any], name: bytes, ttl_s: float, deadline: float) -> LockTurn:
     """Return a place in the queue of a lock, without taking it yet. Raises WrongMode."""
-    route = await keys._route(deadline)
+    route = await view.route(deadline)
     check_mode(route.info)
-    return LockTurn(keys._runtime, route, keys._stored_key(name), ttl_s)
+    return LockTurn(view.runtime, route, view.stored_key(name), ttl_s)
 
 
 def held_error(holder: Record[bytes]) -> LockHeld:
@@ -88,7 +88,7 @@ class AsyncLock:
 
     def __init__(
         self,
-        view: AsyncDataSpace[Any],
+        location: Location[Any],
         name: Key,
         ttl: Ttl,
         timeout: Duration | None,
@@ -96,20 +96,19 @@ class AsyncLock:
         renew: bool = False,
         value: Any = None,
     ) -> None:
-        if view._options.snapshot is not None:
-            warn_once("as_of has no effect on locks")
-        self._location = view._location(view._options.durable("locks"))
-        self._keys = self._location.keys
-        self._runtime = view._runtime
-        self._clock = view._runtime.clock
-        self._rng = view._runtime.rng
+        self._location = location
+        self._view = location.view
+        self._keys = location.keys
+        self._runtime = location.view.runtime
+        self._clock = self._runtime.clock
+        self._rng = self._runtime.rng
 
         self._name = encode_key(name)
         self._ttl_s = ttl_ms_of(ttl) / 1000
         self._timeout = timeout
         self._renews = renew
-        self._codec = view._codec
-        self._value = None if value is None else view._codec.encode(value)
+        self._codec = location.view.codec
+        self._value = None if value is None else self._codec.encode(value)
         self._latest = self._new_acquisition()
         """The acquisition that holds the lock, waits for it in the cluster, or has ended last."""
         self._latest.ended.set()
@@ -220,7 +219,7 @@ class AsyncLock:
                 else:
                     await retries.pause_after(error)
                 if wait_s < inf:
-                    attempt_s = max(deadline - self._clock(), 0.001)
+                    attempt_s = self._view.seconds_until(deadline)
 
     def _wait_seconds(self, blocking: bool, timeout: Duration | None) -> float:
         if blocking not in (True, False) or (not blocking and timeout is not None):
@@ -228,19 +227,20 @@ class AsyncLock:
         if not blocking:
             return 0
         given = self._timeout if timeout is None else timeout
-        return self._location.options.timeout_s if given is None else wait_seconds_of(given)
+        return self._view.options.timeout_s if given is None else wait_seconds_of(given)
 
     async def _attempt(self, own: Acquisition, wait_s: float, value_for: Callable[[int], bytes] | None) -> None:
-        deadline = self._location.deadline_of(max(wait_s, REQUEST_S_MIN) if wait_s else None)
+        deadline = self._view.deadline(max(wait_s, REQUEST_S_MIN) if wait_s else None)
         waits_until = min(deadline, self._clock() + wait_s)
         if self._latest is not own:
             await self._wait_for_other_callers(own, waits_until)
             self._latest = own
 
-        await self._location.info(max(deadline - self._clock(), 0.001))
+        await self._location.info(self._view.seconds_until(deadline))
         own.key = self._new_key()
-        own.turn = await create_turn(self._keys, self._name, self._ttl_s, deadline)
+        own.turn = await create_turn(self._view, self._name, self._ttl_s, deadline)
         await own.turn.wait(waits_until)
+
         bound_s = POLL_DELAY_S_FIRST
         while (holder := await self._try_acquire(own, deadline, value_for)) is not None:
             bound_s = await self._wait_until_free(holder, own.turn, waits_until, bound_s)
@@ -269,10 +269,11 @@ class AsyncLock:
         """Try to acquire the lock. Returns None on success, else the record of the current holder."""
         key = own.key
         try:
-            fence = (await key.create(max(deadline - self._clock(), 0.001))).stamp
+            fence = (await key.create(self._view.seconds_until(deadline))).stamp
             if value_for is not None:
                 key.value = value_for(fence)
                 await key.renew(max(deadline - self._clock(), REQUEST_S_MIN))
+
             # A write that has waited through an outage leaves too little of the ttl, by the local clock.
             while self._renews and key.requested_at + self._ttl_s / RENEWALS_PER_TTL < self._clock() < deadline:
                 await key.renew(max(deadline - self._clock(), REQUEST_S_MIN))
@@ -284,6 +285,7 @@ class AsyncLock:
         except BaseException:  # cancelled, for example
             self._runtime.run_cleanup(key.clean_up())
             raise
+
         if self._renews:
             renewal = Renewal(self._runtime, self._ttl_s, key.renew)
             renewal.start(key.requested_at)
@@ -306,7 +308,7 @@ class AsyncLock:
                 raise held_error(holder)
             await sleep(wait_s)
             await turn.wait(deadline)
-            left_s = max(deadline - self._clock(), 0.001)
+            left_s = self._view.seconds_until(deadline)
             try:
                 holder = await self._keys.read(self._name, timeout=left_s)
             except DeadlineExceeded:
@@ -339,6 +341,7 @@ class AsyncLock:
                 own.end()  # the caller knows that it is lost, so the next one may begin
             self._check_held(own)
             own.end()
+
         giving_back = get_running_loop().create_task(self._release(own, timeout))
         self._runtime.await_on_close(giving_back)
         await shield(giving_back)

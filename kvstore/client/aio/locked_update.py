@@ -6,7 +6,7 @@ from typing import Final, Generic, TypeVar
 from kvstore.client.aio.transaction import AsyncTransaction, begin_attempt, retry_delay_s
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.keys import Key
-from kvstore.client.options import Acks, Ttl
+from kvstore.client.options import Acks, AcksLevel, Ttl
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Attempt
 from kvstore.core.commands import command_for
 from kvstore.core.errors import TransactionConflict, TransactionExpired
@@ -21,61 +21,67 @@ class _BriefAttempt(Attempt):
     lease_s = 1.0
 
 
-async def _put_until(tx: AsyncTransaction[V], key: Key, value: V, expires: int) -> None:
-    stored = tx._stored_key(key)
-    deadline = tx._deadline(None)
-    route = await tx._route(deadline)
-    await tx._write(route, command_for(stored, tx._encode_checked(value, stored, route), expires), deadline)
-
-
 class LockedUpdate(Generic[V]):
     """Reads and writes one key in pessimistic transactions, each of which keeps the age of the first."""
 
-    def __init__(self, view: KeyspaceView[V], key: Key) -> None:
-        self._view = view
+    def __init__(self, view: KeyspaceView[V], key: Key, acks: AcksLevel | None) -> None:
+        self._view = view.with_options(view.options.changed(acks=acks))
         self._key = key
-        self._tx: AsyncTransaction[V] | None = None
+        self._attempt: Attempt | None = None
         self._conflicts = 0
 
     async def read(self) -> V | None:
         """Begin an attempt: lock the key and return its value."""
         view = self._view
         while True:
-            earlier = FIRST_ATTEMPT if self._tx is None else self._tx.precedence
+            earlier = FIRST_ATTEMPT if self._attempt is None else self._attempt.precedence
             attempt = begin_attempt(view, "pessimistic", "serializable", None, earlier, _BriefAttempt)
-            attempt.waits_for_majority = view._options.acks in (Acks.MAJORITY, Acks.LEADER)  # as a put would
-            self._tx = AsyncTransaction(view, view._keyspace, view._prefix, view._codec, attempt)
+            attempt.waits_for_majority = view.options.acks in (Acks.MAJORITY, Acks.LEADER)  # as a put would
+            self._attempt = attempt
+
             try:
-                return await self._tx.get_for_update(self._key)
+                return await AsyncTransaction(view, attempt).get_for_update(self._key)
             except (TransactionConflict, TransactionExpired):
                 await self._pause()
 
     async def write(self, value: V, ttl: Ttl | None, keep_ttl: bool) -> bool:
         """End the attempt. Return whether the value was written; if not, the key has to be read again."""
-        assert self._tx is not None, "the key was read"
-        if not self._tx._attempt.is_open:  # computing the value took longer than a transaction may last
-            versions = self._tx._attempt.read_write_set.checks
+        assert self._attempt is not None, "the key was read"
+        if not self._attempt.is_open:
+            # Computing the value took longer than a transaction may last. It stays valid if the key has not changed.
+            versions = self._attempt.read_write_set.checks
             await self.read()
-            if self._tx._attempt.read_write_set.checks != versions:
+            if self._attempt.read_write_set.checks != versions:
                 self.close()
                 return False
+
+        tx = AsyncTransaction(self._view, self._attempt)
         try:
-            row = await self._tx.read_stored(self._key, for_update=True) if keep_ttl else None
+            row = await tx.read_stored(self._key, for_update=True) if keep_ttl else None
             if row is None:
-                await self._tx.put(self._key, value, ttl=ttl)
+                await tx.put(self._key, value, ttl=ttl)
             else:
-                await _put_until(self._tx, self._key, value, row.expires)
-            await self._tx.commit()
+                await self._put_until(self._attempt, value, row.expires)
+            await tx.commit()
         except (TransactionConflict, TransactionExpired):
             await self._pause()
             return False
         return True
 
+    async def _put_until(self, attempt: Attempt, value: V, expires: int) -> None:
+        view = self._view
+        stored = view.stored_key(self._key)
+        deadline = view.deadline(None)
+        route = await view.route(deadline)
+
+        data = view.encode_checked(value, stored, route)
+        await attempt.write(route, command_for(stored, data, expires), deadline)
+
     async def _pause(self) -> None:
         self._conflicts += 1
-        await sleep(retry_delay_s(self._conflicts, self._view._runtime.rng))
+        await sleep(retry_delay_s(self._conflicts, self._view.runtime.rng))
 
     def close(self) -> None:
         """Release the lock, if it is still held."""
-        if self._tx is not None:
-            self._tx._attempt.roll_back()
+        if self._attempt is not None:
+            self._attempt.roll_back()

@@ -6,6 +6,7 @@ So no log entry takes longer than a batch, and locks, rights, watches, histories
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from kvstore.client.aio.transaction import AsyncTransaction
+from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.rpc.scan import Range
 from kvstore.core.errors import KvError, OutcomeUnknown, WrongMode, reason_of
 
@@ -15,16 +16,19 @@ if TYPE_CHECKING:
 STEP_KEYS: Final = 1_000
 
 
-async def delete_in_steps(space: "AsyncDataSpace[bytes]", what: Range) -> int:
-    """Delete the keys that a scan finds, and return the number of those that still existed. `space` has no prefix."""
+async def delete_in_steps(space: "AsyncDataSpace[bytes]", view: KeyspaceView[bytes], what: Range) -> int:
+    """Delete the keys that a scan finds, and return the number of those that still existed.
+
+    `view` is that of `space`, and has no prefix.
+    """
     info = await space.info()
     if info.is_leaderless:
-        options = space._options.changed(resolver="raise")  # "lww" would skip a key whose older siblings still live
+        options = view.options.changed(resolver="raise")  # "lww" would skip a key whose older siblings still live
     else:
-        options = space._options.changed(consistency="linearizable")
+        options = view.options.changed(consistency="linearizable")
 
     deleted = 0
-    scan = space._open_scan(what, options)
+    scan = view.open_scan(what, options)
     try:
         while rows := await scan.chunk():  # a delete reads its value, and a chunk ends after some MiB of values
             for first in range(0, len(rows), STEP_KEYS):

@@ -3,7 +3,6 @@
 from types import TracebackType
 from typing import Self
 
-from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.codecs import V
 from kvstore.client.rpc.session_state import SessionTracker
@@ -35,13 +34,13 @@ class AsyncSession(AsyncSpace[V]):
 
     @property
     def _session(self) -> SessionTracker:
-        session = self._options.session
+        session = self._view.options.session
         assert session is not None, "made by `session()`"
         return session
 
     def keyspace(self, name: str) -> AsyncSpace[bytes]:
         """Return another keyspace in the same session."""
-        return AsyncSpace(self._runtime, name, b"", codecs.raw, self._options)
+        return AsyncSpace(self._view.of_keyspace(name))
 
     async def __aenter__(self) -> Self:
         return self

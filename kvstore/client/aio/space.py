@@ -25,10 +25,10 @@ from kvstore.client.aio.view import check_codec
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.codecs import Codec, V
 from kvstore.client.deadlines import Duration
+from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import (
     Key,
     encode_key,
-    encode_key_part,
 )
 from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import (
@@ -42,6 +42,7 @@ from kvstore.client.options import (
 )
 from kvstore.client.recipes.election import AsyncElection
 from kvstore.client.recipes.lease import AsyncLease
+from kvstore.client.recipes.location import Location, durable_location
 from kvstore.client.recipes.mirror import AsyncMirror
 from kvstore.client.recipes.queue import AsyncQueue
 from kvstore.client.rpc.session_state import SessionTracker
@@ -71,32 +72,32 @@ class AsyncSpace(AsyncDataSpace[V]):
         With a `ttl` (see `put`) the counter expires that long after the first addition, and begins again at 0. Later
         additions do not change the time. With a leader it is rounded up to a second.
         """
-        return AsyncCounter(CrdtLocation(self, key), ttl)
+        return AsyncCounter(CrdtLocation(self._view, key), ttl)
 
     @takes_no_value
     def set(self, key: Key) -> AsyncSet:
         """Return a handle of a set: `await db.set("cart:42").add("milk")`."""
-        return AsyncSet(CrdtLocation(self, key))
+        return AsyncSet(CrdtLocation(self._view, key))
 
     def register(self, key: Key) -> AsyncRegister:
         """Return a handle of a register, which keeps the newest value: `await db.register("motd").assign("hello")`."""
-        return AsyncRegister(CrdtLocation(self, key))
+        return AsyncRegister(CrdtLocation(self._view, key))
 
     def multi_register(self, key: Key) -> AsyncMultiRegister:
         """Return a handle of a register that keeps all concurrently assigned values."""
-        return AsyncMultiRegister(CrdtLocation(self, key))
+        return AsyncMultiRegister(CrdtLocation(self._view, key))
 
     def flag(self, key: Key) -> AsyncFlag:
         """Return a handle of a flag: `await db.flag("dark-mode").enable()`."""
-        return AsyncFlag(CrdtLocation(self, key))
+        return AsyncFlag(CrdtLocation(self._view, key))
 
     def maximum(self, key: Key) -> AsyncMaximum:
         """Return a handle that keeps the largest number assigned: `await db.maximum("highscore").assign(9000)`."""
-        return AsyncMaximum(CrdtLocation(self, key))
+        return AsyncMaximum(CrdtLocation(self._view, key))
 
     def minimum(self, key: Key) -> AsyncMinimum:
         """Return a handle that keeps the smallest number assigned."""
-        return AsyncMinimum(CrdtLocation(self, key))
+        return AsyncMinimum(CrdtLocation(self._view, key))
 
     def map(self, key: Key) -> AsyncMap:
         """Return a handle of a map, whose fields are CRDT values of any type, including maps.
@@ -106,7 +107,7 @@ class AsyncSpace(AsyncDataSpace[V]):
         await user.counter("visits").add()
         await user["address"].register("city").assign("London")
         """
-        return AsyncMap(CrdtLocation(self, key))
+        return AsyncMap(CrdtLocation(self._view, key))
 
     # --- locks and watches --------------------------------------------------------------------------------------------
 
@@ -130,7 +131,9 @@ class AsyncSpace(AsyncDataSpace[V]):
         The lock is stored under the key `name`, where `get` shows the `value`, by default a text that names the holder.
         It needs a keyspace with a leader. See `AsyncLock` for the use of `fence`.
         """
-        return AsyncLock(self, name, ttl, timeout, renew=renew, value=value)
+        if self._view.options.snapshot is not None:
+            warn_once("as_of has no effect on locks")
+        return AsyncLock(durable_location(self._view, "locks"), name, ttl, timeout, renew=renew, value=value)
 
     def lease(self, ttl: Ttl = 10, *, reregister: bool = False) -> AsyncLease[V]:
         """Return a lease, whose keys expire at most `ttl` after this process has died or lost contact with the cluster.
@@ -141,7 +144,7 @@ class AsyncSpace(AsyncDataSpace[V]):
         The client renews it in the background. With `reregister=True` it also writes the keys again after they have
         vanished, for example in a long outage. It needs a keyspace with a leader.
         """
-        return AsyncLease(self._location(self._options.durable("leases")), ttl, reregister)
+        return AsyncLease(durable_location(self._view, "leases"), ttl, reregister)
 
     def election(self, name: Key, ttl: Ttl = 10) -> AsyncElection[V]:
         """Return a candidate or observer of an election. A leader that fails is replaced after `ttl`.
@@ -151,7 +154,7 @@ class AsyncSpace(AsyncDataSpace[V]):
 
         The election is stored as JSON under the key `name`. It needs a keyspace with a leader.
         """
-        return AsyncElection(self._location(self._options.durable("elections")), name, ttl)
+        return AsyncElection(durable_location(self._view, "elections"), name, ttl)
 
     def queue(
         self, name: Key, *, visibility: Ttl = 30, attempts: int = 5, backoff: Ttl = 1, time_limit: Ttl | None = None
@@ -164,9 +167,8 @@ class AsyncSpace(AsyncDataSpace[V]):
         renews its job, at most for `time_limit`. After an exception a job waits for `backoff`, which doubles each time.
         When it has used up its `attempts`, it becomes a dead letter.
         """
-        jobs = self.space(encode_key(name) + b"/")
-        location = jobs._location(self._options.durable("queues"))
-        return AsyncQueue(jobs, location, visibility, attempts, backoff, time_limit)
+        jobs = self._view.below(encode_key(name) + b"/", self._view.codec)
+        return AsyncQueue(AsyncSpace(jobs), durable_location(jobs, "queues"), visibility, attempts, backoff, time_limit)
 
     async def parameters(
         self,
@@ -185,7 +187,9 @@ class AsyncSpace(AsyncDataSpace[V]):
         """
         from kvstore.client.aio.parameters import open_parameters
 
-        return await open_parameters(self, name, shape=shape, dtype=dtype, block=block, workers=workers, delay=delay)
+        return await open_parameters(
+            self._view, name, shape=shape, dtype=dtype, block=block, workers=workers, delay=delay
+        )
 
     def watch(
         self,
@@ -230,7 +234,7 @@ class AsyncSpace(AsyncDataSpace[V]):
         """
         if group is None:
             return AsyncWatch(
-                self,
+                self._view,
                 key,
                 prefix,
                 since=since,
@@ -244,7 +248,7 @@ class AsyncSpace(AsyncDataSpace[V]):
         from kvstore.client.aio.group_watch import AsyncGroupWatch
 
         return AsyncGroupWatch(
-            self,
+            self._view,
             key,
             prefix,
             since=since,
@@ -269,7 +273,7 @@ class AsyncSpace(AsyncDataSpace[V]):
         While it cannot reach the cluster it keeps all keys, because they may have been renewed. With
         `local_expiry=True` it drops them at their expiry time by the local clock, which suits sessions and permissions.
         """
-        return AsyncMirror(self._location(self._options), prefix, local_expiry)
+        return AsyncMirror(Location(self._view), prefix, local_expiry)
 
     # --- other views --------------------------------------------------------------------------------------------------
 
@@ -294,12 +298,11 @@ class AsyncSpace(AsyncDataSpace[V]):
 
         `codec` converts the values. `resolver` combines concurrent values in a leaderless keyspace, see `get`.
         """
-        below = self._prefix + encode_key_part(prefix)
-        options = self._options.changed(resolver=resolver)
+        view = self._view.with_options(self._view.options.changed(resolver=resolver))
         if codec is None:
-            return AsyncSpace(self._runtime, self._keyspace, below, self._codec, options)
+            return AsyncSpace(view.below(prefix, view.codec))
         check_codec(codec)
-        return AsyncSpace(self._runtime, self._keyspace, below, codec, options)
+        return AsyncSpace(view.below(prefix, codec))
 
     def with_options(
         self,
@@ -320,7 +323,7 @@ class AsyncSpace(AsyncDataSpace[V]):
         carts = db.keyspace("carts").with_options(read="one", write="quorum", resolver="lww")  # leaderless
         before = db.with_options(as_of="5m")  # a read-only snapshot of five minutes ago
         """
-        options = self._options.changed(
+        options = self._view.options.changed(
             consistency=consistency,
             acks=acks,
             timeout=timeout,
@@ -331,7 +334,7 @@ class AsyncSpace(AsyncDataSpace[V]):
             sloppy=sloppy,
             resolver=resolver,
         )
-        return AsyncSpace(self._runtime, self._keyspace, self._prefix, self._codec, options)
+        return AsyncSpace(self._view.with_options(options))
 
     def session(self, token: str | None = None) -> "AsyncSession[V]":
         """Return a space for the same keys with session guarantees, whichever replicas serve the requests.
@@ -351,18 +354,18 @@ class AsyncSpace(AsyncDataSpace[V]):
         """
         from kvstore.client.aio.session import AsyncSession
 
-        options = replace(self._options, session=SessionTracker(token))
-        return AsyncSession(self._runtime, self._keyspace, self._prefix, self._codec, options)
+        options = replace(self._view.options, session=SessionTracker(token))
+        return AsyncSession(self._view.with_options(options))
 
     def documents(self, prefix: Key, kind: type[D]) -> "AsyncDocuments[D]":
         """Return the documents below a prefix: `await db.documents("users/", User).find(name="Ada")`."""
         from kvstore.client.aio.documents import AsyncDocuments
 
-        return AsyncDocuments(self, prefix, kind)
+        return AsyncDocuments(self, self._view, prefix, kind)
 
     @property
     def conflicts(self) -> AsyncConflicts[V]:
         """Values of these keys that were dropped in conflicts, with methods to `list`, `show`, `restore` and `count`
         them.
         """
-        return AsyncConflicts(self)
+        return AsyncConflicts(self._view)

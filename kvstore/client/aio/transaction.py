@@ -4,13 +4,11 @@ from asyncio import ensure_future, gather
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from itertools import islice
 from random import Random
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, overload
 
-from kvstore.client import codecs
 from kvstore.client.aio.crdt_values import (
     AsyncFlag,
     AsyncMap,
@@ -26,14 +24,13 @@ from kvstore.client.aio.view import KeyspaceView, check_codec
 from kvstore.client.codecs import Codec, V
 from kvstore.client.crdt_rows import state_of
 from kvstore.client.deadlines import Duration, seconds_of
-from kvstore.client.keys import Key, encode_key_part
+from kvstore.client.keys import Key
 from kvstore.client.method_hints import takes_no_value, with_method_hints
-from kvstore.client.options import Acks, TransactionLevel, TransactionStrategy, Ttl, check_limit, ttl_ms_of
+from kvstore.client.options import Acks, TransactionLevel, TransactionStrategy, Ttl, ttl_ms_of
 from kvstore.client.records import Record
 from kvstore.client.rpc.read_requests import PageRow, Row
 from kvstore.client.rpc.retry_policy import backoff_s
 from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.scan import Range
 from kvstore.client.transactions import leaderless
 from kvstore.client.transactions.attempt import DURATION_S_MAX, LEVELS, STRATEGIES, Attempt, Precedence
 from kvstore.client.transactions.read_write_set import Remaining, TransactionScan
@@ -43,7 +40,6 @@ from kvstore.core.crdt.updates import Type
 from kvstore.core.edits import Edit, EditResult, apply_edit
 from kvstore.core.errors import ClientClosed, InvalidRequest, KeyTooLarge, KvError, ValueTooLarge
 from kvstore.core.ids import OperationId
-from kvstore.core.ranges import range_after
 from kvstore.core.versions import Version
 
 # ── transaction ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -68,15 +64,9 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
     After TransactionTooLarge, or a write whose key or value is too large, the commit raises the same error.
     """
 
-    def __init__(
-        self, view: KeyspaceView[Any], keyspace: str, prefix: bytes, codec: Codec[V], attempt: Attempt
-    ) -> None:
-        super().__init__(view._runtime, keyspace, prefix, codec, view._options)
+    def __init__(self, view: KeyspaceView[V], attempt: Attempt) -> None:
+        super().__init__(view)
         self._attempt = attempt
-
-    def _known_route(self) -> Route | None:
-        """Return the route of the keyspace if the client has used it before; otherwise `_route` finds it."""
-        return None if self._runtime.closed else self._runtime.cluster_map.used_routes.get(self._keyspace)
 
     @overload
     async def get(self, key: Key, default: None = None, *, timeout: Duration | None = None) -> V | None: ...
@@ -90,13 +80,15 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         A pessimistic transaction waits while another one writes the key; after the `timeout` it raises
         DeadlineExceeded.
         """
-        stored = self._stored_key(key)
-        deadline = self._deadline(timeout)
-        route = self._known_route() or await self._route(deadline)
+        stored = self._view.stored_key(key)
+        deadline = self._view.deadline(timeout)
+        route = self._view.known_route() or await self._view.route(deadline)
+
         if route.is_causal:
-            return self._value_of(route, stored, await leaderless.get(self._attempt, route, stored, deadline), default)
+            found = await leaderless.get(self._attempt, route, stored, deadline)
+            return self._value_of(route, stored, found, default)
         row = await self._attempt.get(route, stored, deadline)
-        return default if row is None else self._decode(stored, row.value)
+        return default if row is None else self._view.decode(stored, row.value)
 
     @overload
     async def get_for_update(self, key: Key, default: None = None, *, timeout: Duration | None = None) -> V | None: ...
@@ -113,18 +105,19 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         A pessimistic transaction takes an exclusive lock. Use this method before a `put`: if two transactions share a
         lock for reading, they cannot both write.
         """
-        stored = self._stored_key(key)
-        deadline = self._deadline(timeout)
-        route = self._known_route() or await self._route(deadline)
+        stored = self._view.stored_key(key)
+        deadline = self._view.deadline(timeout)
+        route = self._view.known_route() or await self._view.route(deadline)
+
         if route.is_causal:
             found = await leaderless.get(self._attempt, route, stored, deadline, exclusive=True)
             return self._value_of(route, stored, found, default)
         row = await self._attempt.get(route, stored, deadline, exclusive=True)
-        return default if row is None else self._decode(stored, row.value)
+        return default if row is None else self._view.decode(stored, row.value)
 
     def _value_of(self, route: Route, key: bytes, row: Row | None, default: D) -> V | D:
         """Resolve siblings like a plain read. Raises ConflictError."""
-        return next(iter(self._resolved_values(route, key, row, self._options)), default)
+        return next(iter(self._view.resolved_values(route, key, row, self._view.options)), default)
 
     async def get_many(self, keys: Iterable[K], *, timeout: Duration | None = None) -> dict[K, V]:
         """Return the values of the keys that exist. A causal transaction reads them in one request, and the others
@@ -141,24 +134,30 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
 
     async def read(self, key: Key, *, timeout: Duration | None = None) -> Record[V]:
         """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
-        stored = self._stored_key(key)
-        deadline = self._deadline(timeout)
-        route = self._known_route() or await self._route(deadline)
-        get = partial(leaderless.get, self._attempt) if route.is_causal else self._attempt.get
-        row = await get(route, stored, deadline)
-        record = self._record(route, stored, row)
-        return replace(record, version=None) if isinstance(row, StoredValue) and not row.stamp else record
+        stored = self._view.stored_key(key)
+        deadline = self._view.deadline(timeout)
+        route = self._view.known_route() or await self._view.route(deadline)
+
+        if route.is_causal:
+            row: Row | None = await leaderless.get(self._attempt, route, stored, deadline)
+        else:
+            row = await self._attempt.get(route, stored, deadline)
+
+        record = self._view.record(route, stored, row)
+        is_own_write = isinstance(row, StoredValue) and not row.stamp
+        return replace(record, version=None) if is_own_write else record
 
     async def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: Duration | None = None) -> None:
         """Write a value at the commit. Its `ttl` starts then."""
         try:
-            stored = self._stored_key(key)
-            deadline = self._deadline(timeout)
-            route = self._known_route() or await self._route(deadline)
-            data = self._encode_checked(value, stored, route)
+            stored = self._view.stored_key(key)
+            deadline = self._view.deadline(timeout)
+            route = self._view.known_route() or await self._view.route(deadline)
+            data = self._view.encode_checked(value, stored, route)
         except (KeyTooLarge, ValueTooLarge) as error:
             self._on_limit(error)
             raise
+
         ttl_ms = 0 if ttl is None else ttl_ms_of(ttl)
         await self._write(route, Command(0, _PUT, stored, data, 0, 0, b"", ttl_ms), deadline)
 
@@ -175,9 +174,9 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
 
     async def delete(self, key: Key, *, timeout: Duration | None = None) -> None:
         """Delete a key at the commit, if it exists."""
-        stored = self._stored_key(key)
-        deadline = self._deadline(timeout)
-        route = self._known_route() or await self._route(deadline)
+        stored = self._view.stored_key(key)
+        deadline = self._view.deadline(timeout)
+        route = self._view.known_route() or await self._view.route(deadline)
         await self._write(route, Command(0, Kind.DELETE, stored), deadline)
 
     async def delete_newer(self, key: Key, version: Version) -> bool:
@@ -191,8 +190,8 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         await self.delete(key)
         # A serializable transaction takes effect at its commit, where all its reads are validated. So one of them may
         # be newer than the others.
-        route = await self._route(self._deadline(None))
-        self._attempt.read_write_set.checks[route, self._stored_key(key)] = version.stamp
+        route = await self._view.route(self._view.deadline(None))
+        self._attempt.read_write_set.checks[route, self._view.stored_key(key)] = version.stamp
         return True
 
     def may_commit(self) -> bool:
@@ -209,12 +208,15 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         self._attempt.read_write_set.refuse(error)
 
     async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> StoredValue | None:
-        route = self._known_route() or await self._route(deadline)
+        route = self._view.known_route() or await self._view.route(deadline)
         attempt = self._attempt
         row = await attempt.get(route, key, deadline, exclusive=for_update)
+
         own = attempt.read_write_set.writes.get((route, key))
         if own is None or row is None or not own.is_put:
             return row
+
+        # The transaction has written this value itself. A plain put has a duration, and the others have the expiry.
         if own.kind == _PUT and (ttl_ms := own.ttl_ms or route.info.ttl_ms):
             return StoredValue(0, row.value, await attempt.now_ms(route, key, deadline) + ttl_ms)
         return StoredValue(0, row.value, own.ttl_ms)
@@ -224,13 +226,16 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
     ) -> EditResult:
         """Read the key for an update, and write the edited value at the commit. A ttl begins now."""
         row = await self._read_stored(key, deadline, for_update=True)
-        info = route.info
-        value, expires = (None, 0) if row is None else (row.value, row.expires)
+        value = None if row is None else row.value
+        expires = 0 if row is None else row.expires
+
         now = await self._attempt.now_ms(route, key, deadline)
         if row is not None and row.stamp and expires:
             now = min(now, expires - 1)  # the log decides whether it has expired: then the commit fails
+
+        default_ttl_ms = ttl_ms or route.info.ttl_ms
         after = apply_edit(
-            value, expires, now, edit, bytes_max=info.value_bytes_max, default_ttl_ms=ttl_ms or info.ttl_ms
+            value, expires, now, edit, bytes_max=route.info.value_bytes_max, default_ttl_ms=default_ttl_ms
         )
         if after.result.changed:
             await self._attempt.write(route, command_for(key, after.value, after.expires), deadline)
@@ -240,14 +245,14 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         """Return the documents below a prefix: `await db.documents("users/", User).find(name="Ada")`."""
         from kvstore.client.aio.documents import AsyncDocuments
 
-        return AsyncDocuments(self, prefix, kind)
+        return AsyncDocuments(self, self._view, prefix, kind)
 
     def counter(self, key: Key) -> "AsyncTransactionCounter":
         """Return a counter. Adding to it does not read it, so transactions that only add do not conflict.
 
         await tx.counter("visits").add(3)
         """
-        return AsyncTransactionCounter(self, key)
+        return AsyncTransactionCounter(self._view, self._attempt, key)
 
     @takes_no_value
     def set(self, key: Key) -> AsyncSet:
@@ -337,20 +342,17 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         self, prefix: str | bytes, start: str | bytes, end: str | bytes, limit: int | None
     ) -> TransactionScan:
         """Begin a scan that is read in chunks. For internal use; applications use `scan`."""
-        if prefix and (start or end):
-            raise InvalidRequest("a scan takes either a prefix, or start and end")
-        check_limit(limit)
-        first = self._prefix + encode_key_part(prefix or start)
-        last = self._prefix + encode_key_part(end) if end else range_after(self._prefix + encode_key_part(prefix))
-        route = await self._route(self._deadline(None))
-        return await self._attempt.scan(route, Range(first, last, limit or 0), lambda: self._deadline(None))
+        view = self._view
+        what = view.range_of(prefix, start, end, limit, keys_only=False)
+        route = await view.route(view.deadline(None))
+        return await self._attempt.scan(route, what, lambda: view.deadline(None))
 
     def convert_row(self, row: PageRow, keys_only: bool) -> Any:
         """Convert a row of a scan to the key, or to key and value."""
         key, found = row
         assert isinstance(found, StoredValue), "there is a leader"
-        inner = key[len(self._prefix) :]
-        return inner if keys_only else (inner, self._decode(key, found.value))
+        inner = key[len(self._view.prefix) :]
+        return inner if keys_only else (inner, self._view.decode(key, found.value))
 
     # --- other keys ---------------------------------------------------------------------------------------------------
 
@@ -362,44 +364,52 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
 
     def space(self, prefix: str | bytes = "", *, codec: Codec[Any] | None = None) -> "AsyncTransactionSpace[Any]":
         """Return the keys with a prefix, in the same transaction, with another codec if one is given."""
-        check_codec(codec or self._codec)
-        below = self._prefix + encode_key_part(prefix)
-        return AsyncTransactionSpace(self, self._keyspace, below, codec or self._codec, self._attempt)
+        codec = codec or self._view.codec
+        check_codec(codec)
+        return AsyncTransactionSpace(self._view.below(prefix, codec), self._attempt)
 
     def keyspace(self, name: str) -> "AsyncTransactionSpace[bytes]":
         """Return another keyspace of the cluster, in the same transaction.
 
         await tx.keyspace("orders").put("17", b"...")
         """
-        return AsyncTransactionSpace(self, name, b"", codecs.raw, self._attempt)
+        return AsyncTransactionSpace(self._view.of_keyspace(name), self._attempt)
+
+
+def attempt_of(tx: AsyncTransactionSpace[Any]) -> Attempt:
+    """Return the state of a transaction, for a part of kvstore that has got only the public object."""
+    return tx._attempt  # noqa: SLF001
 
 
 class AsyncTransactionCounter:
     """A counter in a transaction."""
 
-    def __init__(self, space: AsyncTransactionSpace[Any], key: Key) -> None:
-        self._space = space
+    def __init__(self, view: KeyspaceView[Any], attempt: Attempt, key: Key) -> None:
+        self._view = view
+        self._attempt = attempt
         self._key = key
 
     async def add(self, amount: int = 1, *, timeout: Duration | None = None) -> None:
         """Add an integer, which may be negative, at the commit."""
-        space = self._space
         try:
-            stored = space._stored_key(self._key)
-            deadline = space._deadline(timeout)
+            stored = self._view.stored_key(self._key)
         except KeyTooLarge as error:
-            space._on_limit(error)
+            self._attempt.read_write_set.refuse(error)
             raise
-        await space._attempt.add(await space._route(deadline), stored, amount, deadline)
+
+        deadline = self._view.deadline(timeout)
+        route = await self._view.route(deadline)
+        await self._attempt.add(route, stored, amount, deadline)
 
     async def value(self, *, timeout: Duration | None = None) -> int:
         """Return the sum as seen by the transaction; 0 if the counter does not exist. Raises WrongType if the key is
         no counter.
         """
-        space = self._space
-        stored = space._stored_key(self._key)
-        deadline = space._deadline(timeout)
-        row = await space._attempt.get(await space._route(deadline), stored, deadline)
+        stored = self._view.stored_key(self._key)
+        deadline = self._view.deadline(timeout)
+        route = await self._view.route(deadline)
+
+        row = await self._attempt.get(route, stored, deadline)
         return int(value_at(state_of(stored, row).fields, (), Type.COUNTER) or 0)
 
     def __repr__(self) -> str:
@@ -457,7 +467,7 @@ class AsyncTransaction(AsyncTransactionSpace[V]):
         written), and TransactionExpired, ValueTooLarge, WrongType, Unavailable. In these cases nothing was written.
         After DeadlineExceeded and OutcomeUnknown the commit may have taken effect: check with `outcome(error)`.
         """
-        await self._attempt.commit(self._deadline(timeout))
+        await self._attempt.commit(self._view.deadline(timeout))
 
     async def rollback(self) -> None:
         """Discard all changes. No effect if the transaction has ended."""
@@ -530,17 +540,18 @@ def begin_attempt(
     kind: type[Attempt] = Attempt,
 ) -> Attempt:
     """Check the arguments of `AsyncSpace.transaction` and begin an attempt. Raises InvalidRequest."""
-    if view._options.session is not None:
+    if view.options.session is not None:
         raise InvalidRequest("transactions cannot be used in a session and do not need one: begin it outside")
     if strategy is not None and strategy not in _STRATEGIES:
         raise InvalidRequest(f"strategy {strategy!r} does not exist; choose one of: {', '.join(STRATEGIES)}")
     if level not in _LEVELS:
         raise InvalidRequest(f"level {level!r} does not exist; choose one of: {', '.join(LEVELS)}, causal")
     seconds = duration_of(timeout)
-    chosen = None if strategy is None else STRATEGIES[strategy]
-    if view._options.snapshot is not None:
+    if view.options.snapshot is not None:
         raise InvalidRequest("transactions have no snapshots of the past: use a space without as_of")
-    attempt = kind(view._runtime, chosen, LEVELS[level], seconds, earlier)
-    attempt.waits_for_all_replicas = view._options.acks is Acks.ALL
-    attempt.write_level = view._options.write
+
+    chosen = None if strategy is None else STRATEGIES[strategy]
+    attempt = kind(view.runtime, chosen, LEVELS[level], seconds, earlier)
+    attempt.waits_for_all_replicas = view.options.acks is Acks.ALL
+    attempt.write_level = view.options.write
     return attempt

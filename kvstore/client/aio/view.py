@@ -1,5 +1,14 @@
-"""KeyspaceView: keyspace, key prefix, codec and options of requests. The base class of spaces, transactions,
-batches and watches.
+"""KeyspaceView: the keyspace, key prefix, codec and options of requests, and the steps that all data calls share.
+
+Each space, transaction, batch and watch holds a view, and passes it to the code that works for it. Applications never
+see one, so its methods are the internal interface of the client.
+
+    stored key    a key as the nodes have it: the prefix of the view, followed by the key of the application
+    route         the settings and partitions of a keyspace, as the client knows them (`rpc/routing.py`)
+    batcher       collects concurrent reads or writes with the same options into requests (`rpc/batching.py`)
+    row           what a node returns for a key: one value in leader mode, and all siblings (`Versions`) in the others
+    record        a row as the application gets it, without the prefix and with decoded values
+    deadline      the time of the client's clock at which a call fails
 """
 
 from collections.abc import Mapping
@@ -44,6 +53,7 @@ from kvstore.core.typed_values import MARK, escape_marked, to_plain_value, type_
 from kvstore.core.versions import Version
 
 V = TypeVar("V")
+W = TypeVar("W")
 D = TypeVar("D")
 K = TypeVar("K", str, bytes)
 SERVED_MODES: Final = ("leader", "leaderless", "multileader")
@@ -52,73 +62,110 @@ SERVED_MODES: Final = ("leader", "leaderless", "multileader")
 class KeyspaceView(Generic[V]):
     """A keyspace with a key prefix, a codec and default options. It is cheap to create and holds no connection."""
 
-    def __init__(self, runtime: ClientRuntime, keyspace: str, prefix: bytes, codec: Codec[V], options: Options) -> None:
-        self._runtime = runtime
-        self._keyspace = keyspace
-        self._prefix = prefix
-        self._codec = codec
-        self._options = options
-        self._default_read_batcher: ReadBatcher[Row | None] | None = None
-        self._default_write_batcher: WriteBatcher[Version | None] | None = None
+    __slots__ = ("codec", "default_read_batcher", "default_write_batcher", "keyspace", "options", "prefix", "runtime")
 
-    def _deadline(self, timeout: Duration | None) -> float:
+    def __init__(self, runtime: ClientRuntime, keyspace: str, prefix: bytes, codec: Codec[V], options: Options) -> None:
+        self.runtime = runtime
+        self.keyspace = keyspace
+        self.prefix = prefix
+        self.codec = codec
+        self.options = options
+        self.default_read_batcher: ReadBatcher[Row | None] | None = None
+        self.default_write_batcher: WriteBatcher[Version | None] | None = None
+        """The batchers of calls without options of their own. While they are current, such a call needs no route."""
+
+    # --- derived views ------------------------------------------------------------------------------------------------
+
+    def with_options(self, options: Options) -> "KeyspaceView[V]":
+        return KeyspaceView(self.runtime, self.keyspace, self.prefix, self.codec, options)
+
+    def with_codec(self, codec: Codec[W]) -> "KeyspaceView[W]":
+        return KeyspaceView(self.runtime, self.keyspace, self.prefix, codec, self.options)
+
+    def below(self, prefix: str | bytes, codec: Codec[W]) -> "KeyspaceView[W]":
+        """Return the keys of this view that have a further prefix."""
+        return KeyspaceView(self.runtime, self.keyspace, self.prefix + encode_key_part(prefix), codec, self.options)
+
+    def of_keyspace(self, name: str) -> "KeyspaceView[bytes]":
+        """Return all keys of a keyspace, with the same options and without a codec."""
+        return KeyspaceView(self.runtime, name, b"", codecs.raw, self.options)
+
+    # --- deadlines and routes -----------------------------------------------------------------------------------------
+
+    def time_limit(self, timeout: Duration | None = None) -> AbstractContextManager[None]:
+        """Return a common time limit for several calls; by default the timeout of a single call."""
+        return time_limit(self.options.timeout_s if timeout is None else timeout)
+
+    def seconds_until(self, deadline: float) -> float:
+        """Return the rest of a call's time as the timeout of another call, which must be positive."""
+        return max(0.001, deadline - self.runtime.clock())
+
+    def deadline(self, timeout: Duration | None) -> float:
         """Return the deadline of a call that begins now. Raises DeadlineExceeded if that of a surrounding block has
         passed, and RuntimeError in another event loop.
         """
-        self._runtime.check_loop()
-        now = self._runtime.clock()
+        self.runtime.check_loop()
+        now = self.runtime.clock()
         of_block = block_deadline.get()
-        deadline = now + (self._options.timeout_s if timeout is None else seconds_of(timeout))
+
+        deadline = now + (self.options.timeout_s if timeout is None else seconds_of(timeout))
         if of_block < deadline:
             deadline = of_block
         if deadline <= now:
             raise DeadlineExceeded("the deadline of the surrounding kvstore.timeout has passed; nothing was sent")
         return deadline
 
-    async def _route(self, deadline: float) -> Route:
+    def known_route(self) -> Route | None:
+        """Return the route of the keyspace if the client has used it before; otherwise `route` finds it."""
+        return None if self.runtime.closed else self.runtime.cluster_map.used_routes.get(self.keyspace)
+
+    async def route(self, deadline: float) -> Route:
         """Return the route of the keyspace. Raises UnknownKeyspace (after fetching the ring), NotConnected,
         ClientClosed.
         """
-        runtime = self._runtime
-        route = runtime.cluster_map.used_routes.get(self._keyspace)
+        runtime = self.runtime
+        route = runtime.cluster_map.used_routes.get(self.keyspace)
         if route is None or runtime.closed:
             await runtime.direct_calls.move_to_loop()
             await runtime.ready(deadline)
-            route = await find_route(runtime, self._keyspace, deadline)
+            route = await find_route(runtime, self.keyspace, deadline)
+
         if route.info.mode not in SERVED_MODES:
-            raise NotYetAvailable(f"keyspace {self._keyspace!r} is in mode {route.info.mode}, unknown to this client")
-        if self._options.session is not None:
-            self._options.session.check(route.timeline)
+            raise NotYetAvailable(f"keyspace {self.keyspace!r} is in mode {route.info.mode}, unknown to this client")
+        if self.options.session is not None:
+            self.options.session.check(route.timeline)
         return route
 
-    async def _fetch_latest_ring(self, deadline: float) -> None:
+    async def fetch_latest_ring(self, deadline: float) -> None:
         """Learn of a split whose versions another process has passed to this one. Routes get their successors."""
-        await self._runtime.direct_calls.move_to_loop()
-        await fetch_ring(self._runtime, deadline, latest=True)
+        await self.runtime.direct_calls.move_to_loop()
+        await fetch_ring(self.runtime, deadline, latest=True)
 
-    async def _read_batcher(self, deadline: float, options: Options, full: bool = False) -> ReadBatcher[Any]:
-        route = await self._route(deadline)
-        batcher = self._runtime.batchers.reads(route, options.read_mode(route.info, route.timeline), full)
-        if options is self._options and not full:
-            self._default_read_batcher = batcher
+    async def read_batcher(self, deadline: float, options: Options, full: bool = False) -> ReadBatcher[Any]:
+        """Return the batcher for reads with these options. With `full`, it returns each row with its receipt."""
+        route = await self.route(deadline)
+        batcher = self.runtime.batchers.reads(route, options.read_mode(route.info, route.timeline), full)
+        if options is self.options and not full:
+            self.default_read_batcher = batcher
         return batcher
 
-    async def _write_batcher(self, deadline: float, options: Options, full: bool = False) -> WriteBatcher[Any]:
-        route = await self._route(deadline)
-        batcher = self._runtime.batchers.writes(route, options.write_mode(route.info), full)
-        if options is self._options and not full:
-            self._default_write_batcher = batcher
+    async def write_batcher(self, deadline: float, options: Options, full: bool = False) -> WriteBatcher[Any]:
+        """Return the batcher for writes with these options. With `full`, it returns a `Written` for each."""
+        route = await self.route(deadline)
+        batcher = self.runtime.batchers.writes(route, options.write_mode(route.info), full)
+        if options is self.options and not full:
+            self.default_write_batcher = batcher
         return batcher
 
     # --- embedded nodes -----------------------------------------------------------------------------------------------
 
-    def _read_directly(self, key: Key, default: D | None) -> V | D | None:
+    def read_directly(self, key: Key, default: D | None) -> V | D | None:
         """Return the value of a key, or `default`, from a node in this process. May run on any thread.
 
         Raises NotReady, or another KvError, if a request is necessary.
         """
-        node = self._runtime.direct_node
-        batcher = self._default_read_batcher
+        node = self.runtime.direct_node
+        batcher = self.default_read_batcher
         if (
             node is None
             or batcher is None
@@ -127,157 +174,171 @@ class KeyspaceView(Generic[V]):
             or block_deadline.get() != inf
         ):
             raise NotReady("the read needs a request")
-        stored = self._stored_key(key)
+
+        stored = self.stored_key(key)
         value = node.read_key(batcher.route.group_of(stored), stored)
-        return default if value is None else self._decode(stored, value)
+        return default if value is None else self.decode(stored, value)
 
     # --- reads --------------------------------------------------------------------------------------------------------
 
-    async def _read_row_with_receipt(
+    async def read_row_with_receipt(
         self, stored: bytes, deadline: float, options: Options
     ) -> tuple[Route, Row | None, Receipt]:
         """Read a key and return its row with the receipt."""
-        batcher = await self._read_batcher(deadline, options, full=True)
+        batcher = await self.read_batcher(deadline, options, full=True)
         row, receipt = await batcher.submit(stored, deadline)
         return batcher.route, row, receipt
 
-    async def _read_siblings(self, stored: bytes, deadline: float) -> tuple[Versions, Receipt]:
+    async def read_siblings(self, stored: bytes, deadline: float) -> tuple[Versions, Receipt]:
         """Return all siblings of a key in a leaderless keyspace."""
-        _, row, receipt = await self._read_row_with_receipt(stored, deadline, self._options)
+        _, row, receipt = await self.read_row_with_receipt(stored, deadline, self.options)
         assert isinstance(row, Versions), "a leaderless keyspace has no other rows"
         return row, receipt
 
-    async def _read_rows(
+    async def read_rows(
         self, keys: list[K], options: Options, timeout: Duration | None
     ) -> tuple[Route, list[bytes], list[Row | None]]:
         """Return the route, the stored keys, and their rows."""
-        deadline = self._deadline(timeout)
+        deadline = self.deadline(timeout)
         stored: list[bytes] = []
-        async for some in in_slices(self._runtime, keys, deadline):
-            stored += [self._stored_key(key) for key in some]
-        route = await self._route(deadline)
-        way = options.read_mode(route.info, route.timeline)
-        rows = await Bulk(self._runtime, route, deadline).read(stored, way) if keys else []
+        async for some in in_slices(self.runtime, keys, deadline):
+            stored += [self.stored_key(key) for key in some]
+
+        route = await self.route(deadline)
+        mode = options.read_mode(route.info, route.timeline)
+        rows = await Bulk(self.runtime, route, deadline).read(stored, mode) if keys else []
         return route, stored, rows
 
-    async def _read_for_update(
+    async def read_for_update(
         self, key: Key, *, read: ReplicaCount | None = None, resolver: ConflictResolution | None = None
     ) -> tuple[Record[V], V | None]:
         """Return the record of a key and the value that `get` would return: the first half of `update`."""
-        options = self._options.changed(read=read, resolver=resolver)
-        data = self._stored_key(key)
-        route, row, receipt = await self._read_row_with_receipt(data, self._deadline(None), options)
-        values = self._resolved_values(route, data, row, options)
-        return self._record(route, data, row, receipt), values[0] if values else None
+        options = self.options.changed(read=read, resolver=resolver)
+        data = self.stored_key(key)
+        route, row, receipt = await self.read_row_with_receipt(data, self.deadline(None), options)
+        values = self.resolved_values(route, data, row, options)
+        return self.record(route, data, row, receipt), values[0] if values else None
 
     # --- scans --------------------------------------------------------------------------------------------------------
 
-    def _open_scan(self, what: Range, options: Options) -> ScanCursor:
+    def open_scan(self, what: Range, options: Options) -> ScanCursor:
         """Begin a scan. The timeout of the options applies to each page."""
-        return ScanCursor(self._runtime, self._route, what, options, lambda: self._deadline(options.timeout_s))
+        return ScanCursor(self.runtime, self.route, what, options, lambda: self.deadline(options.timeout_s))
 
-    def _range_of(
+    def range_of(
         self, prefix: str | bytes, start: str | bytes, end: str | bytes, limit: int | None, keys_only: bool
     ) -> Range:
         """Return the range of stored keys that a scan of this space covers. Raises InvalidRequest."""
         if prefix and (start or end):
             raise InvalidRequest("a scan takes either a prefix, or start and end")
         check_limit(limit)
+
         if prefix:
-            first = self._prefix + encode_key_part(prefix)
+            first = self.prefix + encode_key_part(prefix)
             return Range(first, range_after(first), limit or 0, keys_only)
-        last = self._prefix + encode_key_part(end) if end else range_after(self._prefix)
-        return Range(self._prefix + encode_key_part(start), last, limit or 0, keys_only)
+        last = self.prefix + encode_key_part(end) if end else range_after(self.prefix)
+        return Range(self.prefix + encode_key_part(start), last, limit or 0, keys_only)
 
-    def _key_of(self, row: PageRow) -> bytes:
-        return row[0][len(self._prefix) :]
+    def key_of(self, row: PageRow) -> bytes:
+        return row[0][len(self.prefix) :]
 
-    def _pair_of(self, scan: ScanCursor, row: PageRow) -> tuple[bytes, V]:
-        (value,) = self._resolved_values(scan.route, *row, scan.options)  # a scan skips deleted keys
-        return row[0][len(self._prefix) :], value
+    def pair_of(self, scan: ScanCursor, row: PageRow) -> tuple[bytes, V]:
+        (value,) = self.resolved_values(scan.route, *row, scan.options)  # a scan skips deleted keys
+        return row[0][len(self.prefix) :], value
 
     # --- keys, values and records -------------------------------------------------------------------------------------
 
-    def _stored_key(self, key: Key) -> bytes:
+    def stored_key(self, key: Key) -> bytes:
+        """Add the prefix to a key. Raises InvalidRequest or KeyTooLarge."""
+        # Every call passes here, so the usual keys avoid the general function and its checks.
         data = key.encode() if type(key) is str and key.isascii() else key
-        if type(data) is bytes and data and len(data := self._prefix + data) <= KEY_BYTES_MAX:
+        if type(data) is bytes and data and len(data := self.prefix + data) <= KEY_BYTES_MAX:
             return data
-        return stored_key(self._prefix, key)
+        return stored_key(self.prefix, key)
 
-    def _encode(self, value: V) -> bytes:
+    def encode(self, value: V) -> bytes:
         """Return the stored form of a value. Raises InvalidRequest, NotYetAvailable or CodecError."""
-        data = self._codec.encode(value)
+        data = self.codec.encode(value)
         if not data.startswith(MARK):
             return data
-        if not isinstance(self._codec, codecs.AsStored):
+
+        # Stored hashes, sets and CRDTs begin with the mark. Only the codec `stored` may write those.
+        if not isinstance(self.codec, codecs.AsStored):
             return escape_marked(data)
-        if type_of(data) != "string" and 0 < self._runtime.cluster_map.level < Feature.EDITS.level:
+        if type_of(data) != "string" and 0 < self.runtime.cluster_map.level < Feature.EDITS.level:
             raise NotYetAvailable(
                 f"hashes and sets need format level {Feature.EDITS.level}; nothing was written: upgrade all nodes, "
                 "and do not hold the level back"
             )
         return data
 
-    def _encode_checked(self, value: V, key: bytes, route: Route) -> bytes:
+    def encode_checked(self, value: V, key: bytes, route: Route) -> bytes:
         """Encode a value. Raises InvalidRequest, CodecError, ValueTooLarge."""
-        data = self._encode(value)
+        data = self.encode(value)
         check_size(route, key, data)
         return data
 
-    def _decode(self, stored: bytes, data: bytes) -> V:
+    def decode(self, stored: bytes, data: bytes) -> V:
         """Decode the value of a stored key. The codec gets CRDTs, hashes and sets as JSON, unless it is `stored`."""
-        if data.startswith(b"\xc1") and not isinstance(self._codec, codecs.AsStored):
+        if data.startswith(b"\xc1") and not isinstance(self.codec, codecs.AsStored):
             data = to_plain_value(data)
         try:
-            return self._codec.decode(data)
+            return self.codec.decode(data)
         except CodecError as error:
-            raise codecs.unreadable_value(stored[len(self._prefix) :], error) from error.__cause__
+            raise codecs.unreadable_value(stored[len(self.prefix) :], error) from error.__cause__
 
-    def _resolved_values(self, route: Route, stored: bytes, row: Row | None, options: Options) -> list[V]:
+    def resolved_values(self, route: Route, stored: bytes, row: Row | None, options: Options) -> list[V]:
         """Return the value that a read returns, in a list; empty if there is none. Raises ConflictError."""
         if row is None:
             return []
         if not isinstance(row, Versions):
-            return [self._decode(stored, row.value)]
+            return [self.decode(stored, row.value)]
         if len(row.siblings) > 1:
-            return resolve_value(self._record(route, stored, row), row, options.resolver)
-        return [self._decode(stored, sibling.value) for sibling in row.siblings if sibling.value is not None]
+            return resolve_value(self.record(route, stored, row), row, options.resolver)
+        return [self.decode(stored, sibling.value) for sibling in row.siblings if sibling.value is not None]
 
-    def _record(self, route: Route, stored: bytes, row: Row | None, receipt: Receipt | None = None) -> Record[V]:
-        key = stored[len(self._prefix) :]
+    def record(self, route: Route, stored: bytes, row: Row | None, receipt: Receipt | None = None) -> Record[V]:
+        key = stored[len(self.prefix) :]
         if row is None:
             return Record(key, False, None, None, receipt)
         if isinstance(row, Versions):
-            return record_of(route, stored, key, row, partial(self._decode, stored), receipt)
+            return record_of(route, stored, key, row, partial(self.decode, stored), receipt)
         version = Version(route.timeline, route.group_of(stored), Stamp(row.stamp))
-        return Record(key, True, self._decode(stored, row.value), version, receipt, expires=expiry_time(row.expires))
+        return Record(key, True, self.decode(stored, row.value), version, receipt, expires=expiry_time(row.expires))
 
-    def _old_record(self, route: Route, stored: bytes, found: StoredVersion) -> Record[V]:
+    def old_record(self, route: Route, stored: bytes, found: StoredVersion) -> Record[V]:
         """Return the record of a version in the history of a key."""
-        key = stored[len(self._prefix) :]
+        key = stored[len(self.prefix) :]
         version = Version(route.timeline, route.group_of(stored), Stamp(found.stamp))
         if found.value is None:
             return Record(key, False, None, version)
-        return Record(key, True, self._decode(stored, found.value), version, expires=expiry_time(found.expires))
+        return Record(key, True, self.decode(stored, found.value), version, expires=expiry_time(found.expires))
 
-    def _convert_error(self, error: KvError) -> KvError:
+    def convert_error(self, error: KvError) -> KvError:
         """Convert the current record in an error, if there is one: remove the key prefix and decode the value."""
         current = error.facts.get("current")
         if isinstance(current, Record):
-            error.facts["current"] = current.decoded(
-                partial(self._decode, current.key), current.key[len(self._prefix) :]
-            )
+            error.facts["current"] = current.decoded(partial(self.decode, current.key), current.key[len(self.prefix) :])
         return error
 
+
+class ViewHolder(Generic[V]):
+    """The base class of spaces, transactions, batches and watches. It adds no public name to them."""
+
+    def __init__(self, view: KeyspaceView[V]) -> None:
+        self._view = view
+        self._runtime = view.runtime
+
     def __repr__(self) -> str:
-        prefix = f" prefix={self._prefix!r}" if self._prefix else ""
-        codec = "" if self._codec is codecs.raw else f" {self._codec!r}"
-        return f"<{type(self).__name__} keyspace={self._keyspace!r}{prefix}{codec} {self._runtime!r}>"
+        view = self._view
+        prefix = f" prefix={view.prefix!r}" if view.prefix else ""
+        codec = "" if view.codec is codecs.raw else f" {view.codec!r}"
+        return f"<{type(self).__name__} keyspace={view.keyspace!r}{prefix}{codec} {view.runtime!r}>"
 
 
-def time_limit_of(view: KeyspaceView[Any], timeout: Duration | None) -> AbstractContextManager[None]:
-    """Return a common time limit for several calls of a view; by default the timeout of a single call."""
-    return time_limit(view._options.timeout_s if timeout is None else timeout)
+def view_of(holder: ViewHolder[V]) -> KeyspaceView[V]:
+    """Return the view of a public object, for a part of kvstore that has got only that object, such as a gateway."""
+    return holder._view  # noqa: SLF001
 
 
 def current_record_of(error: PreconditionFailed) -> Record[V] | None:
@@ -305,10 +366,13 @@ def combined_error(failed: Mapping[Any, KvError], versions: Mapping[Any, Version
     """
     errors = dict.fromkeys(failed.values())
     error = min(errors, key=lambda one: (one.definite, not one.facts.get("reason", True)))
-    more = f" ({len(failed)} of {len(failed) + len(versions)} failed)" if len(failed) + len(versions) > 1 else ""
-    facts: dict[str, Any] = {**error.facts, "failed": failed, "versions": versions}
+
+    total = len(failed) + len(versions)
+    share = f" ({len(failed)} of {total} failed)" if total > 1 else ""
     has_written = any(version is not None for version in versions.values())
-    message = f"{reason_of(error)}{more}; the other keys were written" if has_written else f"{error}{more}"
+    message = f"{reason_of(error)}{share}; the other keys were written" if has_written else f"{error}{share}"
+
+    facts: dict[str, Any] = {**error.facts, "failed": failed, "versions": versions}
     extended = type(error)(message, **facts)
     vars(extended)["failed"] = facts["failed"]
     return extended

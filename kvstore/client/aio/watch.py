@@ -22,7 +22,7 @@ from typing import Final, Self, TypeVar, get_args
 from msgspec import structs
 
 from kvstore.client import codecs
-from kvstore.client.aio.view import KeyspaceView
+from kvstore.client.aio.view import KeyspaceView, ViewHolder
 from kvstore.client.deadlines import Duration, seconds_of
 from kvstore.client.ignored_options import log, warn_once
 from kvstore.client.keys import Key, encode_key_part
@@ -50,7 +50,7 @@ LAGGING_S: Final = 5.0
 """Lag in seconds from which a LAGGING event is sent."""
 
 
-class AsyncWatch(KeyspaceView[V]):
+class AsyncWatch(ViewHolder[V]):
     """A stream of changes. Created by `watch()` and used as a context manager.
 
         async with db.watch(prefix="user:") as events:
@@ -80,10 +80,10 @@ class AsyncWatch(KeyspaceView[V]):
         undecodable: Undecodable = "raise",
         timeout: Duration | None = None,
     ) -> None:
-        super().__init__(view._runtime, view._keyspace, view._prefix, view._codec, view._options)
+        super().__init__(view)
         if key is not None and prefix:
             raise InvalidRequest("a watch takes either a key or a prefix")
-        if self._options.snapshot is not None:
+        if self._view.options.snapshot is not None:
             if snapshot:
                 raise InvalidRequest("a watch cannot begin at as_of: use a space without it, and `since` with a cursor")
             warn_once("as_of has no effect on watches, which begin now or at the cursor `since`")
@@ -94,7 +94,7 @@ class AsyncWatch(KeyspaceView[V]):
         """The error of the value before which the watch has stopped."""
         self._is_key = key is not None
         self._expirations = expirations
-        self._key_or_prefix = self._prefix + encode_key_part(prefix) if key is None else self._stored_key(key)
+        self._key_or_prefix = self._view.prefix + encode_key_part(prefix) if key is None else self._view.stored_key(key)
         self._since = _parse_since(since) if since else None
         self._snapshot = snapshot
         self._timeout_s = inf if timeout is None else seconds_of(timeout)
@@ -184,9 +184,9 @@ class AsyncWatch(KeyspaceView[V]):
 
     async def _first_route(self) -> Route:
         """Return the route. The cursor may come from a client that has learned of a split earlier than this one."""
-        route = await self._route(self._deadline(None))
+        route = await self._view.route(self._view.deadline(None))
         if self._since is not None and route.is_causal and self._since.keyspace > route.info.id:
-            await fetch_ring(self._runtime, self._deadline(None), latest=True)
+            await fetch_ring(self._runtime, self._view.deadline(None), latest=True)
         return route.latest
 
     async def _begin_at_present(self, route: Route) -> None:
@@ -316,8 +316,8 @@ class AsyncWatch(KeyspaceView[V]):
         unchanged = cursor.positions.items() & self._inherited_positions.items()
         if any(group == error.facts["group"] for (group, _), _ in unchanged):
             error = FeedCompacted(
-                f"keyspace {self._keyspace!r} was split, and its new partitions do not have all changes since this "
-                "cursor: watch again with a snapshot",
+                f"keyspace {self._view.keyspace!r} was split, and its new partitions do not have all changes since "
+                "this cursor: watch again with a snapshot",
                 **error.facts,
             )
         try:
@@ -372,17 +372,17 @@ class AsyncWatch(KeyspaceView[V]):
     ) -> Event[V] | None:
         """Return the event of a row; None if it is skipped. Raises CodecError."""
         try:
-            return self._decoded_event(self, stored, row, place, more)
+            return self._decoded_event(self._view, stored, row, place, more)
         except CodecError as error:
             if self._undecodable == "raise":
                 advice = 'to get past it, watch with undecodable="skip" or "report"'
                 self._failure = CodecError(f"{error}; {advice}", **error.facts)
                 raise self._failure from error.__cause__
             if self._undecodable == "skip":
-                log.warning("a watch of %s skips an event: %s", self._keyspace, error)
+                log.warning("a watch of %s skips an event: %s", self._view.keyspace, error)
                 return None
-            view = KeyspaceView(self._runtime, self._keyspace, self._prefix, codecs.raw, self._options)
-            raw = self._decoded_event(view, stored, row, place, more)
+
+            raw = self._decoded_event(self._view.with_codec(codecs.raw), stored, row, place, more)
             return Event(
                 EventKind.UNDECODABLE,
                 raw.key,
@@ -398,7 +398,7 @@ class AsyncWatch(KeyspaceView[V]):
     def _decoded_event(
         self, view: KeyspaceView[W], stored: bytes, row: Row | FeedChange, place: Callable[[], Cursor], more: bool
     ) -> Event[W]:
-        key = stored[len(self._prefix) :]
+        key = stored[len(self._view.prefix) :]
         route = self._route_found
         if isinstance(row, FeedChange):
             version = Version(route.timeline, route.group_of(stored), Stamp(row.stamp))
@@ -408,9 +408,9 @@ class AsyncWatch(KeyspaceView[V]):
                 value = None
             else:
                 kind = EventKind.PUT
-                value = view._decode(stored, row.value)
+                value = view.decode(stored, row.value)
             return Event(kind, key, value, version, (), operation, expiry_time(row.expires), more, place=place)
-        record = view._record(route, stored, row)
+        record = view.record(route, stored, row)
         kind = EventKind.PUT if record.exists else EventKind.DELETE
         if len(record.siblings) > 1:
             kind = EventKind.CONFLICT
@@ -462,8 +462,8 @@ class AsyncWatch(KeyspaceView[V]):
         session = SessionTracker()
         for (group, _), position in cursor.positions.items():
             session.state.record_position(group, session_position(position, self._route_found.info.mode))
-        options = replace(self._options, session=session)
-        return scan_type(self._runtime, self._route, Range(start, end), options, lambda: self._deadline(None))
+        options = replace(self._view.options, session=session)
+        return scan_type(self._runtime, self._view.route, Range(start, end), options, lambda: self._view.deadline(None))
 
     def _stop_scan(self) -> None:
         if self._scan is not None:

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from kvstore.client.aio.view import KeyspaceView
+from kvstore.client.aio.view import KeyspaceView, view_of
 from kvstore.client.options import Options
 from kvstore.client.records import Record
 from kvstore.client.rpc.read_requests import PageRow, ScanPageCall
@@ -44,7 +44,7 @@ class _PlanCursor(ScanCursor):
     may_begin_merged = False
 
     def __init__(self, view: KeyspaceView[Any], plan: ReadPlan, options: Options) -> None:
-        super().__init__(view._runtime, view._route, plan.range, options, lambda: view._deadline(None))
+        super().__init__(view.runtime, view.route, plan.range, options, lambda: view.deadline(None))
         self._plan = plan
 
     def _groups(self) -> list[GroupId]:
@@ -69,37 +69,40 @@ async def _probe(view: KeyspaceView[Any], route: Route, what: Range, as_of: int)
     page = pb.Page(start=what.start, end=what.end, limit=1, keys_only=True, level=pb.READ_LEVEL_SNAPSHOT, as_of=as_of)
     tracker = SessionTracker()
     groups = route.groups_in(what.start, what.end)
-    calls = [ScanPageCall(route, group, view._deadline(None), page, tracker) for group in groups]
-    answers = [call.create_future(view._runtime.loop) for call in calls]
+    calls = [ScanPageCall(route, group, view.deadline(None), page, tracker) for group in groups]
+    answers = [call.create_future(view.runtime.loop) for call in calls]
     for call in calls:
-        view._runtime.dispatcher.enqueue(call)
+        view.runtime.dispatcher.enqueue(call)
     await gather(*answers)
     return {group: encode_context(tracker.state.positions.get(group, {})) for group in groups}
 
 
 async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool | None) -> ReadPlan:
     """Fix the partitions and the instant: that of the view, else the present. `snapshot` is as in `to_arrow`."""
-    what = view._range_of(prefix, "", "", None, False)
-    options = view._options
-    route = await view._route(view._deadline(None))
+    what = view.range_of(prefix, "", "", None, False)
+    options = view.options
+    route = await view.route(view.deadline(None))
     if snapshot is False and options.snapshot is not None:
         raise InvalidRequest("as_of and snapshot=False cannot be combined: leave one of them out")
     as_of = options.read_mode(route.info, route.timeline).as_of
     if snapshot:
-        options._reject_snapshot(route.info)
+        options.reject_snapshot(route.info)
+
     if snapshot is False or route.is_causal:
         return ReadPlan(what, dict.fromkeys(route.groups_in(what.start, what.end), b""), None)
+
     with _explained():
         if not as_of:
             await _probe(view, route, what, 0)
-            as_of = view._runtime.latest_stamp
+            as_of = view.runtime.latest_stamp
         positions = await _probe(view, route, what, as_of)
     return ReadPlan(what, positions, Version(route.timeline, route.groups[0], Stamp(as_of)))
 
 
 def read_chunks(space: Space[Any], plan: ReadPlan) -> Iterator[tuple[ScanCursor, list[PageRow]]]:
     """Yield the rows in the order of their keys. The next pages of all partitions are fetched meanwhile."""
-    cursor = _PlanCursor(space._inner, plan, space._inner._options.changed(as_of=plan.instant))
+    view = view_of(space._inner)
+    cursor = _PlanCursor(view, plan, view.options.changed(as_of=plan.instant))
     try:
         with _explained():
             while rows := space._thread.run(cursor.chunk()):
@@ -110,8 +113,10 @@ def read_chunks(space: Space[Any], plan: ReadPlan) -> Iterator[tuple[ScanCursor,
 
 def read_records(space: Space[bytes], prefix: bytes, snapshot: bool | None) -> Iterator[Record[bytes]]:
     """Yield the records with a prefix, with all their siblings."""
-    for cursor, rows in read_chunks(space, space._thread.run(plan_read(space._inner, prefix, snapshot))):
-        yield from (space._inner._record(cursor.route, *row) for row in rows)
+    view = view_of(space._inner)
+    plan = space._thread.run(plan_read(view, prefix, snapshot))
+    for cursor, rows in read_chunks(space, plan):
+        yield from (view.record(cursor.route, *row) for row in rows)
 
 
 @contextmanager

@@ -7,6 +7,7 @@ from typing import Any
 from uuid import uuid4
 
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.aio.view import KeyspaceView, view_of
 from kvstore.client.config import Target
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.space import Space
@@ -24,24 +25,26 @@ class PortableSpace:
 
     def open(self) -> Space[Any]:
         if self._space is None:
-            target, timeline, *view = self._address
+            target, timeline, *settings = self._address
             client = _client_of(target, timeline)
-            self._space = Space(AsyncSpace(client._inner._runtime, *view), client._thread)
+            view = KeyspaceView(view_of(client._inner).runtime, *settings)
+            self._space = Space(AsyncSpace(view), client._thread)
         return self._space
 
     def __getstate__(self) -> tuple[Any, ...]:
         if self._space is None:
             return self._address
-        view = self._space._inner
-        target = view._runtime.target
-        cluster = view._runtime.cluster_map
+
+        view = view_of(self._space._inner)
+        target = view.runtime.target
+        cluster = view.runtime.cluster_map
         if target is None:
             raise InvalidRequest("other processes cannot connect to an embedded or simulated node: use threads")
         endpoints = {*target.endpoints, *(node.client_address for node in cluster.nodes.values())} - {""}
-        if view._options.session is not None:
+        if view.options.session is not None:
             raise InvalidRequest("a session cannot be passed to other processes: use a space outside of it")
         target = replace(target, endpoints=tuple(sorted(endpoints)))
-        return target, cluster.timeline, view._keyspace, view._prefix, view._codec, view._options
+        return target, cluster.timeline, view.keyspace, view.prefix, view.codec, view.options
 
     def __setstate__(self, address: tuple[Any, ...]) -> None:
         self._space = None
@@ -53,5 +56,5 @@ class PortableSpace:
 def _client_of(target: Target, timeline: TimelineId) -> Client:
     """Return the client that the tasks of this process share. It refuses other clusters at these addresses."""
     client = Client(replace(target, zone=os.environ.get("KVSTORE_ZONE") or target.zone))
-    client._inner._runtime.cluster_map.timeline = timeline
+    view_of(client._inner).runtime.cluster_map.timeline = timeline
     return client

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from kvstore.client.aio.view import view_of
 from kvstore.client.arrow import require
 from kvstore.client.arrow.columns import Column, check_fields, columns_of, infer, type_of_codec
 from kvstore.client.arrow.partitions import ReadPlan, plan_read, read_chunks
@@ -88,12 +89,12 @@ class ArrowSource:
 
 def _decoded(space: Space[Any], plan: ReadPlan, width: int) -> Iterator[tuple[list[bytes], list[Any]]]:
     """Yield chunks of keys and their values, for `width` columns of values; 0: without values."""
-    view = space._inner
+    view = view_of(space._inner)
     step = CELLS_MAX // max(1, width)
     for cursor, rows in read_chunks(space, replace(plan, range=replace(plan.range, keys_only=not width))):
         for some in (rows[start : start + step] for start in range(0, len(rows), step)):
-            keys = [view._key_of(row) for row in some]
-            values = [view._pair_of(cursor, row)[1] for row in some] if width else []
+            keys = [view.key_of(row) for row in some]
+            values = [view.pair_of(cursor, row)[1] for row in some] if width else []
             yield keys, values
 
 
@@ -118,8 +119,10 @@ def open_source(
     """Fix the instant and the columns; see `to_arrow`."""
     if chosen is not None and (isinstance(chosen, str) or not 0 < len(chosen) == len(set(chosen))):
         raise InvalidRequest(f"columns must be a list of different names, got {chosen!r}")
-    plan = space._thread.run(plan_read(space._inner, prefix, snapshot))
-    shape = type_of_codec(space._inner._codec)
+
+    view = view_of(space._inner)
+    plan = space._thread.run(plan_read(view, prefix, snapshot))
+    shape = type_of_codec(view.codec)
     if shape is Any:
         shape = infer((values for _, values in _decoded(space, plan, 1)), chosen)
     fields = {column.field.name: column.field for column in columns_of(shape)}

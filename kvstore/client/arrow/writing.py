@@ -8,6 +8,7 @@ import msgspec
 import pyarrow as pa
 
 from kvstore.client import codecs
+from kvstore.client.aio.view import view_of
 from kvstore.client.arrow import require
 from kvstore.client.arrow.columns import AS_JSON, VALUE, columns_of, fields_of, rows_of, type_of_codec
 from kvstore.client.arrow.portable import PortableSpace
@@ -37,7 +38,7 @@ def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None)
         reader = pa.RecordBatchReader.from_stream(table)
     except (AttributeError, TypeError, ValueError) as error:
         raise InvalidRequest(f"this {type(table).__name__} is no Arrow table: {error}") from None
-    pair_of = _pair_function(type_of_codec(space._inner._codec), reader.schema, key_column)
+    pair_of = _pair_function(type_of_codec(view_of(space._inner).codec), reader.schema, key_column)
     rows = keys = 0
     with closing(DistinctKeys()) as seen:
         for batch in reader:

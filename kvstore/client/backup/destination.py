@@ -12,6 +12,7 @@ from typing import Final
 
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.backup.manifest import Setting
 from kvstore.client.options import Options
 from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring, pin_drop
@@ -65,7 +66,7 @@ class Destination(ABC):
 
     async def has_keys(self, name: str, timeout_s: float = 0) -> bool:
         options = Options(timeout_s=timeout_s or self._patience_s)
-        space = AsyncSpace(self._runtime, name, b"", codecs.stored, options)
+        space = AsyncSpace(KeyspaceView(self._runtime, name, b"", codecs.stored, options))
         return bool([record async for record in space.scan_records(limit=1)])
 
     async def drop_present(self, name: str) -> None:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.backup.access import read_access
 from kvstore.client.backup.results import Location
 from kvstore.client.backup.schedule_state import KEY, ScheduleState, Settings, decode_state
@@ -153,7 +154,7 @@ async def read_schedule(runtime: ClientRuntime, deadline: float) -> BackupSchedu
 
 def _space(runtime: ClientRuntime) -> AsyncSpace[bytes]:
     """Return the keyspace without the options of the client, which may ask for stale reads."""
-    return AsyncSpace(runtime, BACKUP_SCHEDULE, b"", codecs.raw, Options())
+    return AsyncSpace(KeyspaceView(runtime, BACKUP_SCHEDULE, b"", codecs.raw, Options()))
 
 
 def _left_s(runtime: ClientRuntime, deadline: float) -> float:

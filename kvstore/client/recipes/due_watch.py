@@ -102,7 +102,7 @@ class DueWatch:
 
     async def _open(self) -> AsyncWatch[bytes]:
         """Begin a watch. The keys are loaded afterwards, so the watch or the scan finds each job."""
-        events = AsyncWatch(self._store.keys, prefix=DUE).with_short_polls()
+        events = AsyncWatch(self._store.location.raw_view, prefix=DUE).with_short_polls()
         await events.begin()
         self._events = events
         self._reload_at = -inf

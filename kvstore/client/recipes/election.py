@@ -15,7 +15,6 @@ from typing import Any, Final, Generic, Self, TypeVar
 import msgspec
 
 from kvstore.client import codecs
-from kvstore.client.aio.data_space import subspace
 from kvstore.client.aio.lock import AsyncLock, check_mode
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.deadlines import SECONDS_MAX, Duration
@@ -98,8 +97,8 @@ class Observer:
 
     async def _begin_watch(self) -> AsyncWatch[bytes]:
         check_mode(await self._location.info())
-        keys = self._location.keys
-        events = AsyncWatch(keys, self._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX)
+        view = self._location.raw_view
+        events = AsyncWatch(view, self._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX)
         await events.with_short_polls().begin()
 
         self._events = events
@@ -126,9 +125,9 @@ class AsyncElection(Generic[V]):
 
     def __init__(self, location: Location[V], name: Key, ttl: Ttl) -> None:
         self._location = location
-        self._codec = location.codec
+        self._codec = location.view.codec
         self._name = encode_key(name)
-        self._lock = AsyncLock(subspace(location.keys, codecs.json), name, ttl, None, renew=True)
+        self._lock = AsyncLock(Location(location.view.with_codec(codecs.json)), name, ttl, None, renew=True)
         self._campaign: asyncio.Task[int] | None = None
 
     @property

@@ -97,10 +97,10 @@ class JobStore:
         if not isinstance(attempts, int) or not 1 <= attempts <= ATTEMPTS_MAX:
             raise InvalidRequest(f"attempts must be a whole number from 1 to {ATTEMPTS_MAX}, got {attempts!r}")
 
-        self._location = location
-        self.runtime = location.runtime
+        self.location = location
+        self.runtime = location.view.runtime
         self.keys = location.keys
-        self.name = location.prefix[:-1].decode(errors="replace")
+        self.name = location.view.prefix[:-1].decode(errors="replace")
 
         self.attempts = attempts
         self.backoff = delay_of(backoff, "backoff")
@@ -111,7 +111,7 @@ class JobStore:
 
     async def check_mode(self) -> None:
         """Raises WrongMode."""
-        info = await self._location.info()
+        info = await self.location.info()
         if info.mode != "leader":
             raise WrongMode(
                 f"keyspace {info.name!r} is {info.mode}: replicas accept writes independently, so two workers could "
@@ -142,7 +142,7 @@ class JobStore:
         """Return the same keys in the application's transaction, which may have begun in any space."""
         if not isinstance(tx, AsyncTransactionSpace):
             raise InvalidRequest(f"tx must be a transaction, got {tx!r}")
-        return tx.keyspace(self._location.keyspace).space(self._location.prefix)
+        return tx.keyspace(self.location.view.keyspace).space(self.location.view.prefix)
 
     async def first_entries(self, limit: int) -> list[Entry]:
         """Return the jobs that are due first, even if that is in the future. Raises WrongMode."""

@@ -56,7 +56,7 @@ class AsyncLease(Generic[V]):
 
     def __init__(self, location: Location[V], ttl: Ttl, reregister: bool) -> None:
         self._location = location
-        self._runtime = location.runtime
+        self._runtime = location.view.runtime
         self._reregisters = reregister
         self._ttl_s = ttl_ms_of(ttl) / 1000
         if not self._ttl_s:
@@ -92,7 +92,7 @@ class AsyncLease(Generic[V]):
         has its former value from the next renewal on.
         """
         name = encode_key(key)
-        data = self._location.codec.encode(value)
+        data = self._location.view.codec.encode(value)
         await self._start(timeout)
 
         async with self._exclusive(name, timeout) as left_s:
@@ -101,7 +101,7 @@ class AsyncLease(Generic[V]):
                 await self._write(name, data, if_absent, left_s)
             except PreconditionFailed as error:
                 with suppress(CodecError):  # the record then keeps its bytes
-                    error.facts["current"] = error.current.decoded(self._location.codec.decode, name)
+                    error.facts["current"] = error.current.decoded(self._location.view.codec.decode, name)
                 raise
         self._check_alive()
 
@@ -144,7 +144,7 @@ class AsyncLease(Generic[V]):
     @asynccontextmanager
     async def _exclusive(self, name: bytes, timeout: Duration | None) -> AsyncGenerator[float, None]:
         """Wait for the other writes of a key, and yield the rest of the timeout."""
-        deadline = self._location.deadline_of(timeout)
+        deadline = self._location.view.deadline(timeout)
         mutex = self._mutexes.setdefault(name, asyncio.Lock())
         try:
             async with asyncio.timeout(deadline - self._runtime.clock()):

@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import Final, Self, TypeVar
 
 from kvstore.client import codecs
-from kvstore.client.aio.data_space import subspace
+from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.deadlines import Duration, clocks, seconds_of
 from kvstore.client.keys import Key, encode_key_part
@@ -51,15 +51,16 @@ class AsyncMirror(Mapping[bytes, V]):
     """
 
     def __init__(self, location: Location[V], prefix: str | bytes, local_expiry: bool) -> None:
-        self._runtime = location.runtime
+        self._runtime = location.view.runtime
         self._client = self._runtime.operation_ids.client
-        codec = codecs.stored if isinstance(location.codec, codecs.AsStored) else codecs.raw
-        self._space = subspace(location.keys, codec)
+        codec = codecs.stored if isinstance(location.view.codec, codecs.AsStored) else codecs.raw
+        self._view = location.view.with_codec(codec)
+        self._space = AsyncDataSpace(self._view)
         self._prefix = prefix
-        self._stored_prefix = location.prefix + encode_key_part(prefix)
+        self._stored_prefix = location.view.prefix + encode_key_part(prefix)
         self._has_local_expiry = local_expiry
 
-        self._state = MirrorState(location.codec, location.options.resolver)
+        self._state = MirrorState(location.view.codec, location.view.options.resolver)
         self._watch = self._new_watch()
         self._tasks: list[asyncio.Task[None]] = []
         self._changed = asyncio.Event()
@@ -133,7 +134,7 @@ class AsyncMirror(Mapping[bytes, V]):
     # --- following ----------------------------------------------------------------------------------------------------
 
     def _new_watch(self) -> AsyncWatch[bytes]:
-        return AsyncWatch(self._space, prefix=self._prefix, snapshot=True).with_short_polls()
+        return AsyncWatch(self._view, prefix=self._prefix, snapshot=True).with_short_polls()
 
     async def _load(self) -> None:
         """Begin another watch, and read it to the end of its snapshot."""

@@ -42,7 +42,7 @@ class OwnedKey:
     ) -> None:
         self._location = location
         self._keys = location.keys
-        self._runtime = location.runtime
+        self._runtime = location.view.runtime
         self._name = name
         self._ttl_s = ttl_s
         self._unique_value = value if is_unique else None
@@ -89,7 +89,7 @@ class OwnedKey:
 
     async def clean_up(self) -> None:
         """Delete the key if it is or may be this client's. An outage is awaited for as long as the key may live."""
-        timeout = max(self._ttl_s, self._location.options.timeout_s)
+        timeout = max(self._ttl_s, self._location.view.options.timeout_s)
         if self._writes:
             await asyncio.wait(self._writes)
 
@@ -144,8 +144,8 @@ class OwnedKey:
         raise lost_error(self._name)
 
     def _is_of_present_keyspace(self, version: Version) -> bool:
-        route = self._runtime.cluster_map.used_routes.get(self._location.keyspace)
-        return route is not None and route.group_of(self._location.prefix + self._name) == version.group
+        route = self._runtime.cluster_map.used_routes.get(self._location.view.keyspace)
+        return route is not None and route.group_of(self._location.view.prefix + self._name) == version.group
 
     async def _recover_version(self, seen: Version | None, current: Record[bytes], timeout: Timeout) -> None:
         """Replace the outdated version `seen`, unless a concurrent write does so."""
@@ -160,7 +160,7 @@ class OwnedKey:
             return True
 
         if self._writes:
-            left_s = self._location.deadline_of(timeout) - self._runtime.clock()
+            left_s = self._location.view.deadline(timeout) - self._runtime.clock()
             _, pending = await asyncio.wait(self._writes, timeout=left_s)
             if pending:
                 raise DeadlineExceeded(f"an earlier renewal of {self._name!r} has no response yet")

@@ -52,7 +52,7 @@ class AsyncQueue(Generic[V]):
         time_limit: Ttl | None,
     ) -> None:
         self._space = space
-        self._codec = location.codec
+        self._codec = location.view.codec
         self._store = JobStore(location, visibility, attempts, backoff, time_limit)
         self._retries = Retries(location, f"a worker of queue {self._store.name!r}")
         self._search = JobSearch(self._store, self._retries)

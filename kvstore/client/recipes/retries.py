@@ -30,7 +30,7 @@ class Retries:
 
     def __init__(self, location: Location[Any], waiter: str) -> None:
         self._location = location
-        self._clock = location.runtime.clock
+        self._clock = location.view.runtime.clock
         self._waiter = waiter
         self._missing_since = inf
         """When the keyspace was first found missing, without a restore that fills it."""
@@ -58,8 +58,8 @@ class Retries:
         return error.retryable or isinstance(error, _OUTDATED)
 
     def _may_be_restored(self) -> bool:
-        cluster_map = self._location.runtime.cluster_map
-        name = self._location.keyspace
+        cluster_map = self._location.view.runtime.cluster_map
+        name = self._location.view.keyspace
         is_replaced = cluster_map.id_of(name) is not None
         is_being_filled = name in map(final_name, cluster_map.staged_names)
         if is_replaced or is_being_filled:

@@ -42,12 +42,12 @@ class FramedTransport(GrpcTransport):
 
     def __init__(self, address: str, certificates: Certificates | None = None) -> None:
         super().__init__(address, certificates)
-        self._client: Listener | None = None
+        self.client: Listener | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._connection: _FramedConnection | None = None
         """The framed connection, after the right greeting."""
         self._ticket = b""
-        self._framed: _FramedConnection | None = None
+        self.framed: _FramedConnection | None = None
         """The same connection, after the session has moved to it."""
         self.direct_channel = SocketChannel(self.on_reply, self.on_framed_lost)
         self._direct_endpoint: DirectEndpoint | None = None
@@ -57,35 +57,35 @@ class FramedTransport(GrpcTransport):
     @property
     def is_framed(self) -> bool:
         """Whether the session has moved to the framed connection."""
-        return self._framed is not None
+        return self.framed is not None
 
     @property
     def writable(self) -> bool:
-        framed = self._framed
+        framed = self.framed
         if framed is None:
             return super().writable
         return not (framed.is_blocked or self._is_ending or framed.transport.is_closing())
 
     def is_transferring(self) -> bool:
-        return self._framed is not None and (self._framed.is_transferring() or self.direct_channel.is_transferring())
+        return self.framed is not None and (self.framed.is_transferring() or self.direct_channel.is_transferring())
 
     def end_other_calls(self) -> bool:
         has_no_direct_call = self.direct_channel.close_if_idle()
         return super().end_other_calls() and has_no_direct_call
 
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
-        self._client = listener
+        self.client = listener
         hello.wants_framed = True
         super().open(hello, self)
 
     def send(self, request: pb.SessionRequest) -> None:
-        if self._framed is None:
+        if self.framed is None:
             super().send(request)
         else:
-            self._framed.transport.write(encode_session_frame(request))
+            self.framed.transport.write(encode_session_frame(request))
 
     async def close(self) -> None:
-        self._client = None
+        self.client = None
         if self._connecting is not None:
             self._connecting.cancel()
         if self._connection is not None:
@@ -129,46 +129,47 @@ class FramedTransport(GrpcTransport):
         if not connection.is_blocked and not connection.transport.is_closing():
             connection.transport.write(self._ticket)
             super().send(pb.SessionRequest(moves=True))
-            self._framed = connection
+            self.framed = connection
             self.direct_channel.endpoint = self._direct_endpoint
 
     # --- events of both connections -----------------------------------------------------------------------------------
 
     def on_reply(self, reply: pb.SessionReply) -> None:
         """Handle a message of the gRPC stream or the direct channel. The framed connection calls the client itself."""
-        if self._connecting is None and self._client is not None and reply.welcome.HasField("framed"):
+        if self._connecting is None and self.client is not None and reply.welcome.HasField("framed"):
             self._connecting = asyncio.get_running_loop().create_task(self._connect(reply.welcome.framed))
-        if self._client is not None:
-            self._client.on_reply(reply)
+        if self.client is not None:
+            self.client.on_reply(reply)
 
     def on_writable(self) -> None:
-        if self._connection is not None and self._framed is None and super().writable:
+        if self._connection is not None and self.framed is None and super().writable:
             self._move(self._connection)
-        if self._client is not None and self.writable:
-            self._client.on_writable()
+        if self.client is not None and self.writable:
+            self.client.on_writable()
 
     def on_lost(self, error: KvError) -> None:
-        client = self._client
-        self._client = None
+        client = self.client
+        self.client = None
         if client is not None:
             client.on_lost(error)
 
     async def _on_end(self, error: KvError) -> None:
         """Handle the end of the gRPC stream. The last replies may still be on the framed connection."""
-        if self._framed is not None:
+        if self.framed is not None:
             self._is_ending = True
-            await asyncio.wait([self._framed.lost], timeout=LAST_REPLIES_S)
+            await asyncio.wait([self.framed.lost], timeout=LAST_REPLIES_S)
         await super()._on_end(error)
 
     def on_framed_lost(self, error: KvError) -> None:
         """Handle the end of the framed connection. Before the move it does not matter."""
-        if self._framed is not None and self._client is not None:
+        if self.framed is not None and self.client is not None:
             self.on_lost(error)
             self._closing = asyncio.get_running_loop().create_task(self.close())
 
     def __repr__(self) -> str:
-        state = " (closed)" if self._client is None else "" if self.is_framed else " (gRPC)"
-        return f"<FramedTransport {self.address}{state}>"
+        if self.client is None:
+            return f"<FramedTransport {self.address} (closed)>"
+        return f"<FramedTransport {self.address}{'' if self.is_framed else ' (gRPC)'}>"
 
 
 class _FramedConnection(asyncio.Protocol):
@@ -199,7 +200,7 @@ class _FramedConnection(asyncio.Protocol):
             if (greeting := reader.take_token()) is not None:
                 self.greeting.set_result(greeting)
             return
-        while reader.buffer and owner._framed is self and owner._client is not None:
+        while reader.buffer and owner.framed is self and owner.client is not None:
             try:
                 reply = reader.take_message()
             except KvError as error:
@@ -207,7 +208,7 @@ class _FramedConnection(asyncio.Protocol):
                 return
             if reply is None:
                 return
-            owner._client.on_reply(reply)
+            owner.client.on_reply(reply)
 
     def is_transferring(self) -> bool:
         """Return whether a message is partly received or partly sent, and has not stalled."""

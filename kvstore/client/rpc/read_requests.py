@@ -140,7 +140,7 @@ class ReadCall(KeysBatch):
 
     def _part(self, group: GroupId, positions: list[int]) -> Self:
         part = type(self)(self.route, group, self.deadline, self.mode, self.full)
-        part._take_keys(self, positions)
+        part.take_keys(self, positions)
         return part
 
     def _is_awaited(self, position: int) -> bool:
@@ -188,7 +188,7 @@ class SingleReads(ReadCall):
 
     def keep(self, positions: list[int]) -> None:
         super().keep(positions)
-        self._take_keys(self, positions)
+        self.take_keys(self, positions)
 
     def settle(self, reply: pb.Reply) -> None:
         rows = self.rows(reply) if self.full else self.rows(reply, decode_value)

@@ -300,7 +300,7 @@ class KeysBatch(RequestBatch):
         numbers = {future: number for number, futures in enumerate(self.callers) for future in futures}
         return [numbers.get(future, -1) for future in self.futures]
 
-    def _take_keys(self, whole: "KeysBatch", positions: list[int]) -> None:
+    def take_keys(self, whole: "KeysBatch", positions: list[int]) -> None:
         """Take over the keys at these positions of another batch, or of this one."""
         self.keys = [whole.keys[position] for position in positions]
         self.partitions = [whole.partitions[position] for position in positions] if whole.partitions else []

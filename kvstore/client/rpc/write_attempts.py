@@ -42,14 +42,14 @@ class SlowCoordinator:
     Reads move only after a write has, in both directions: the node of the last write may be the only one that has it.
     """
 
-    __slots__ = ("_answered_at", "_last_s", "_reads_return_at", "_slow_run_s", "_usual_s", "_writes_return_at")
+    __slots__ = ("_answered_at", "_reads_return_at", "_slow_run_s", "_usual_s", "_writes_return_at", "last_s")
 
     def __init__(self) -> None:
         self._writes_return_at = self._reads_return_at = self._answered_at = -inf
-        self._last_s = self._usual_s = self._slow_run_s = 0.0
+        self.last_s = self._usual_s = self._slow_run_s = 0.0
 
     def on_write_answered(self, now: float, waited_s: float) -> None:
-        self._last_s = waited_s
+        self.last_s = waited_s
         if waited_s <= max(SLOW_S_MIN, SLOW_FACTOR * self._usual_s):
             self._usual_s += (waited_s - self._usual_s) / 4
             self._slow_run_s = 0.0
@@ -61,7 +61,7 @@ class SlowCoordinator:
 
     def is_much_faster_than(self, other: "SlowCoordinator") -> bool:
         """Compare the last writes. If all nodes are distant or busy, a move gains nothing."""
-        return 2 * self._last_s < other._last_s
+        return 2 * self.last_s < other.last_s
 
     def diverts(self, now: float, *, is_write: bool) -> bool:
         """Return whether a request should go to another replica."""

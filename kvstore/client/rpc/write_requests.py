@@ -182,11 +182,11 @@ class WriteCall(KeysBatch):
 
     __slots__ = (
         "_encoded",
-        "_numbers",
         "atomic",
         "contexts",
         "first",
         "mode",
+        "numbers",
         "operation_ids",
         "proves_leader",
         "special_fields",
@@ -221,7 +221,7 @@ class WriteCall(KeysBatch):
         """Contexts of plain puts, by position."""
         self.first = 0
         """The smallest operation number; 0 before numbers are assigned."""
-        self._numbers: Sequence[int] = ()
+        self.numbers: Sequence[int] = ()
         self._encoded: bytes | None = None
 
     def close(self) -> None:
@@ -231,7 +231,7 @@ class WriteCall(KeysBatch):
         if self.open_batches is not None:
             self.seal()
         first = self.operation_ids.allocate(len(self.keys), self)
-        self._numbers = range(first, first + len(self.keys))
+        self.numbers = range(first, first + len(self.keys))
 
     def set_next_fields(self, kind: int, condition: int, stamp: int, context: bytes, ttl_ms: int) -> None:
         """Set the fields of the write whose key is appended next."""
@@ -287,21 +287,21 @@ class WriteCall(KeysBatch):
 
     def _part(self, group: GroupId, positions: list[int]) -> Self:
         part = type(self)(self.route, group, self.deadline, self.mode, self.operation_ids, self.full)
-        part._take_writes(self, positions)
+        part.take_writes(self, positions)
         part.atomic = self.atomic
         return part
 
-    def _take_writes(self, whole: "WriteCall", positions: list[int]) -> None:
+    def take_writes(self, whole: "WriteCall", positions: list[int]) -> None:
         """Take over the writes at these positions of another batch, with their numbers."""
-        self._take_keys(whole, positions)
+        self.take_keys(whole, positions)
         self.values = [whole.values[position] for position in positions]
         self.special_fields = select_fields(whole.special_fields, positions)
         self.contexts = select_fields(whole.contexts, positions)
         if whole.first:
-            numbers = [whole._numbers[position] for position in positions]
+            numbers = [whole.numbers[position] for position in positions]
             self.first = numbers[0] if numbers else whole.first
             is_dense = bool(numbers) and numbers[-1] - self.first == len(numbers) - 1
-            self._numbers = range(self.first, self.first + len(numbers)) if is_dense else numbers
+            self.numbers = range(self.first, self.first + len(numbers)) if is_dense else numbers
         self._encoded = None
 
     def _split(self) -> Sequence[RequestBatch]:
@@ -316,13 +316,13 @@ class WriteCall(KeysBatch):
     def _batch(self) -> WriteBatch:
         client = self.operation_ids.client
         answered_below = self.operation_ids.answered_below()
-        if not self.special_fields and not self.atomic and isinstance(self._numbers, range):
+        if not self.special_fields and not self.atomic and isinstance(self.numbers, range):
             contexts = [self.contexts.get(position, b"") for position in range(len(self.keys))] if self.contexts else []
             return PutBatch(client, answered_below, self.first, self.keys, self.values, contexts)
         commands = []
         special = self.special_fields
         contexts_at = self.contexts
-        for position, (number, key, value) in enumerate(zip(self._numbers, self.keys, self.values, strict=True)):
+        for position, (number, key, value) in enumerate(zip(self.numbers, self.keys, self.values, strict=True)):
             fields = special.get(position) or (0, 0, 0, contexts_at.get(position, b""), 0)
             kind, condition, stamp, context, ttl_ms = fields
             commands.append(Command(number, kind, key, value, condition, stamp, context, ttl_ms))
@@ -330,7 +330,7 @@ class WriteCall(KeysBatch):
 
     def keep(self, positions: list[int]) -> None:
         super().keep(positions)
-        self._take_writes(self, positions)
+        self.take_writes(self, positions)
 
     def decode_results(self, reply: pb.Reply) -> list[Result] | StampRun:
         answers = decode_response(reply.results)
@@ -345,7 +345,7 @@ class WriteCall(KeysBatch):
 
     def operation(self, position: int) -> OperationId:
         self.close()
-        return OperationId(self.operation_ids.client, self._numbers[position])
+        return OperationId(self.operation_ids.client, self.numbers[position])
 
     def version(self, position: int, stamp: int, context: bytes) -> Version:
         """Return the key's version after a write. The context is used in leaderless and multileader keyspaces only."""

@@ -7,9 +7,9 @@ from itertools import count
 from typing import Any, Concatenate, Literal, Never, ParamSpec, TypeVar, overload
 
 from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS
+from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS, LockedUpdate
 from kvstore.client.aio.transaction import RETRIES, retry_delay_s, strategy_after
-from kvstore.client.aio.view import current_record_of, time_limit_of
+from kvstore.client.aio.view import current_record_of
 from kvstore.client.codecs import V
 from kvstore.client.deadlines import Duration
 from kvstore.client.key_replicas import KeyReplicas
@@ -267,8 +267,10 @@ class DataSpace(EditableSpace[V]):
         In the other modes `change` gets the same value as `get` returns, resolved if there are siblings, and the
         result replaces all of them. Concurrent updates remain as siblings; with `lww`, all but one are lost.
         """
-        with time_limit_of(self._inner, timeout):
-            record, value = self._thread.run_direct(self._inner._read_for_update(key, read=read, resolver=resolver))
+        with self._inner._view.time_limit(timeout):
+            record, value = self._thread.run_direct(
+                self._inner._view.read_for_update(key, read=read, resolver=resolver)
+            )
             if isinstance(record.version, CausalVersion):
                 value = change(value)
                 self._thread.run_direct(
@@ -285,13 +287,13 @@ class DataSpace(EditableSpace[V]):
                     return value
                 except PreconditionFailed as error:
                     current: Record[V] | None = None if conflicts else current_record_of(error)
-                if conflicts + 1 >= LOCK_AFTER_CONFLICTS and self._inner._options.session is None:
+                if conflicts + 1 >= LOCK_AFTER_CONFLICTS and self._inner._view.options.session is None:
                     break
                 if conflicts:
                     self._thread.run(sleep(retry_delay_s(conflicts, self._inner._runtime.rng)))
                 record = current or self.read(key)
                 conflicts += 1
-            locked = self._inner._locked_update(key, acks)
+            locked = LockedUpdate(self._inner._view, key, acks)
             try:
                 while True:
                     value = change(self._thread.run(locked.read()))
@@ -367,7 +369,7 @@ class DataSpace(EditableSpace[V]):
             and (resolver is None)
         ):
             try:
-                return self._inner._read_directly(key, default)
+                return self._inner._view.read_directly(key, default)
             except KvError:
                 pass
         return self._thread.run_direct(
@@ -646,7 +648,7 @@ class DataSpace(EditableSpace[V]):
         """
         if unknown:
             raise unknown_argument("scan", unknown)
-        options = self._inner._options.changed(
+        options = self._inner._view.options.changed(
             consistency=consistency,
             read=read,
             timeout=timeout,
@@ -654,10 +656,10 @@ class DataSpace(EditableSpace[V]):
             as_of=as_of,
             resolver=resolver,
         )
-        scan = self._inner._open_scan(self._inner._range_of(prefix, start, end, limit, keys_only), options)
+        scan = self._inner._view.open_scan(self._inner._view.range_of(prefix, start, end, limit, keys_only), options)
         if keys_only:
-            return self._iterate(scan, self._inner._key_of)
-        return self._iterate(scan, lambda row: self._inner._pair_of(scan, row))
+            return self._iterate(scan, self._inner._view.key_of)
+        return self._iterate(scan, lambda row: self._inner._view.pair_of(scan, row))
 
     def scan_records(
         self,
@@ -675,7 +677,7 @@ class DataSpace(EditableSpace[V]):
         """Iterate like `scan`, but return records with version, siblings and time of the write. They have no
         receipts.
         """
-        options = self._inner._options.changed(
+        options = self._inner._view.options.changed(
             consistency=consistency,
             read=read,
             timeout=timeout,
@@ -683,8 +685,8 @@ class DataSpace(EditableSpace[V]):
             as_of=as_of,
             resolver="raise",
         )
-        scan = self._inner._open_scan(self._inner._range_of(prefix, start, end, limit, False), options)
-        return self._iterate(scan, lambda row: self._inner._record(scan.route, *row))
+        scan = self._inner._view.open_scan(self._inner._view.range_of(prefix, start, end, limit, False), options)
+        return self._iterate(scan, lambda row: self._inner._view.record(scan.route, *row))
 
     def _iterate(self, scan: ScanCursor, shape: Callable[[PageRow], T]) -> Iterator[T]:
         try:

@@ -41,8 +41,8 @@ FUNCTIONS = {("AsyncLock", "acquire"): "acquire_lock"}
 """Methods that call a function of sync/loop_thread.py instead."""
 DIRECT = {
     "data_space": {
-        "get", "read", "exists", "put", "write", "delete", "erase", "resolve", "_read_for_update", "_write_update",
-        "scan.first_chunk",
+        "get", "read", "exists", "put", "write", "delete", "erase", "resolve", "_write_update",
+        "_view.read_for_update", "scan.first_chunk",
     },
     "edits": {
         "edit", "read_stored", "increment", "append", "swap", "pop", "expire", "persist",
@@ -57,7 +57,7 @@ EXCLUSIVE = {"Session", "Transaction"}
 EMBEDDED_READ = """
 if {}:
     try:
-        return self._inner._read_directly(key, default)
+        return self._inner._view.read_directly(key, default)
     except KvError:
         pass"""
 """What `Space.get` tries first if it has no options and the node runs in this process."""

@@ -9,6 +9,7 @@ from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key
 from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import AcksLevel, AsOf, ConflictResolution, ConsistencyLevel, ReplicaCount, Ttl, Undecodable
+from kvstore.client.recipes.location import Location
 from kvstore.client.recipes.mirror import AsyncMirror
 from kvstore.client.sync.conflicts import Conflicts
 from kvstore.client.sync.crdt_values import Counter, Flag, Map, Maximum, Minimum, MultiRegister, Register, Set
@@ -205,7 +206,7 @@ class Space(DataSpace[V], SpaceHandle[V]):
             return Watch(
                 self._thread.run(
                     AsyncWatch(
-                        self._inner,
+                        self._inner._view,
                         key,
                         prefix,
                         since=since,
@@ -224,7 +225,7 @@ class Space(DataSpace[V], SpaceHandle[V]):
 
         return GroupWatch(
             AsyncGroupWatch(
-                self._inner,
+                self._inner._view,
                 key,
                 prefix,
                 since=since,
@@ -252,10 +253,7 @@ class Space(DataSpace[V], SpaceHandle[V]):
         `local_expiry=True` it drops them at their expiry time by the local clock, which suits sessions and permissions.
         """
         return Mirror(
-            self._thread.run(
-                AsyncMirror(self._inner._location(self._inner._options), prefix, local_expiry).begin_early()
-            ),
-            self._thread,
+            self._thread.run(AsyncMirror(Location(self._inner._view), prefix, local_expiry).begin_early()), self._thread
         )
 
     @overload

@@ -218,14 +218,14 @@ class Attempt:
         if self.end_state:
             raise InvalidRequest(f"this transaction {self.end_state}: begin another one")
         if self.read_write_set.refusal is not None:
-            raise self._fail(copy_error(self.read_write_set.refusal))
+            raise self.fail(copy_error(self.read_write_set.refusal))
         if self.runtime.clock() >= self.expires_at:
-            raise self._fail(self._expired_error())
+            raise self.fail(self._expired_error())
         if route is None:
             return
         info = route.info
         if self._keyspace_ids.setdefault(info.name, info.id) != info.id:  # the new one is empty at the snapshot
-            raise self._fail(TransactionConflict(f"keyspace {info.name!r} was replaced meanwhile; nothing was written"))
+            raise self.fail(TransactionConflict(f"keyspace {info.name!r} was replaced meanwhile; nothing was written"))
         if info.mode != "leader":
             if info.has_intents:
                 raise WrongMode(
@@ -256,7 +256,7 @@ class Attempt:
             f"timeout (at most {DURATION_S_MAX:.0f} s)"
         )
 
-    def _fail(self, error: KvError) -> KvError:
+    def fail(self, error: KvError) -> KvError:
         """End the transaction with an error and release its locks."""
         self._error = copy_error(error)  # the frames of the original refer to the attempt
         self._release()
@@ -306,14 +306,14 @@ class Attempt:
             elif exclusive:  # the caller wants to know if the key changes until the commit
                 self.covered = self.covered_partition = None
         except HistoryGone:
-            raise self._fail(snapshot_gone(key)) from None
+            raise self.fail(snapshot_gone(key)) from None
         except TransactionConflict as error:
             error.facts.setdefault("key", key)
-            self._fail(error)
+            self.fail(error)
             raise
         except DeadlineExceeded:
             if self.runtime.clock() >= self.expires_at:
-                raise self._fail(self._expired_error()) from None
+                raise self.fail(self._expired_error()) from None
             if locks:
                 message = f"{key!r} could not be locked before the deadline: another transaction may have it"
                 raise DeadlineExceeded(message, key=key) from None
@@ -438,7 +438,7 @@ class Attempt:
         except PermissionDenied:  # a lock needs the right to write
             return
         except TransactionConflict as error:
-            self._fail(error)
+            self.fail(error)
             raise
         except DeadlineExceeded:
             self.check()
@@ -502,7 +502,7 @@ class Attempt:
             if single is not None and (self.is_serializable or 0 < single[3] <= self.as_of):
                 await self._write_one(*single, deadline)
             elif writes:
-                await self._write_all(deadline)
+                await self.write_all(deadline)
             elif self.is_serializable:
                 await validate_reads(self, deadline)
             self.end_state = "was committed"
@@ -543,7 +543,7 @@ class Attempt:
             self._release()
         self._finish()
 
-    async def _write_all(self, deadline: float) -> None:
+    async def write_all(self, deadline: float) -> None:
         """Send the shares of all partitions, and wait for the result."""
         runtime = self.runtime
         ids = self.runtime.operation_ids
@@ -643,11 +643,11 @@ class Attempt:
 
     def _on_timeout(self) -> None:
         if not self.end_state:
-            self._fail(self._expired_error())
+            self.fail(self._expired_error())
 
     def _on_client_close(self) -> None:
         if not self.end_state:
-            self._fail(ClientClosed())
+            self.fail(ClientClosed())
 
     def _release(self) -> None:
         """Release all locks without waiting for the responses. Locks that cannot be released expire."""

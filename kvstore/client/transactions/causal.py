@@ -108,14 +108,14 @@ class CausalAttempt(Attempt):
             self._first_key = key
         elif route is not self._route and route.latest is not self._route.latest:
             if info.name == self._route.info.name:
-                raise self._fail(TransactionConflict(f"keyspace {info.name!r} was replaced; nothing was written"))
-            raise self._fail(InvalidRequest("a causal transaction stays in one keyspace; nothing was written"))
+                raise self.fail(TransactionConflict(f"keyspace {info.name!r} was replaced; nothing was written"))
+            raise self.fail(InvalidRequest("a causal transaction stays in one keyspace; nothing was written"))
         self._check_scope(route, key)
         return self._route
 
     def _check_scope(self, route: Route, key: bytes) -> None:
         if not _stay_together(route, self._first_key, key):
-            raise self._fail(_scope_error(route, self._first_key, key))
+            raise self.fail(_scope_error(route, self._first_key, key))
 
     # --- reads --------------------------------------------------------------------------------------------------------
 
@@ -170,7 +170,7 @@ class CausalAttempt(Attempt):
     def _confirm(self, keys: list[bytes], digests: list[bytes]) -> None:
         for key, digest in zip(keys, digests, strict=True):
             if digest != self._seen[key].digest:
-                raise self._fail(conflict_error(key))
+                raise self.fail(conflict_error(key))
 
     async def get(self, route: Route, key: bytes, deadline: float, *, exclusive: bool = False) -> StoredValue | None:
         """Return the single value of a CRDT. Raises WrongType."""
@@ -196,14 +196,14 @@ class CausalAttempt(Attempt):
         self.end_state = "may be committed"
         try:
             if self.read_write_set.commands:
-                await self._write_all(deadline)
+                await self.write_all(deadline)
         except KvError as error:
             if error.definite:
                 self.end_state = "was not committed"
             raise
         self.end_state = "was committed"
 
-    async def _write_all(self, deadline: float) -> None:
+    async def write_all(self, deadline: float) -> None:
         assert self._route is not None, "a key was written"
         commands = [command for own in self.read_write_set.commands.values() for command in own]
         checks = [(key, each.digest) for key, each in self._seen.items()]

@@ -110,7 +110,7 @@ async def read(attempt: "Attempt", owner: Route, key: bytes, deadline: float, *,
     found = await _read_once(attempt, owner, key, deadline, exclusive=exclusive)
     if found.lacks_value:
         message = f"{key!r} has expired since the transaction's snapshot; nothing was written"
-        raise attempt._fail(TransactionConflict(message, key=key))
+        raise attempt.fail(TransactionConflict(message, key=key))
 
     is_validated = exclusive or attempt.is_serializable
     if found.expires and is_validated and Feature.EXPIRING_READS.is_at(attempt.runtime.cluster_map.level):
@@ -139,7 +139,7 @@ async def _read_once(
     versions = found or EMPTY_VERSIONS
     has_old_quorum = receipt.acknowledged < min(majority_of(owner.info.replicas), _present_majority(attempt, receipt))
     if has_old_quorum or _is_newer(versions, as_of):
-        raise attempt._fail(conflict_error(key))
+        raise attempt.fail(conflict_error(key))
     attempt.read_write_set.absent_since.setdefault((intents, key), as_of)
 
     if row is not None:
@@ -154,7 +154,7 @@ async def _confirm(attempt: "Attempt", intents: Route, key: bytes, row: StoredVa
     """Read a locked intent again, from a new snapshot, and return the stamp of that. Raises TransactionConflict."""
     later, receipt = await _submit(attempt, attempt.runtime.batchers.snapshot_reads(intents, 0), key, deadline)
     if later != row:
-        raise attempt._fail(conflict_error(key))
+        raise attempt.fail(conflict_error(key))
     stamp: int = receipt.stamp
     return stamp
 

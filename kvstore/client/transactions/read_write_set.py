@@ -3,10 +3,11 @@
 A scan in a transaction includes its own writes, and records the ranges that the commit must validate.
 """
 
+from asyncio import Future
 from bisect import bisect_left, insort
 from collections.abc import Callable, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvstore.client.crdt_rows import updated_value
 from kvstore.client.options import Options
@@ -251,14 +252,20 @@ if TYPE_CHECKING:
 class TrackedPages(PartitionPages):
     """Pages that are recorded in the read-write set, so that the commit detects added and removed keys."""
 
-    def __init__(self, scan: "TransactionScan", group: GroupId) -> None:
-        super().__init__(group, scan._request_page, scan._range.start)
-        self._scan = scan
+    def __init__(
+        self,
+        group: GroupId,
+        request: Callable[[GroupId, bytes], "Future[Any]"],
+        what: Range,
+        on_read: Callable[[GroupId, RangeCheck], None],
+    ) -> None:
+        super().__init__(group, request, what.start)
+        self._range_end = what.end
+        self._on_read = on_read
 
     def on_page(self, rows: list[PageRow], start: bytes, end: bytes) -> None:
         stamps = [(key, row.stamp) for key, row in rows if isinstance(row, StoredValue)]
-        what = RangeCheck(start, end or self._scan._range.end, digest_of(stamps), len(stamps))
-        self._scan.attempt.read_write_set.read_range(self._scan.route, self.group, what)
+        self._on_read(self.group, RangeCheck(start, end or self._range_end, digest_of(stamps), len(stamps)))
 
 
 class TransactionScan(ScanCursor):
@@ -271,6 +278,8 @@ class TransactionScan(ScanCursor):
         self.route = route
         self._as_of = as_of
         self._own_writes = attempt.read_write_set.writes_in(route, what)
+
+        # Each own delete may hide a key that the nodes return, so they get a higher limit.
         hidden = sum(command.kind == Kind.DELETE for command in self._own_writes)
         extended = Range(what.start, what.end, what.limit and what.limit + hidden, what.keys_only)
 
@@ -282,7 +291,12 @@ class TransactionScan(ScanCursor):
         """Number of keys still to return; None: no limit."""
 
     def _pages(self, group: GroupId) -> PartitionPages:
-        return TrackedPages(self, group) if self.attempt.is_serializable else super()._pages(group)
+        if not self.attempt.is_serializable:
+            return super()._pages(group)
+        return TrackedPages(group, self._request_page, self._range, self._record_range)
+
+    def _record_range(self, group: GroupId, what: RangeCheck) -> None:
+        self.attempt.read_write_set.read_range(self.route, group, what)
 
     def _page(self, group: GroupId, start: bytes) -> pb.Page:
         page = super()._page(group, start)
@@ -302,6 +316,7 @@ class TransactionScan(ScanCursor):
                     f"keys from {self._range.start!r} on changed, and the snapshot is no longer available; nothing "
                     "was written"
                 ) from None
+
             rows = self._merge_own_writes(found)
             if self._limit is not None:
                 rows = rows[: self._limit]

@@ -324,7 +324,7 @@ async def validate_reads(attempt: "Attempt", deadline: float) -> None:
     if attempt.reads_snapshot and _is_ordered_by_one_log(attempt):
         return
     if read.absent_since:  # only the log can tell whether an intent has come and gone
-        await attempt._write_all(deadline)
+        await attempt.write_all(deadline)
         return
     await attempt.runtime.direct_calls.move_to_loop()
     await _compare(attempt, deadline, LATEST)

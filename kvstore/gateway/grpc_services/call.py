@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.aio.view import view_of
 from kvstore.client.rpc.connection_pool import fetch_ring
 from kvstore.core.errors import NotReady, UnknownKeyspace
 from kvstore.core.text_format import quoted
@@ -62,6 +63,6 @@ class Call:
         versions = self.versions_of(name)
         if not any(map(versions.is_older_than, contexts)):
             return versions
-        client = self.client._runtime
+        client = view_of(self.client).runtime
         await fetch_ring(client, client.clock() + self.client_timeout_s, latest=True)
         return self.versions_of(name)

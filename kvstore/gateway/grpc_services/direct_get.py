@@ -6,6 +6,7 @@ Only a record counts as an answer. After a failure the client reads the key, wit
 from time import perf_counter
 from typing import Final
 
+from kvstore.client.aio.view import view_of
 from kvstore.client.options import ReadMode
 from kvstore.client.rpc.read_requests import decode_rows
 from kvstore.client.rpc.request_timeouts import LEADER_TIMEOUT_S
@@ -23,20 +24,23 @@ RETRY_S_MIN: Final = 0.06
 
 async def get_directly(call: Call, request: pb.GetRequest, mode: ReadMode) -> pb.GetReply | None:
     """Return None if the client must read the key. That includes its first read, which fetches the route."""
-    client = call.clients.failing_fast(call.caller)
-    route = client._runtime.cluster_map.used_routes.get(request.keyspace or DEFAULT_KEYSPACE)
+    view = view_of(call.clients.failing_fast(call.caller))
+    route = view.runtime.cluster_map.used_routes.get(request.keyspace or DEFAULT_KEYSPACE)
     if route is None:
         return None
+
     began = perf_counter()
     key = request.key
     read = ReadRequest(route.group_of(key), [key], mode.level, mode.max_staleness_ms, mode.quorum, as_of=mode.as_of)
     timeout_ms = int(1_000 * min(LEADER_TIMEOUT_S, call.client_timeout_s))
     answer = await call.runtime.gate.guard.request(call.caller, current_call().share, read, timeout_ms)
+
     if isinstance(answer, Failure) and call.timeout_s < RETRY_S_MIN:
         call.runtime.metrics.errors.labels("read", answer.code).inc()
         raise answer.error()
     if not isinstance(answer, Found):
         return None
+
     call.runtime.metrics.request_seconds.labels("read").observe(perf_counter() - began)
     (row,) = decode_rows(route, answer.versions)
-    return pb.GetReply(record=encode_record(client._record(route, key, row)), receipt=encode_receipt(answer.receipt))
+    return pb.GetReply(record=encode_record(view.record(route, key, row)), receipt=encode_receipt(answer.receipt))

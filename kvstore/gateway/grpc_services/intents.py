@@ -3,8 +3,8 @@
 import asyncio
 from typing import Final, NamedTuple
 
-from kvstore.client.aio.transaction import CONCURRENT_READS, AsyncTransaction
-from kvstore.client.aio.view import time_limit_of
+from kvstore.client.aio.transaction import CONCURRENT_READS, AsyncTransaction, attempt_of
+from kvstore.client.aio.view import view_of
 from kvstore.client.options import Level, is_above_majority
 from kvstore.client.records import Record
 from kvstore.client.rpc.routing import Route
@@ -61,17 +61,21 @@ class LeaderlessKeys:
 
     async def _read(self, keyspace: str, key: bytes) -> _Read:
         space = self._call.keyspace(keyspace)
+        view = view_of(space)
 
         async def read(tx: AsyncTransaction[bytes]) -> _Read:
-            deadline = space._deadline(None)
-            route = await space._route(deadline)
-            known, _ = await leaderless.read(tx._attempt, route, space._stored_key(key), deadline, exclusive=False)
-            seen = tx._attempt.read_write_set
+            attempt = attempt_of(tx)
+            deadline = view.deadline(None)
+            route = await view.route(deadline)
+            known, _ = await leaderless.read(attempt, route, view.stored_key(key), deadline, exclusive=False)
+
+            # The read has left one check, of the key's intent. The commit of the call takes it over.
+            seen = attempt.read_write_set
             (((intents, _), stamp),) = seen.checks.items()
-            record = space._record(route, key, known)
+            record = view.record(route, key, known)
             return _Read(route, intents, stamp or seen.absence_of(intents, key), known, record, seen.valid_until)
 
-        with time_limit_of(space, self._call.client_timeout_s):
+        with view.time_limit(self._call.client_timeout_s):
             return await space.run_transaction(read, strategy="optimistic")
 
     @property
@@ -94,7 +98,7 @@ class LeaderlessKeys:
 
     async def complete_commit(self, result: Result, level: Level | None) -> None:
         """See `leaderless.complete_commit`."""
-        runtime = self._call.client._runtime
+        runtime = view_of(self._call.client).runtime
         deadline = runtime.clock() + self._call.client_timeout_s
         intents = [(found.intents, key) for (_, key), found in self.reads.items()]
         is_published = result.context == PUBLISHED or await leaderless.wait_until_published(runtime, intents, deadline)

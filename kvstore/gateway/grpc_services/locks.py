@@ -16,6 +16,7 @@ from kvstore.client.aio.lock import (
     held_error,
 )
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.aio.view import view_of
 from kvstore.client.deadlines import MACHINE
 from kvstore.client.recipes.owned_key import lost_error
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
@@ -32,7 +33,7 @@ async def acquire(call: Call, request: pb.AcquireLockRequest) -> pb.AcquireLockR
     keys = await _keys(call, request)
     ttl = _ttl_s(request)
     bound_s = POLL_DELAY_S_FIRST
-    with closing(await create_turn(keys, request.name, ttl, began + call.timeout_s)) as turn:
+    with closing(await create_turn(view_of(keys), request.name, ttl, began + call.timeout_s)) as turn:
         if request.wait_ms and (await keys.read(request.name)).value != request.owner:
             await turn.wait(gives_up_at)
         while True:

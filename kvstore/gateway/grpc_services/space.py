@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.aio.view import KeyspaceView, view_of
 from kvstore.client.options import Options, ReadMode, WriteMode
 from kvstore.client.records import KeyspaceInfo, Receipt, Record
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, Ended, WriteColumns
@@ -40,41 +41,41 @@ class CallSpace(AsyncSpace[bytes]):
     def __init__(
         self, call: Call, keyspace: str, *, reads: ReadMode = _DEFAULT_READS, writes: WriteMode = _DEFAULT_WRITES
     ) -> None:
-        view = call.clients.failing_fast(call.caller).keyspace(keyspace or DEFAULT_KEYSPACE)
+        runtime = view_of(call.clients.failing_fast(call.caller)).runtime
         options = _RequestedModes(timeout_s=call.client_timeout_s, reads=reads, writes=writes)
-        super().__init__(view._runtime, view._keyspace, b"", codecs.raw, options)
+        super().__init__(KeyspaceView(runtime, keyspace or DEFAULT_KEYSPACE, b"", codecs.raw, options))
         self._modes = options
 
     async def scan_pages(self, keys: Range) -> AsyncGenerator[list[Record[bytes]]]:
         """Like `scan_records`, but the records may lack their values."""
-        scan = self._open_scan(keys, self._options)
+        scan = self._view.open_scan(keys, self._view.options)
         try:
             while rows := await scan.chunk():
-                yield [self._record(scan.route, *row) for row in rows]
+                yield [self._view.record(scan.route, *row) for row in rows]
         finally:
             scan.close()
 
     async def history_pages(self, key: bytes, limit: int) -> AsyncGenerator[list[Record[bytes]]]:
         """Like `history`, with one page in memory."""
-        route = await self._route(self._deadline(None))
-        pages = history_pages(self._runtime, route, self._modes.reads, key, limit, lambda: self._deadline(None))
+        route = await self._view.route(self._view.deadline(None))
+        pages = history_pages(self._runtime, route, self._modes.reads, key, limit, lambda: self._view.deadline(None))
         async for page in pages:
-            yield [self._old_record(route, key, version) for version in page]
+            yield [self._view.old_record(route, key, version) for version in page]
 
     async def write_all(self, writes: list[BulkWrite], *, atomic: bool) -> list[Ended]:
         """Like a batch, but a key may occur several times, and each write has its own result."""
-        deadline = self._deadline(None)
-        bulk = Bulk(self._runtime, await self._route(deadline), deadline)
+        deadline = self._view.deadline(None)
+        bulk = Bulk(self._runtime, await self._view.route(deadline), deadline)
         return await bulk.write(WriteColumns.of(writes), self._modes.writes, atomic=atomic)
 
     async def read_versions(self, key: bytes) -> tuple[Versions, Receipt]:
         """Read the siblings of a key, including its tombstones."""
-        return await self._read_siblings(self._stored_key(key), self._deadline(None))
+        return await self._view.read_siblings(self._view.stored_key(key), self._view.deadline(None))
 
     async def result_of(self, operation: OperationId, key: bytes, timeout_s: float) -> StoredResult | None:
         """Return the result with which a replica has executed a write; None if none has."""
-        deadline = self._deadline(timeout_s)
-        route = await self._route(deadline)
+        deadline = self._view.deadline(timeout_s)
+        route = await self._view.route(deadline)
         found = await find_result(self._runtime, route, operation, [route.group_of(key)], deadline)
         if found is None:
             return None

@@ -9,6 +9,7 @@ from math import ceil, inf
 from time import monotonic
 from typing import Final
 
+from kvstore.client.aio.view import view_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.records import Record
 from kvstore.client.results import Event, EventKind
@@ -70,7 +71,7 @@ class _MeasuredWatch(AsyncWatch[bytes]):
     def __init__(self, call: Call, request: pb.WatchRequest) -> None:
         progress_s = request.progress_ms / 1_000 or CHECK_INTERVAL_S
         super().__init__(
-            call.keyspace(request.keyspace).with_options(timeout=call.client_timeout_s),
+            view_of(call.keyspace(request.keyspace).with_options(timeout=call.client_timeout_s)),
             request.key if request.HasField("key") else None,
             request.prefix,
             since=request.since,

@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from kvstore.client.aio.batch import AsyncBatch
-from kvstore.client.aio.view import time_limit_of
+from kvstore.client.aio.view import view_of
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.gateway.http.routing import Call, Content, Route
@@ -98,7 +98,7 @@ async def read_keys(call: Call, keyspace: KeyspaceName, query: ReadOptions, body
     keys = [bytes_of(key) for key in body.keys]
     found = []
     size = 0
-    with time_limit_of(space, None):
+    with view_of(space).time_limit():
         step = READ_BYTES_MAX // (await space.info()).value_bytes_max
         for first in range(0, len(keys), step):
             some = keys[first : first + step]

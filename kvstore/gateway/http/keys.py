@@ -11,7 +11,7 @@ from msgspec import Meta
 
 from kvstore.client import records
 from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.aio.view import time_limit_of
+from kvstore.client.aio.view import view_of
 from kvstore.core.errors import ConflictError, InvalidRequest, NotFound, PreconditionFailed, WrongMode
 from kvstore.core.mode_names import transaction_advice
 from kvstore.core.versions import CausalVersion, Version
@@ -166,7 +166,7 @@ async def _write_if(
         except InvalidRequest as error:  # a tag that is no version of this key simply does not match
             if error.maybe_applied:
                 raise
-    with time_limit_of(space, None):
+    with view_of(space).time_limit():
         while True:
             record = await space.read(key)
             if isinstance(record.version, CausalVersion) and conditions != ((ANY,), ()):

@@ -12,7 +12,7 @@ from kvstore.client import records
 from kvstore.client.aio.causal_transaction import CausalSpace
 from kvstore.client.aio.leaderless_conditions import has_version_in
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
-from kvstore.client.aio.view import time_limit_of
+from kvstore.client.aio.view import view_of
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.versions import CausalVersion, Version
 from kvstore.gateway.http.routing import Call, Route
@@ -112,7 +112,7 @@ async def run_transaction(
         if each.version is not None:
             Version.parse(each.version)
     space = space_of(call, keyspace, query)
-    with time_limit_of(space, None):
+    with view_of(space).time_limit():
         await space.info()  # an empty transaction would not notice an unknown keyspace
         return await space.run_transaction(_execute, call, body, level=query.level)
 

@@ -14,7 +14,8 @@ from typing import Any, Final
 from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, begin_attempt
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, attempt_of, begin_attempt
+from kvstore.client.aio.view import KeyspaceView, view_of
 from kvstore.client.deadlines import Duration
 from kvstore.client.options import Options, TransactionLevel, TransactionStrategy
 from kvstore.client.rpc.batching import LATEST
@@ -90,14 +91,14 @@ class _UndividedReads(MultiGetCall):
 class _CachingTransaction(AsyncTransaction[bytes]):
     """A transaction that reads each key once. So the keys of many commands can be read together before they run."""
 
-    def __init__(self, database: "Database", attempt: Attempt) -> None:
-        super().__init__(database, database.name, b"", codecs.stored, attempt)
+    def __init__(self, view: KeyspaceView[bytes], attempt: Attempt) -> None:
+        super().__init__(view, attempt)
         self._rows: dict[bytes, StoredValue | None] = {}
         self._bytes_read = 0
-        attempt.check(self._known_route())  # applies the default strategy of the keyspace
+        attempt.check(self._view.known_route())  # applies the default strategy of the keyspace
 
     async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> StoredValue | None:
-        if (self._known_route(), key) in self._attempt.read_write_set.writes:
+        if (self._view.known_route(), key) in self._attempt.read_write_set.writes:
             return await super()._read_stored(key, deadline, for_update)
         if key not in self._rows:
             row = await super()._read_stored(key, deadline, for_update)
@@ -108,18 +109,52 @@ class _CachingTransaction(AsyncTransaction[bytes]):
         return self._rows[key]
 
 
+class _DatabaseView(KeyspaceView[bytes]):
+    """Creates a numbered database or the keyspace of the channels at its first use, and scans in short pages."""
+
+    def __init__(self, client: AsyncClient, name: str) -> None:
+        view = view_of(client)
+        super().__init__(view.runtime, name, b"", codecs.stored, view.options)
+        self._client = client
+
+    async def route(self, deadline: float) -> Route:
+        try:
+            return await super().route(deadline)
+        except UnknownKeyspace:
+            if not NUMBERED.fullmatch(self.keyspace) and self.keyspace != CHANNELS:
+                raise
+
+        await self._create_keyspace(self.keyspace)
+        return await super().route(deadline)
+
+    async def _create_keyspace(self, name: str) -> None:
+        try:
+            await self._client.create_keyspace(name, partitions=1 if name == CHANNELS else 0, if_absent=True)
+        except PermissionDenied:
+            raise PermissionDenied(
+                f"this user has no rights in the keyspace {name}, or it does not exist yet; nothing was done. "
+                "An administrator can create it and grant rights"
+            ) from None
+        except KvError as error:
+            if error.definite:
+                raise
+            raise RedisError(f"TRYAGAIN nothing was written: {name} is not created yet: {error}") from None
+
+    def open_scan(self, what: Range, options: Options) -> ScanCursor:
+        return _ShortPages(self.runtime, self.route, what, options, lambda: self.deadline(None))
+
+
 class Database(AsyncSpace[bytes]):
     """A keyspace as one connection uses it. Values are in their stored form."""
 
     def __init__(self, client: AsyncClient, name: str, written: dict[int, bytes]) -> None:
-        super().__init__(client._runtime, name, b"", codecs.stored, client._options)
-        self._client = client
+        super().__init__(_DatabaseView(client, name))
         self.name = name
         self.written = written
         """A key of each partition in which a write of the connection was acknowledged, for WAIT."""
 
     async def route(self) -> Route:
-        return await self._route(self._deadline(None))
+        return await self._view.route(self._view.deadline(None))
 
     async def require_leader(self) -> Route:
         """Return the route. Raises WrongMode unless the keyspace has a leader."""
@@ -132,63 +167,46 @@ class Database(AsyncSpace[bytes]):
 
     def start_get(self, key: bytes) -> Future[Any] | None:
         """Start the read of a StoredValue without a coroutine, if nothing has to be awaited or refused."""
-        batcher = self._default_read_batcher
+        batcher = self._view.default_read_batcher
         runtime = self._runtime
         if batcher is None or not (batcher.version.is_current and batcher.reads_latest):
             return None
         weight = len(key) + OPERATION_BYTES + batcher.route.value_bytes
         if not 0 < len(key) <= KEY_BYTES_MAX or not runtime.in_flight_limit.try_acquire(1, weight):
             return None
-        return batcher.add(key, runtime.clock() + self._options.timeout_s, weight)
+        return batcher.add(key, runtime.clock() + self._view.options.timeout_s, weight)
 
     def start_put(self, key: bytes, stored: bytes, ttl_ms: int) -> Future[Any] | None:
         """Start a put in the same way."""
-        batcher = self._default_write_batcher
+        batcher = self._view.default_write_batcher
         runtime = self._runtime
         if batcher is None or not (batcher.version.is_current and batcher.is_plain):
             return None
         fits = 0 < len(key) <= KEY_BYTES_MAX and len(stored) <= batcher.value_bytes_max
         if not fits or not runtime.in_flight_limit.try_acquire(1, len(key) + len(stored) + OPERATION_BYTES):
             return None
-        return batcher.add(_PUT, key, stored, 0, 0, runtime.clock() + self._options.timeout_s, b"", ttl_ms)
+        return batcher.add(_PUT, key, stored, 0, 0, runtime.clock() + self._view.options.timeout_s, b"", ttl_ms)
 
     async def read_at_once(self, keys: list[bytes]) -> dict[bytes, StoredValue | None] | None:
         """Return the rows of one instant; None if the keys need several calls. The keyspace has a leader.
 
         Raises TransactionConflict if the leader refuses to read them together.
         """
-        deadline = self._deadline(None)
+        deadline = self._view.deadline(None)
         route = await self.route()
-        target = route.common_target(route.group_of(self._stored_key(key)) for key in keys)
+        target = route.common_target(route.group_of(self._view.stored_key(key)) for key in keys)
         if target is None or len(keys) > CALL_OPERATIONS_MAX:
             return None
+
         call = _UndividedReads(route, target, deadline, LATEST)
         call.keys = keys
         call.may_span = reads_may_span(route, LATEST)
         call.size = len(keys) * (route.value_bytes + OPERATION_BYTES)
+
         await acquire_capacity(self._runtime, route, call.count, call.size, deadline)
         rows = call.create_future(self._runtime.loop)
         self._runtime.dispatcher.enqueue(call)
         return dict(zip(keys, await rows, strict=True))
-
-    async def _route(self, deadline: float) -> Route:
-        try:
-            return await super()._route(deadline)
-        except UnknownKeyspace:
-            if not NUMBERED.fullmatch(self.name) and self.name != CHANNELS:
-                raise
-        try:
-            await self._client.create_keyspace(self.name, partitions=1 if self.name == CHANNELS else 0, if_absent=True)
-        except PermissionDenied:
-            raise PermissionDenied(
-                f"this user has no rights in the keyspace {self.name}, or it does not exist yet; nothing was done. "
-                "An administrator can create it and grant rights"
-            ) from None
-        except KvError as error:
-            if error.definite:
-                raise
-            raise RedisError(f"TRYAGAIN nothing was written: {self.name} is not created yet: {error}") from None
-        return await super()._route(deadline)
 
     def begin_transaction(
         self,
@@ -197,10 +215,9 @@ class Database(AsyncSpace[bytes]):
         timeout: Duration | None,
         earlier: Precedence,
     ) -> AsyncTransaction[bytes]:
-        return _CachingTransaction(self, begin_attempt(self, strategy, level, timeout, earlier, LeasedAttempt))
-
-    def _open_scan(self, what: Range, options: Options) -> ScanCursor:
-        return _ShortPages(self._runtime, self._route, what, options, lambda: self._deadline(None))
+        # A transaction creates no keyspace, so it gets a plain view.
+        view = self._view.with_codec(codecs.stored)
+        return _CachingTransaction(view, begin_attempt(view, strategy, level, timeout, earlier, LeasedAttempt))
 
 
 class Keys:
@@ -302,12 +319,12 @@ class TransactionKeys(_LocalKeys):
 
     @property
     def takes_locks(self) -> bool:
-        return self.transaction._attempt.strategy is Strategy.PESSIMISTIC
+        return attempt_of(self.transaction).strategy is Strategy.PESSIMISTIC
 
     @property
     def may_hide_a_key(self) -> bool:
         """Whether it may have created a key and deleted it again. Its commit would leave no trace of that key."""
-        changes = self.transaction._attempt.read_write_set
+        changes = attempt_of(self.transaction).read_write_set
         return any(write.kind == Kind.DELETE and not changes.checks.get(key) for key, write in changes.writes.items())
 
     def within(self, database: Database) -> "TransactionKeys":
@@ -352,6 +369,6 @@ class TransactionKeys(_LocalKeys):
         return self.transaction.scan(start=start, end=end, limit=limit, keys_only=True)
 
     async def _before_write(self, key: bytes) -> None:
-        route = self.transaction._known_route() or await self.database.route()
+        route = view_of(self.transaction).known_route() or await self.database.route()
         self.written[route.group_of(key)] = key
         await self._share_loop()

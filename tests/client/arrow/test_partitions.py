@@ -35,7 +35,7 @@ def served_by(monkeypatch):
 
 
 def plan_of(db, snapshot=None):
-    return db._thread.run(plan_read(db._inner, "", snapshot))
+    return db._thread.run(plan_read(db._inner._view, "", snapshot))
 
 
 def content(db, plan):
@@ -112,7 +112,7 @@ def test_a_snapshot_has_whole_transactions(seed):
         for number in range(8):
             writing = asyncio.ensure_future(move(writer, number))
             await asyncio.sleep(number * 0.002)
-            plans.append(await plan_read(reader, "", None))
+            plans.append(await plan_read(reader._view, "", None))
             await writing
         return plans
 
@@ -153,8 +153,10 @@ def test_below_format_level_2_the_leader_serves_the_snapshot(served_by, monkeypa
 
 def test_a_follower_refuses_a_page_of_the_past_without_a_position():
     async def ask(db):
-        route = await db._route(db._deadline(None))
-        call = ScanPageCall(route, route.groups[0], db._deadline(None), pb.Page(level=pb.READ_LEVEL_FOLLOWER, as_of=1))
+        route = await db._view.route(db._view.deadline(None))
+        call = ScanPageCall(
+            route, route.groups[0], db._view.deadline(None), pb.Page(level=pb.READ_LEVEL_FOLLOWER, as_of=1)
+        )
         answer = call.create_future(db._runtime.loop)
         db._runtime.dispatcher.enqueue(call)
         await answer

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvstore.client.recipes.location import durable_location
 from kvstore.client.recipes.owned_key import OwnedKey
 from kvstore.errors import DeadlineExceeded, LockLost
 from kvstore.faults import ClientWeather, NetworkFaults
@@ -28,7 +29,7 @@ def db(cluster):
 
 
 def location_of(db):
-    return db._location(db._options.durable("locks"))
+    return durable_location(db._view, "locks")
 
 
 @pytest.mark.parametrize("has_successor", [False, True])

@@ -325,7 +325,7 @@ def test_a_value_beyond_a_lowered_limit_fails_only_its_own_write(cluster, mode):
     async def work(db):
         await db.create_keyspace("small", mode=mode, partitions=1, value_bytes_max=2_000)
         space = db.keyspace("small")
-        route = await space._route(space._deadline(None))
+        route = await space._view.route(space._view.deadline(None))
         route.info = replace(route.info, value_bytes_max=10_000)  # the client does not have the new limit yet
         writes = [space.put("a", b"1"), space.put("large", bytes(5_000)), space.put("b", b"2")]
         first, large, last = await asyncio.gather(*writes, return_exceptions=True)

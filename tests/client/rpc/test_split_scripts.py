@@ -233,7 +233,7 @@ async def test_contexts_of_other_and_dropped_keyspaces_are_refused(cluster, db):
 @pytest.mark.parametrize("error", [UnknownKeyspace, ClientClosed])
 @scripted
 async def test_a_former_route_ends_with_its_successor(cluster, db, error):
-    batcher = db._default_read_batcher
+    batcher = db._view.default_read_batcher
     cluster.split(4)
     await db.get("k")
     await (db.close() if error is ClientClosed else db.drop_keyspace("default"))

@@ -61,8 +61,8 @@ def test_reads_whose_locks_were_lost_are_validated_although_the_transaction_has_
         db = client.keyspace("k")
         await db.put_many(dict.fromkeys(KEYS, b"old"))
         async with db.transaction(strategy="pessimistic") as tx:
-            attempt, deadline = tx._attempt, tx._deadline(None)
-            await attempt.now_ms(await db._route(deadline), KEYS[0], deadline)
+            attempt, deadline = tx._attempt, tx._view.deadline(None)
+            await attempt.now_ms(await db._view.route(deadline), KEYS[0], deadline)
             await tx.get(KEYS[0])
             place = await db.where(KEYS[0])
             await client.transfer_leader(place.group, place.replicas[1].id)

@@ -3,7 +3,6 @@
 import asyncio
 
 from kvstore.client.aio.transaction import AsyncTransaction, begin_attempt
-from kvstore.client.codecs import raw
 from kvstore.client.transactions.attempt import Precedence
 from kvstore.core.errors import DeadlineExceeded
 from kvstore.gateway.redis.leases import LeasedAttempt
@@ -15,8 +14,8 @@ def test_the_lock_of_a_range_is_renewed_until_the_transaction_ends():
         await db.create_keyspace("k", partitions=4)
         space, keys = db.keyspace("k"), [f"a:{number}" for number in range(20)]
         earlier = Precedence(1, frozenset({("k", b"a:1")}))
-        attempt = begin_attempt(space, "pessimistic", "serializable", None, earlier, LeasedAttempt)
-        async with AsyncTransaction(space, "k", b"", raw, attempt) as tx:
+        attempt = begin_attempt(space._view, "pessimistic", "serializable", None, earlier, LeasedAttempt)
+        async with AsyncTransaction(space._view, attempt) as tx:
             assert not [key async for key in tx.scan("a:")]
             await tx.put("a:1", b"")
             await asyncio.sleep(2 * LeasedAttempt.lease_s)
