@@ -1,7 +1,8 @@
 """AsyncJob: one delivery of a job to a worker. Its `with` block renews the job, and then finishes or returns it."""
 
 from asyncio import shield
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
 from types import TracebackType
@@ -13,7 +14,8 @@ from kvstore.client.options import Ttl
 from kvstore.client.recipes.held_job import HeldJob
 from kvstore.client.recipes.job_store import STAMPS_PER_S, Claim, JobStore, delay_of, log, stamps_of
 from kvstore.client.recipes.renewal import Heartbeat
-from kvstore.core.errors import ClientClosed, KvError, LockLost
+from kvstore.client.recipes.retries import MissingKeyspace
+from kvstore.core.errors import ClientClosed, KvError, LockLost, Unavailable, UnknownKeyspace
 
 V = TypeVar("V")
 DOUBLINGS_MAX: Final = 10
@@ -45,6 +47,7 @@ class AsyncJob(Generic[V]):
         self._codec = codec
         self._data = claim.data
         self._held = HeldJob(store, claim)
+        self._keyspace = MissingKeyspace(store.location)
 
         self._taken_at = self._runtime.clock()
         self._client = self._runtime.operation_ids.client
@@ -146,7 +149,8 @@ class AsyncJob(Generic[V]):
             if has_failed:
                 await self.retry()  # also after `finish`, whose transaction may have been rolled back
             elif not self._is_settled:
-                await self.finish()
+                with self._restore_as_outage():
+                    await self.finish()
         except KvError as failure:
             if not (has_failed and isinstance(failure, LockLost)):
                 self._warn_of_repetition(failure)
@@ -158,7 +162,8 @@ class AsyncJob(Generic[V]):
 
         async def finish(timeout_s: float) -> None:
             try:
-                await self._held.delete()
+                with self._restore_as_outage():
+                    await self._held.delete()
             except KvError as failure:
                 if failure.retryable:
                     raise
@@ -184,7 +189,19 @@ class AsyncJob(Generic[V]):
 
     async def _renew(self, timeout_s: float) -> None:
         # Its requests have the client's timeout: a late renewal still counts unless another worker has taken the job.
-        await self._held.renew()
+        with self._restore_as_outage():
+            await self._held.renew()
+
+    @contextmanager
+    def _restore_as_outage(self) -> Iterator[None]:
+        """Raise Unavailable, after which a call is repeated, while the keyspace may be missing because of a restore."""
+        try:
+            yield
+        except UnknownKeyspace as error:
+            if self._keyspace.may_be_restored():
+                raise Unavailable(str(error)) from error
+            raise
+        self._keyspace.on_found()
 
     def _stop_renewal(self) -> None:
         # After a fork, the timer belongs to the event loop of the parent.

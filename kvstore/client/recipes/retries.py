@@ -3,6 +3,8 @@
 They begin again after an outage, and after a restore has replaced their keyspace. An error that needs a change of the
 program or of its rights is raised, and so is that of a keyspace that was dropped for good.
 
+A running job is renewed and finished through a restore by the same rule, because the backup may have its key.
+
 Mirrors and leases that register again have no caller to raise an error to. They repeat after all of them.
 """
 
@@ -25,21 +27,44 @@ _OUTDATED: Final = (HistoryGone, LockLost, OperationExpired, TransactionExpired)
 log = logging.getLogger("kvstore.client")
 
 
+class MissingKeyspace:
+    """Decides whether UnknownKeyspace is an outage: a restore may replace the keyspace by one of the same name."""
+
+    def __init__(self, location: Location[Any]) -> None:
+        self._location = location
+        self._missing_since = inf
+        """When the keyspace was first found missing, without a restore that fills it."""
+
+    def on_found(self) -> None:
+        self._missing_since = inf
+
+    def may_be_restored(self) -> bool:
+        view = self._location.view
+        cluster_map = view.runtime.cluster_map
+        is_replaced = cluster_map.id_of(view.keyspace) is not None
+        is_being_filled = view.keyspace in map(final_name, cluster_map.staged_names)
+        if is_replaced or is_being_filled:
+            self._missing_since = inf
+            return True
+
+        now = view.runtime.clock()
+        self._missing_since = min(self._missing_since, now)
+        return self._location.has_found_keyspace and now < self._missing_since + RESTORE_GAP_S
+
+
 class Retries:
     """Decides whether a wait continues after an error. `waiter` names it in the log."""
 
     def __init__(self, location: Location[Any], waiter: str) -> None:
-        self._location = location
+        self._keyspace = MissingKeyspace(location)
         self._clock = location.view.runtime.clock
         self._waiter = waiter
-        self._missing_since = inf
-        """When the keyspace was first found missing, without a restore that fills it."""
         self.error: KvError | None = None
         """The latest error since the last success."""
 
     def on_success(self) -> None:
         self.error = None
-        self._missing_since = inf
+        self._keyspace.on_found()
 
     async def pause_after(self, error: KvError, deadline: float = inf) -> None:
         """Sleep until the next attempt, at most until the deadline. Raises the error if no attempt is to follow."""
@@ -54,18 +79,5 @@ class Retries:
 
     def _may_pass(self, error: KvError) -> bool:
         if isinstance(error, UnknownKeyspace):
-            return self._may_be_restored()
+            return self._keyspace.may_be_restored()
         return error.retryable or isinstance(error, _OUTDATED)
-
-    def _may_be_restored(self) -> bool:
-        cluster_map = self._location.view.runtime.cluster_map
-        name = self._location.view.keyspace
-        is_replaced = cluster_map.id_of(name) is not None
-        is_being_filled = name in map(final_name, cluster_map.staged_names)
-        if is_replaced or is_being_filled:
-            self._missing_since = inf
-            return True
-
-        now = self._clock()
-        self._missing_since = min(self._missing_since, now)
-        return self._location.has_found_keyspace and now < self._missing_since + RESTORE_GAP_S

@@ -5,6 +5,7 @@ from math import inf
 
 import pytest
 
+from kvstore.client.recipes.queue import JobCounts
 from kvstore.client.recipes.retries import RESTORE_GAP_S
 from kvstore.errors import UnknownKeyspace
 from kvstore.testing import SimCluster
@@ -67,6 +68,55 @@ def test_they_continue_in_the_restored_keyspace(cluster, tmp_path, drop_first):
         await app.queue("b").put(b"")
         assert all(await asyncio.wait_for(asyncio.gather(*waiters), 3))
         assert await app.get("api") == b"host"
+
+    cluster.run(scenario())
+
+
+async def job_in_backup(db, folder):
+    """Return a running job, whose first renewal is due after two seconds, and back it up."""
+    queue = db.keyspace("app").queue("a", visibility=6)
+    await queue.put(b"")
+    job = await queue.take()
+    await db.backup(folder, keyspaces=["app"])
+    return queue, job
+
+
+def test_a_job_is_renewed_in_the_restored_keyspace(cluster, tmp_path, caplog):
+    async def scenario():
+        db = cluster.async_client()
+        queue, job = await job_in_backup(db, tmp_path)
+        async with job:
+            await db.drop_keyspace("app")
+            await asyncio.sleep(3)
+            await db.restore(tmp_path)
+            assert await queue.take(timeout=10) is None
+        assert await queue.counts() == JobCounts()
+
+    cluster.run(scenario())
+    assert "delivered again" not in caplog.text
+
+
+def test_a_job_that_ends_during_a_restore_is_finished_afterwards(cluster, tmp_path):
+    async def scenario():
+        db = cluster.async_client()
+        queue, job = await job_in_backup(db, tmp_path)
+        async with job:
+            await db.drop_keyspace("app")
+        await db.restore(tmp_path)
+        assert await queue.take(timeout=10) is None
+
+    cluster.run(scenario())
+
+
+def test_the_renewal_of_a_job_ends_some_time_after_a_drop(cluster, tmp_path, caplog):
+    async def scenario():
+        db = cluster.async_client()
+        _, job = await job_in_backup(db, tmp_path)
+        async with job:
+            await db.drop_keyspace("app")
+            await asyncio.sleep(RESTORE_GAP_S + 5)
+            assert "delivered again" in caplog.text
+            assert not db._runtime.before_close, "its timer has stopped"
 
     cluster.run(scenario())
 
