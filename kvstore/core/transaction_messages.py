@@ -51,6 +51,7 @@ from kvstore.core.commands import (
 from kvstore.core.errors import InvalidRequest, KeyTooLarge, MalformedFrame, VersionSkew
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import GroupId
+from kvstore.core.intents import is_delete
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.nesting import decode_at_any_depth
 from kvstore.core.ranges import KeyRange
@@ -156,6 +157,11 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     def frees_space(self) -> bool:
         """Whether it needs no disk space."""
         return all(command.kind == Kind.DELETE for command in self.commands)
+
+    @property
+    def deletes_intents(self) -> bool:
+        """Whether all its values are intents of deletes. A value in another keyspace may look the same."""
+        return all(is_delete(command.value) for command in self.commands)
 
     def check(self, value_bytes_max: int) -> None:
         """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""
@@ -269,6 +275,11 @@ class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8)
     def frees_space(self) -> bool:
         """Whether it needs no disk space."""
         return all(share.frees_space for shares in self.transactions for share in shares.values())
+
+    @property
+    def deletes_intents(self) -> bool:
+        """As in `PrepareRequest`."""
+        return all(share.deletes_intents for shares in self.transactions for share in shares.values())
 
     def check(self, value_bytes_max: int) -> None:
         """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""

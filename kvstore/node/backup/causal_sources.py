@@ -67,25 +67,31 @@ class MultileaderSource(Source):
         """Return the commits that a vector does not cover, in causal order, and the vector with them."""
         log = self._partition.replica.log
         vector = decode_position(after)
+
+        # The log is read from before the first write that the backup lacks.
         lacking = [actor for actor, counter in self._position.items() if counter > vector.get(actor, 0)]
         index = log.find_position(vector, lacking, log.last) if lacking else log.last
         if index is None:
             raise FeedCompacted(f"the log of {self._me} does not reach back to the position of the backup")
         self._partition.reader_hold.on_read(index)
+
         commits: list[bytes] = []
         size = 0
         count = 0
         stop = min(log.last, index + LOG_STEPS_MAX)
         while index < stop and size < PAGE_BYTES:
+            # This loop also advances `index` for the outer one.
             for index, step in log.after(index, ENTRIES_AT_ONCE):  # noqa: B007, B020
                 for commit in step.commits:
-                    if commit.last > vector.get(commit.origin, 0):
-                        count += commit.last - vector.get(commit.origin, 0)
+                    new_writes = commit.last - vector.get(commit.origin, 0)
+                    if new_writes > 0:
+                        count += new_writes
                         vector[commit.origin] = commit.last
                         commits.append(commit.data)
                         size += len(commit.data)
                 if size >= PAGE_BYTES:
                     break
+
         return BackupAnswer(encode_context(vector), self._stamp, encode(commits), count, more=index < log.last)
 
 
@@ -95,9 +101,8 @@ class LeaderlessSource(Source):
     def __init__(self, partition: LeaderlessPartition, me: NodeId) -> None:
         if partition.replica.is_recovering:
             raise catching_up(me)
-        super().__init__(
-            me, {LOG: partition.replica.last.index, ACTOR_KEY: partition.replica.log_id}, partition.state.stamp
-        )
+        position = {LOG: partition.replica.last.index, ACTOR_KEY: partition.replica.log_id}
+        super().__init__(me, position, partition.state.stamp)
         self._partition = partition
 
     def _rows(self, start: bytes, end: bytes, bytes_max: int) -> tuple[Sequence[Any], bytes]:
@@ -121,13 +126,18 @@ class LeaderlessSource(Source):
         return blake2b(rows, digest_size=16).digest()
 
     def log(self, after: bytes) -> BackupAnswer:
+        """Return the records that this replica has logged after one of its positions. Raises FeedCompacted."""
         position = decode_position(after)
         log = self._partition.log
         index = position.get(LOG, 0)
-        if position.get(ACTOR_KEY) != self._position[ACTOR_KEY] or not log.begins <= index <= log.last:
+        is_of_this_log = position.get(ACTOR_KEY) == self._position[ACTOR_KEY]
+        if not is_of_this_log or not log.begins <= index <= log.last:
             raise FeedCompacted(f"{self._me} has restarted, or does not keep the writes since the last request")
+
+        # The backup will ask for the entries after these, too.
         log.retain()
         log.hold.on_read(index)
+
         records: list[Record] = []
         size = 0
         stop = min(log.last, index + LOG_STEPS_MAX)
@@ -140,6 +150,7 @@ class LeaderlessSource(Source):
             logged, _ = read_payload(payload)
             records += logged
             size += len(payload)
+
         reached = encode_context({**position, LOG: index})
         more = index < self._position[LOG]
         return BackupAnswer(reached, self._stamp, encode(records), len(records), more=more)

@@ -40,12 +40,14 @@ def load(out: StepOutput, partition: AnyPartition, place: Place, rows: bytes) ->
     if isinstance(partition, LeaderPartition):
         raise WrongMode(f"{place.keyspace.name} is in leader mode, where puts restore the rows")
     partition.check_not_fenced()
+
     merges = place.keyspace.settings.merges
     with before_any_change:
         decoded = decode_rows(rows, merges=merges)
         check_partition(list(decoded), place)
     if any(each.stamp > RESTORED_STAMP_MAX for versions in decoded.values() for each in versions.siblings):
         raise InvalidRequest("a row was written after the year 4000, so the backup is damaged: restore another one")
+
     if isinstance(partition, MultileaderPartition):
         _write_anew(out, partition, decoded, merges=merges)
     else:
@@ -70,6 +72,8 @@ def _write_anew(
     """Write the keys that the leader does not have."""
     partition.check_can_serve()
     partition.replica.check_serving()
+
+    # All changes are made before the first is written, so that a damaged record leaves nothing behind.
     replica = partition.replica
     counter = partition.replica.counter
     changes: list[Change] = []
@@ -84,11 +88,15 @@ def _write_anew(
                 siblings = [replace(each, actor=replica.actor, counter=number) for number, each in values]
             changes += [Change(key, sibling) for sibling in siblings]
             counter += len(siblings)
+
+    # The changes of a key are adjacent. Each is applied to the record that the one before has left.
     key = b""
     known = EMPTY_VERSIONS
     for change in changes:
-        known = replica.settings.policy.after(known if change.key == key else EMPTY_VERSIONS, change)
-        key = change.key
+        if change.key != key:
+            key = change.key
+            known = EMPTY_VERSIONS
+        known = replica.settings.policy.after(known, change)
         replica.step_log.write(replica, change, known)
 
 

@@ -48,13 +48,16 @@ class RaftSource(Source):
     def __init__(self, partition: LeaderPartition, me: NodeId, place: Place, reader: LogReader) -> None:
         state = partition.state
         group_state = partition.carrier.state
+
         # A replica without a leader may fall far behind.
         if state is None or group_state is None or not partition.carrier.is_healthy:
             raise NotReady(f"the replica on {me} has no leader, or is catching up with it")
+
         # After a crash during a flush, the rows may have writes of entries that the group has yet to apply again.
         is_ahead_of_group = state.has_applied(group_state.applied.index + 1)
         if is_ahead_of_group or not state.rows.is_consistent:
             raise catching_up(me)
+
         super().__init__(me, {LOG: state.applied.index}, state.stamp)
         self._partition = partition
         self._state = state
@@ -68,6 +71,7 @@ class RaftSource(Source):
         self.check_applied(after)
         position = decode_position(after).get(LOG, 0)
         reached = int(self._state.applied.index)
+
         writes: list[LoggedWrite] = []
         size_bytes = 0
         steps = 0  # the entries and writes that were examined
@@ -80,9 +84,12 @@ class RaftSource(Source):
                 writes += found
                 size_bytes += sum([len(each.key) + len(each.value) for each in found])
                 steps += 1 + len(found)
+
+            # A full answer reaches only this entry, and the next request continues after it.
             if size_bytes >= PAGE_BYTES or steps >= LOG_STEPS_MAX:
                 reached = self._writes.position_of(logged)
                 break
+
         return BackupAnswer(
             encode_context({LOG: reached}),
             self._stamp,
@@ -117,23 +124,15 @@ class ExecutedWrites(LogFeed):
     def in_entry(self, logged: LoggedWrites | Entry) -> list[LoggedWrite]:
         """Return the writes of an entry. Raises FeedCompacted if they are not known any more."""
         position, _, shares = self._writes_in(logged)
+
         writes = []
         for share in shares:
             stamp = share.first_stamp
             wall = share.first_stamp >> COUNTER_BITS
             for batch in map(decode_logged, share.batches):
-                writes += [
-                    LoggedWrite(
-                        each.key,
-                        position,
-                        own_stamp,
-                        effective_stamp,
-                        each.kind,
-                        each.value,
-                        _expiry_of(each, own_stamp, wall),
-                    )
-                    for each, own_stamp, effective_stamp in self._executed(batch, stamp)
-                ]
+                for each, own_stamp, committed in self._executed(batch, stamp):
+                    expires = _expiry_of(each, own_stamp, wall)
+                    writes.append(LoggedWrite(each.key, position, own_stamp, committed, each.kind, each.value, expires))
                 stamp += len(batch)
         return writes
 
@@ -166,6 +165,8 @@ class ExecutedWrites(LogFeed):
         """
         if not self._may_be_forgotten(answer, stamp):
             return answer is not None and answer[STATUS] == _WRITTEN and answer[STAMP] == stamp
+
+        # A row with an older stamp shows that the command was not executed. A newer or missing row may hide either.
         newest = self._state.rows.row_stamp(key)
         if not 0 < newest <= stamp:
             raise FeedCompacted("it is not known any more which writes of the log were executed")

@@ -1,15 +1,18 @@
 """Answers the requests of backups and restores from the replicas of this node.
 
-The request router passes four requests here. Each names one partition, in its field `group`:
+A backup copies each partition in pages, and meanwhile follows the partition's log, so that it can bring all pages to
+one instant. The client keeps its progress. The request router passes four requests here, and each names one partition
+in its field `group`:
 
-* A *mark* asks for the replica's present log position. It also advances the replica's clock beyond the instant of
-  the backup (`closes`), so that no later write gets an earlier stamp.
+* A *mark* asks for the replica's present log position. It also advances the replica's hybrid clock to `closes`, the
+  instant of the backup, so that no later write gets an earlier timestamp (*stamp*).
 * A *page* asks for the rows of a range of keys.
 * A *log* request asks for the writes after a position.
 * A *restore* writes a page of records.
 
-Each answer has the node's boot number and uptime, by which the client detects a restart. A request for the metadata
-group asks only for these and for the clock.
+A `Source` reads a replica in the way of its mode. Each answer has the node's uptime and its *boot*, the random id of
+this start of the process, by which the client detects a restart. A request for the metadata group asks only for these
+and for the clock.
 """
 
 from collections.abc import Callable, Mapping
@@ -82,9 +85,11 @@ class BackupService:
         self._pending_writes = pending_writes
         self._operations = operations
         self._started_at = started_at
+
         self.bytes = {"pages": 0, "logs": 0, "restored": 0}
         """Bytes that were sent to backups, and received from restores."""
         self._readers: dict[GroupId, LogReader] = {}
+        """The log reader of each Raft group that a backup is following. An idle one is dropped at a heartbeat."""
 
     def on_heartbeat(self, now: Millis) -> None:
         for group, reader in list(self._readers.items()):
@@ -102,6 +107,7 @@ class BackupService:
         numbers of lost writes to other writes. Raises KvError.
         """
         check_level(self._replicas.ring)
+
         boot = self._identity.boot
         uptime_ms = out.now.monotonic - self._started_at
         try:
@@ -109,9 +115,11 @@ class BackupService:
         except NotReady as error:  # on an older disk the replica may never reach the position
             error.facts.update(boot=boot, uptime_ms=uptime_ms)
             raise
+
         stamp = max(answer.stamp, self._clock.latest, stamp_at(out.now.wall))
         operations = sum(self._operations.values())
         answer = replace(answer, stamp=stamp, operations=operations, boot=boot, uptime_ms=uptime_ms)
+
         self._pending_writes.reply_when_persisted(out, handle, AdminResult(encode(answer)))
 
     def _execute(self, out: StepOutput, request: BackupRequest) -> BackupAnswer:
@@ -120,36 +128,50 @@ class BackupService:
         if partition is None:
             raise NotReady(f"{self._identity.me} holds no replica of partition {place.number} of {place.keyspace.name}")
         source = _source_of(partition, self._identity.me, place, self._reader_of)
+
+        # The log must keep the writes from now on, until the backup has read them.
         if isinstance(request, BackupPageRequest | BackupLogRequest) and lacks_retention(partition):
             # The request need not wait for it: after a gap in the log, a backup reads the rows again.
             self._first_readers.start_retention(out, partition)
+
         match request:
             case BackupMarkRequest():
-                self._clock.check(out.now.wall, Stamp(request.closes))
-                clock = self._clock if isinstance(partition, LeaderPartition) else partition.replica.clock
-                clock.observe(Stamp(request.closes))
-                if isinstance(partition, LeaderlessPartition):
-                    partition.log.retain()
+                self._close(out, partition, Stamp(request.closes))
                 return source.mark()
+
             case BackupPageRequest():
                 check_bound(max(request.start, request.end, key=len))
                 with before_any_change:
                     answer = source.page(request)
                 self.bytes["pages"] += len(answer.data)
                 return answer
+
             case BackupLogRequest():
                 with before_any_change:
                     answer = source.log(request.after)
                 self.bytes["logs"] += len(answer.data)
                 return answer
+
             case RestorePageRequest():
                 with before_any_change:
                     source.check_applied(request.after)
                 self._admission.check_write(len(request.rows), frees_space=False, place=place)
                 load(out, partition, place, request.rows)
-                self._replicas.touch(request.group)
+                self._replicas.touch(request.group)  # so that this step logs the records
                 self.bytes["restored"] += len(request.rows)
                 return source.mark()
+
+    def _close(self, out: StepOutput, partition: AnyPartition, instant: Stamp) -> None:
+        """Give all later writes of a replica stamps after this instant. Raises ClockTooFarAhead."""
+        self._clock.check(out.now.wall, instant)
+
+        # In leader mode the node's clock stamps the writes. In the other modes the replica's clock does.
+        clock = self._clock if isinstance(partition, LeaderPartition) else partition.replica.clock
+        clock.observe(instant)
+
+        # The backup continues from this mark, so the replica must keep its log from here on.
+        if isinstance(partition, LeaderlessPartition):
+            partition.log.retain()
 
 
 def _source_of(partition: AnyPartition, me: NodeId, place: Place, reader_of: Callable[[GroupId], LogReader]) -> Source:

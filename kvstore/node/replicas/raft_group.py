@@ -79,23 +79,31 @@ class RaftGroup:
         self.raft = raft
         self.group_metadata = group_metadata
         self._snapshots = snapshots
+
+        # A snapshot that was partly received before a restart continues where it has stopped.
         if group_metadata.staging:
             mark = group_metadata.staging_mark
             cursor = group_metadata.staging_cursor
             raft.incoming_snapshot = IncomingSnapshot(mark, raft.term, cursor)
+
         self.compaction = self._create_compaction(limits)
         self.receiver = receiver or SnapshotReceiver(group, snapshots)
         self.members = MemberChanges(group, raft, self.step_replica)
+
         self.voters: tuple[NodeId, ...] = ()
         self.unfit_to_lead: frozenset[NodeId] = frozenset()
         """The nodes with bad disks (`storage/disk_health.py`)."""
         self.favoured_to_lead: frozenset[NodeId] = frozenset()
         """The running nodes of the leader zone (`members/zones.py`)."""
+
         self.wake_at: Millis | None = Millis(0)
+        """When the group needs its next step: the earlier of the Raft replica's timer and `_alarm`."""
         self._replica_wake_at: Millis | None = Millis(0)
         self._alarm: Millis | None = None
         """When there is something to do that does not concern the Raft replica."""
+
         self.dirty_since: Millis | None = None
+        """When the oldest entry was applied for which no flush has begun."""
         self.leader_changes = 0
         self.has_recovered = False
         """Whether the replica has just recovered from the loss of its disk."""
@@ -153,30 +161,37 @@ class RaftGroup:
     def step_replica(self, out: StepOutput, event: Event) -> Effects:
         """Step the replica and add its effects to the output of the node's step."""
         effects = self.raft.step(out.now.monotonic, event)
+
         self._persist(out, effects)
         group = self.group
         for peer, message in effects.send:
             out.send(group, peer, message)
         for peer, message in effects.send_after_fsync:
             out.send_after_fsync(group, peer, message)
+
         self._replica_wake_at = self.wake_at = effects.wake_at
         if self._alarm is not None:
             self._set_alarm(self._alarm)
+
         if effects.configuration_changed:
             self._on_configuration_changed(out)
         if effects.committed and self.state is not None:
             self._on_committed(out, effects.committed)
         if effects.contradiction is not None:
+            # The cluster has lost entries that this replica has committed. They begin at `first`, if that is known.
             first = effects.contradiction.first
             log = self.raft.log
-            self._on_contradiction(out, None if first is None else log.between(Index(first - 1), log.last.index))
+            lost = None if first is None else log.between(Index(first - 1), log.last.index)
+            self._on_contradiction(out, lost)
             self._drop_state()
+
         if effects.reads_ready or effects.reads_failed:
             self._on_reads(out, effects)
         if effects.role_changed:
             self.leader_changes += 1
             out.effects.ring_changed = True
             self._on_role_changed(out)
+
         for wanted in effects.chunks_wanted:
             self._read_chunk(out, wanted)
         for peer in effects.snapshots_done:

@@ -78,6 +78,7 @@ class Replicas:
         self.commit_record = CommitRecord(engine)
         self.removed_count = 0
         """The number of replicas that were removed since the start."""
+
         budget = HintBudget(config.leaderless.guest_hints_max, config.leaderless.guest_bytes_max)
         self.hint_stores = HintStores(
             me,
@@ -91,20 +92,24 @@ class Replicas:
         )
         self.hedging = self.factory.hedging
         """Latencies of other nodes, measured by reads of leaderless partitions."""
+
         self._by_id: dict[GroupId, AnyReplica] = {}
         self._raft_groups: dict[GroupId, AnyRaftGroup] = {}
         self._leader_partitions: dict[GroupId, LeaderPartition] = {}
         """The partitions in leader mode, by the numbers that clients use. Those of shared groups come at first use."""
+
         self.touched: dict[GroupId, Steppable] = {}
         """Replicas with events in this step."""
         self.stepped: Collection[Steppable] = ()
         """Those of the latest step. Observers need to check only these."""
         self.gathering = WriteGathering()
+
         self.ring: Ring | None = None
         self.hand_over: HandOver | None = None
         """The hand-over in the metadata, if this node has a replica of its partition."""
         self.split: Split | None = None
         """The split in the metadata."""
+
         self.discards = 0
         """How often a replica has deleted its rows to make room for a snapshot."""
         self.offline_leader_message_at: dict[NodeId, Millis] = {}

@@ -81,6 +81,8 @@ class ReplicaFactory:
         self._snapshots = snapshots
         self._forward = forward
         self._settings = raft_settings(config)
+
+        # The background traffic of leaderless replicas has one limit for the whole node.
         self._exchanges = ExchangeSettings(
             interval_ms=Millis(config.leaderless.exchange_interval_ms),
             keys_per_s=config.leaderless.exchange_keys_per_s,
@@ -92,6 +94,8 @@ class ReplicaFactory:
             engine, Millis(config.limits.clock_ahead_ms_max), liveness, functions, OrderlyStops(liveness)
         )
         self.hedging = Hedging(config.leaderless.hedged_reads_percent, Millis(config.leaderless.retry_ms))
+
+        # What the Raft groups share: the limits of their logs, their archives, and the throttle of moves.
         self._limits = LogLimits(config.raft.log_entries_max, config.raft.log_bytes_max)
         self._archives = NodeArchives()
         self.move_throttle = MoveThrottle(config.raft.move_bytes_per_s, config.raft.heartbeat_ms)
@@ -162,11 +166,13 @@ class ReplicaFactory:
         Raises Corruption if its log is damaged, unless Raft can replace that. A replica of the other modes would have
         to begin empty, and its rows may be the last copy.
         """
-        replicas = place.partition.replicas
         if place.keyspace.settings.mode == "leaderless":
             return self._open_leaderless_partition(partition_id, group_metadata, place, ring, now)
         if place.keyspace.settings.mode == "multileader":
             return self._open_multileader_partition(partition_id, group_metadata, place, ring, now)
+
+        # A partition in leader mode has a Raft group of its own only at format level 1. The first replica should lead it.
+        replicas = place.partition.replicas
         raft, group_metadata = self._create_raft_replica(
             batch, partition_id, group_metadata, replicas, replicas[0], now
         )
@@ -234,25 +240,25 @@ class ReplicaFactory:
         self, group: GroupId, group_metadata: GroupMetadata, place: Place, ring: Ring, now: Instant
     ) -> MultileaderPartition:
         config = self._config.multileader
+        keyspace = place.keyspace
+        rng = Random(self._rng.getrandbits(64))
+
+        settings = MultileaderSettings(
+            policy=policy_of(keyspace.settings.conflicts),
+            merger=self.functions.get(keyspace.settings.function),
+            value_bytes_max=keyspace.settings.value_bytes_max,
+            topology=keyspace.settings.topology,
+            hub=keyspace.settings.hub,
+            retry_ms=Millis(config.retry_ms),
+            stuck_ms=Millis(config.stuck_ms),
+            defer_ms=config.defer_commits_ms,
+            log_bytes_max=config.log_bytes_max,
+            throttle=self._copy_throttle.charge,
+        )
+        settings = settings.for_one_of(len(keyspace.partitions), is_offline_leader=keyspace.home is not None)
+
         return MultileaderPartition(
-            group,
-            group_metadata,
-            ring,
-            self._causal_services,
-            now=now.monotonic,
-            rng=Random(self._rng.getrandbits(64)),
-            settings=MultileaderSettings(
-                policy=policy_of(place.keyspace.settings.conflicts),
-                merger=self.functions.get(place.keyspace.settings.function),
-                value_bytes_max=place.keyspace.settings.value_bytes_max,
-                topology=place.keyspace.settings.topology,
-                hub=place.keyspace.settings.hub,
-                retry_ms=Millis(config.retry_ms),
-                stuck_ms=Millis(config.stuck_ms),
-                defer_ms=config.defer_commits_ms,
-                log_bytes_max=config.log_bytes_max,
-                throttle=self._copy_throttle.charge,
-            ).for_one_of(len(place.keyspace.partitions), is_offline_leader=place.keyspace.home is not None),
+            group, group_metadata, ring, self._causal_services, now=now.monotonic, rng=rng, settings=settings
         )
 
     def create_metadata(

@@ -94,27 +94,31 @@ class ReplicaLifecycle:
         If the metadata is damaged, the partitions are opened when a peer has sent it. Raises Corruption if there is no
         peer, ConfigError if the cluster was founded with other nodes.
         """
+        # Rows that describe no running replica go to their owners, and leave `found`.
         found = dict(load_all_metadata(self._engine))
         self._replicas.hint_stores.unopened.update(_take(found, VoterStatus.HINTS_ONLY))
         self._kept.add(_take(found, VoterStatus.KEPT))
         for group, row in _take(found, VoterStatus.EMPTIED).items():
             self._sealed_rows.emptied[group] = row.data_id
+
         self._recovery_floor = load_floor(self._engine)
         self._discard_broken_snapshots(batch, found)
+
         if METADATA_GROUP not in found:
             voter_status = VoterStatus.RECOVERING if wiped else VoterStatus.VOTER
             found[METADATA_GROUP] = self._factory.create_metadata(batch, METADATA_GROUP, voter_status)
         metadata_group = self._factory.create_metadata_group(batch, found[METADATA_GROUP], now, self._follow_ring)
-        self._replicas.add(
-            metadata_group,
-            metadata_group.metadata.ring().replica_set(METADATA_GROUP) or ReplicaSet(metadata_group.raft.voters),
-        )
+        metadata = metadata_group.metadata
+        replica_set = metadata.ring().replica_set(METADATA_GROUP) or ReplicaSet(metadata_group.raft.voters)
+        self._replicas.add(metadata_group, replica_set)
+
+        # The metadata decides which of the other rows are opened. Without it they all wait.
         if metadata_group.damage:
             self._unopened = found
-        elif metadata_group.metadata.epoch:
-            if metadata_group.metadata.member_list is None and not self._factory.has_member_list:
-                check_founders(self._config, [node.id for node in metadata_group.metadata.nodes], must_be_all=True)
-            self._open_found(batch, found, metadata_group.metadata, now)
+        elif metadata.epoch:
+            if metadata.member_list is None and not self._factory.has_member_list:
+                check_founders(self._config, [node.id for node in metadata.nodes], must_be_all=True)
+            self._open_found(batch, found, metadata, now)
         else:  # no metadata was flushed yet
             self._closed.ahead = {group: row for group, row in found.items() if group != METADATA_GROUP}
 
@@ -134,6 +138,9 @@ class ReplicaLifecycle:
         wanted = self._groups_here(ring, ring.keyspaces.with_own_replicas)
         del found[METADATA_GROUP]
         found |= self._adopt_children(batch, metadata)
+
+        # A row on the disk is ahead of the metadata, is still assigned, was emptied, or belongs to a replica that has
+        # left.
         for group, row in list(found.items()):
             if self._is_ahead(metadata, group, row):
                 self._closed.ahead[group] = found.pop(group)
@@ -146,6 +153,7 @@ class ReplicaLifecycle:
                 self._closed.delete_rows(batch, group, row)
                 self._closed.clearing.add(group)
                 wanted.pop(group, None)
+
         for group, replica_set in wanted.items():
             if group in self._replicas.hint_stores:
                 self._closed.clearing.add(group)
@@ -153,6 +161,7 @@ class ReplicaLifecycle:
             if group not in found:  # the metadata came with a snapshot, before the group's own rows were written
                 found[group] = self._create_row(batch, group, replica_set, None)
             self._open_replica(batch, group, found[group], replica_set, now, ring)
+
         self._notify_groups(metadata)
         self._open_hint_stores(batch, ring, metadata.next_group)
 
@@ -163,13 +172,14 @@ class ReplicaLifecycle:
     def _groups_here(self, ring: Ring, keyspaces: Iterable[Keyspace]) -> dict[GroupId, ReplicaSet]:
         """Return the shared groups on this node, and its own replicas of these keyspaces."""
         own = [each.group for keyspace in keyspaces for each in keyspace.partitions if not each.carrier]
-        return {
-            group: replica_set
-            for group in own + [shared.id for shared in ring.groups]
-            if group not in self._sealed_rows.emptied
-            and (replica_set := ring.replica_set(group)) is not None
-            and self._me in replica_set.nodes
-        }
+        shared = [each.id for each in ring.groups]
+
+        here = {}
+        for group in own + shared:
+            replica_set = None if group in self._sealed_rows.emptied else ring.replica_set(group)
+            if replica_set is not None and self._me in replica_set.nodes:
+                here[group] = replica_set
+        return here
 
     def _is_assigned(self, row: GroupMetadata, replica_set: ReplicaSet) -> bool:
         """Return whether a row belongs to the replica that the metadata assigns to this node."""
@@ -221,19 +231,22 @@ class ReplicaLifecycle:
         if place is None:  # the id is not that of a partition
             shared = self._factory.create_shared_group(batch, group, row, replica_set.replicas, now, self._sealed_rows)
             self._replicas.add(shared, replica_set)
-        else:
-            partition = self._factory.create_partition(batch, group, row, place, now, ring)
-            self._replicas.add(partition, replica_set, place)
-            if isinstance(partition, CausalReplica):
-                self._split_copies.apply_fence(partition)
-                self._split_feeds.on_opened(partition, place)
-            if isinstance(partition, MultileaderPartition):
-                partition.replica.has_kept_log = self._kept.has_copy_of(group)
-            if isinstance(partition, LeaderlessPartition) and not partition.replica.configuration.is_current:
-                self._inactive.add(group)
-            elif isinstance(partition, MultileaderPartition) and not self.is_metadata_current():
-                partition.deactivate()
-                self._inactive.add(group)
+            return
+
+        partition = self._factory.create_partition(batch, group, row, place, now, ring)
+        self._replicas.add(partition, replica_set, place)
+        if isinstance(partition, CausalReplica):
+            self._split_copies.apply_fence(partition)
+            self._split_feeds.on_opened(partition, place)
+        if isinstance(partition, MultileaderPartition):
+            partition.replica.has_kept_log = self._kept.has_copy_of(group)
+
+        # After the loss of the disk, the metadata may be older than what the replica knew before.
+        if isinstance(partition, LeaderlessPartition) and not partition.replica.configuration.is_current:
+            self._inactive.add(group)
+        elif isinstance(partition, MultileaderPartition) and not self.is_metadata_current():
+            partition.deactivate()
+            self._inactive.add(group)
 
     def open_as_complete(self, out: StepOutput, partition: CausalReplica) -> None:
         """Open a new, empty replica again as a complete one: its partition has no other replica to fill it."""
@@ -254,10 +267,14 @@ class ReplicaLifecycle:
         replicas = self._replicas
         replicas.hand_over = hand_over if hand_over is not None and self._me in hand_over.replicas else None
         replicas.split = metadata.split
+
         for group in metadata.groups:
             if isinstance(shared := replicas.touch(group.id), SharedGroup):
                 shared.size = group.size
-        for replica in replicas.raft_groups() if Feature.SHARED_GROUPS.is_at(metadata.level) else ():
+
+        if not Feature.SHARED_GROUPS.is_at(metadata.level):
+            return
+        for replica in replicas.raft_groups():
             if isinstance(replica, PartitionGroup):
                 replica.changes.follow(view)
                 if replica.seals() or (hand_over is not None and hand_over.source == replica.group):
@@ -272,27 +289,34 @@ class ReplicaLifecycle:
         self._unopened = None
         if metadata.epoch == 0:
             return
-        if found is not None:
+        if found is not None:  # a peer has replaced the damaged metadata, so `open` can be completed
             self._open_found(out.batch, found, metadata, out.now)
             return
+
         older = self._replicas.ring
         changes = metadata.keyspaces.changes_since(NO_KEYSPACES if older is None else older.keyspaces)
         self._replicas.ring = ring = metadata.ring()
         keyspaces: Iterable[Keyspace] = [after for _, after in changes if after]
+
+        # The children of a split stay closed until their rows are on disk.
         children = self._adopt_children(out.batch, metadata)
         self._closed.ahead |= children
         if older is not None:
             self._split_feeds.on_switch(children, older)
+
+        # Usually only the changed keyspaces are examined. If replicas may have moved, all are.
         if self._closed.ahead or older is None or not _has_same_replica_sets(older, ring):
             self._follow_replica_sets(out, ring)
             self._resolve_ahead(out, ring)
             keyspaces = ring.keyspaces.with_own_replicas
         if older is not None and older.groups is not ring.groups:
             self._close_removed_groups(out, older, ring)
+
         self._open_or_update(out, ring, keyspaces, notified_up_to)
         for before, after in changes:
             if before is not None:
                 self._follow_keyspace(out, before, after)
+
         self._notify_groups(metadata)
         self._update_hint_stores(out, ring, metadata.next_group)
 
@@ -337,6 +361,7 @@ class ReplicaLifecycle:
                 else:
                     self._remove_parent(out, partition, successor)
             return
+
         if before.settings != after.settings or before.revision != after.revision:
             self._replicas.follow_settings(after)
         for number, partition in enumerate(before.partitions):
@@ -441,11 +466,13 @@ class ReplicaLifecycle:
         ring = self._replicas.ring
         if state is None or state.flushed != state.applied or ring is None:
             return
+
         metadata = state.now
         needed = {each.group for _, each in single_partitions(metadata.keyspaces)}
         needed |= {group for group in self._sealed_rows.emptied if group >= metadata.next_group}
         if metadata.hand_over is not None:
             needed.add(metadata.hand_over.source)
+
         for group in [group for group in self._sealed_rows.emptied if group not in needed]:
             self._sealed_rows.remove_emptied(out.batch, group)
             self._factory.archive_of(group).discard(out.batch, group)

@@ -45,10 +45,13 @@ class WriteGathering:
         now = out.now.monotonic
         proposed = self._proposed
         gathering = self._gathering
+
         while proposed and not proposed[0].has_proposed:
             proposed.popleft()
         if pending and not (gathering and self._waits_for_batch):
             self._waits_for_batch = pending[-1].number
+
+        # Writes are held back for the disk, or for earlier entries, as the module's docstring describes.
         disk_is_busy = pending and pending[0].number <= self._waits_for_batch
         waits_for_entries = proposed and self.commands < GATHER_COMMANDS and now - self._proposed_at < GATHER_MS
         may_propose = not (disk_is_busy or waits_for_entries)
@@ -57,12 +60,15 @@ class WriteGathering:
             if gathering:
                 touched.update(gathering)
                 gathering.clear()
+
         for replica in [*touched.values()]:
             if replica.finish(out, may_propose=may_propose):
                 proposed.append(replica)
                 self._proposed_at = now
             if replica.has_collected_writes:
                 gathering[replica.group] = replica
+
+        # The end of a disk write causes a step anyway, so only the wait for entries needs a timer.
         is_delayed = gathering and self._proposed_at + GATHER_MS > now
         self.wake_at = Millis(self._proposed_at + GATHER_MS) if is_delayed else NEVER
 

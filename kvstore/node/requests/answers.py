@@ -24,14 +24,18 @@ class Answers:
         self._transaction_coordinators = transaction_coordinators
 
     def deliver(self, out: StepOutput) -> None:
+        """Pass the answers for coordinators and peers on, and leave those for clients in `out`."""
         for_clients: list[tuple[int, Answer]] = []
         for handle, answer in out.effects.replies:
             if not self._open_requests.close(handle):
-                continue
+                continue  # it was answered before
+
+            # Any other handle belongs to a coordinator of this node or, if none accepts the answer, to a peer.
             if is_client_handle(handle):
                 for_clients.append((handle, answer))
             elif not self._transaction_coordinators.accept_answer(handle, answer):
                 self._forwards.answer_peer(out, handle, answer)
+
         out.effects.replies = for_clients + out.refusals
 
     def refuse(self, out: StepOutput, handle: int, failure: Failure) -> None:
@@ -54,6 +58,7 @@ class Answers:
                     self._open_requests.close(handle)
                 else:
                     out.effects.replies.append((handle, answer))
+
             self._transaction_coordinators.step(out)
             if len(out.effects.replies) == len(replies):
                 return

@@ -121,20 +121,23 @@ class Forwards:
             out.reply(handle, Failure.of(NoLeader(f"{to} is not a node of this cluster")))
             return
         if not self._liveness.peers[to].up:
-            out.reply(
-                handle, Failure.of(NoLeader(f"{to}, which should answer this request, is down; nothing was written"))
-            )
+            error = NoLeader(f"{to}, which should answer this request, is down; nothing was written")
+            out.reply(handle, Failure.of(error))
             return
+
         self._number += 1
         if isinstance(request, FeedRequest) and request.wait_ms > FEED_WAIT_MS_MAX:
             request = msgspec.structs.replace(request, wait_ms=FEED_WAIT_MS_MAX)
         self._open[self._number] = Forwarded(handle, to, request, hops, out.now.monotonic)
         if isinstance(request, FeedRequest) and self._join_equal_poll(self._number, request, to):
             return
+
+        # The expiry is a time on this node's monotonic clock, which the peer does not share.
         if isinstance(request, WriteRequest) and request.expires_at:
             expires_at = min(request.expires_at, self._open_requests.deadline_of(handle))
             on_peers_clock = self._liveness.peers[to].monotonic_clock.at(expires_at)
             request = msgspec.structs.replace(request, expires_at=on_peers_clock)
+
         left = self._open_requests.remaining_ms(handle, out.now.monotonic)
         out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
 
@@ -142,10 +145,12 @@ class Forwards:
         """Let a long poll wait for the answer to an equal one. Return False if it has to be sent itself."""
         if not (request.after and request.wait_ms):
             return False
+
         first = self._polls.get((to, request), 0)
         if first not in self._open:
             self._polls[to, request] = number
             return False
+
         self._open[number] = self._open[number]._replace(sent_at=self._open[first].sent_at)  # they are lost together
         self._sharing.setdefault(first, []).append(number)
         return True
@@ -215,6 +220,7 @@ class Forwards:
         """
         while self.held and self.held[0].arrived_at < out.now.monotonic - HELD_MS_MAX:
             self.held.popleft()
+
         lost_before = out.now.monotonic - FEED_ANSWER_MS_MAX
         for number, forwarded in list(self._open.items()):
             if not self._open_requests.is_open(forwarded.handle):
@@ -224,6 +230,7 @@ class Forwards:
             elif forwarded.sent_at <= lost_before and isinstance(forwarded.request, FeedRequest):
                 del self._open[number]
                 out.reply(forwarded.handle, Failure.of(NoLeader(f"{forwarded.to} has not answered a long poll")))
+
         self._polls = {poll: first for poll, first in self._polls.items() if first in self._open}
         self._sharing = {first: rest for first, rest in self._sharing.items() if any(map(self._open.get, rest))}
 

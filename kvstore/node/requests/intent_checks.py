@@ -1,13 +1,15 @@
 """Checks the writes to a keyspace of intents (`core/intents.py`) against the limits of its owner.
 
-That happens before the commit, because the publication of a committed intent must not be refused.
+A transaction in a leaderless keyspace, the *owner*, commits its writes as *intents* to a hidden keyspace in leader
+mode. They are *published* to the owner's replicas later. The checks precede the commit, because the publication of a
+committed intent must not be refused.
 """
 
 from collections.abc import Callable
 
 from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import InvalidRequest, ValueTooLarge
-from kvstore.core.intents import decode_intent, is_delete
+from kvstore.core.intents import decode_intent
 from kvstore.core.staged_names import is_intents
 from kvstore.core.transaction_messages import PLAIN_BATCHES, AnyBatch, CommitBatch, PrepareRequest
 from kvstore.placement.keyspace_table import Place
@@ -20,6 +22,7 @@ def check_intents(batch: AnyBatch, owner: Keyspace, check_quota: Callable[[Keysp
     is_plain = isinstance(batch, PLAIN_BATCHES) and not is_own
     if is_plain or any(command.kind != Kind.PUT or command.ttl_ms for command in commands):
         raise InvalidRequest(f"only the transactions of keyspace {owner.name} write here; nothing was written")
+
     limit = owner.settings.value_bytes_max
     for command in commands:
         if (value := decode_intent(command.value).value) is not None:
@@ -30,9 +33,7 @@ def check_intents(batch: AnyBatch, owner: Keyspace, check_quota: Callable[[Keysp
 
 def frees_space(batch: PrepareRequest | CommitBatch, place: Place) -> bool:
     """Return whether a commit only deletes. In a keyspace of intents, a delete is the put of an intent."""
-    if is_intents(place.keyspace.name):
-        return all(is_delete(command.value) for command in _commands_of(batch))
-    return batch.frees_space
+    return batch.deletes_intents if is_intents(place.keyspace.name) else batch.frees_space
 
 
 def _commands_of(batch: AnyBatch) -> list[Command]:

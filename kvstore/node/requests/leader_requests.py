@@ -1,6 +1,9 @@
 """Takes admin requests to the leader of a Raft group.
 
 These are a transfer of leadership, and the changes of the cluster, which go to the metadata group (group 0).
+
+A transfer names a partition in `group`, and applies to the Raft group that carries it. `forwarded` means that a request
+came from a peer and not from a client.
 """
 
 from kvstore.core.errors import NotReady, WrongMode
@@ -39,6 +42,9 @@ class LeaderRequests:
         if isinstance(request, CreateKeyspaceRequest) and request.settings.function:
             with before_any_change:
                 self._functions.check(request.settings.function, self._me)
+
+        # Without a replica of the partition, a node that has one knows the leader. Every founded node has one of group
+        # 0.
         replica = self._replicas.touch_partition(request.group)
         if replica is None and request.group != METADATA_GROUP:
             replicas = self._replicas.place_of(request.group).partition.replicas
@@ -48,6 +54,7 @@ class LeaderRequests:
             raise NotReady("the node has not been founded yet")
         if isinstance(replica, CausalReplica):
             raise WrongMode("every replica of this partition accepts writes: there is no leadership to transfer")
+
         if not replica.raft.is_leader:
             self._redirects.to_leader(out, handle, request, replica.raft.leader, forwarded)
         elif isinstance(request, TransferRequest):

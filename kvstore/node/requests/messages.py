@@ -97,9 +97,11 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     group: GroupId
     commands: bytes
     acks: int = 0
+    """A value of `Acks`."""
     write_quorum: int = 0
     """Leaderless: how many replicas must have it on disk; 0: the setting of the keyspace."""
     sloppy: int = 0
+    """A value of `Sloppy`."""
     after: bytes = b""
     """As in `ReadRequest`."""
     spans: bool = False
@@ -125,6 +127,7 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     group: GroupId
     keys: list[bytes]
     level: int = 0
+    """A value of `ReadLevel`."""
     max_staleness_ms: int = 0
     read_quorum: int = 0
     """Leaderless: how many replicas must answer; 0: the setting of the keyspace."""
@@ -161,6 +164,7 @@ class PageRequest(msgspec.Struct, frozen=True, gc=False):
     start: bytes
     end: bytes = b""
     limit: int = 0
+    """The most rows of the answer; 0: as many as fit."""
     bytes_max: int = 0
     keys_only: bool = False
     level: int = 0
@@ -471,12 +475,19 @@ NodeRequest = (
 
 
 class Receipt(msgspec.Struct, frozen=True, gc=False):
-    """How a request was served: what it got, as opposed to what it requested."""
+    """How a request was served: what it got, as opposed to what it requested.
+
+    A field that does not apply to the mode, or to the kind of request, keeps its default.
+    """
 
     mode: str
+    """The mode of the keyspace: "leader", "leaderless" or "multileader"."""
     group: int
+    """The id of the partition in the cluster, as in the request."""
     partition: int
+    """The number of the partition in its keyspace, from 0."""
     term: int
+    """Leader mode: the Raft term of the replica that answered. It is 0 in the other modes."""
     node: str
     """The node that served the request; for a write, the leader or coordinator."""
     acknowledged: int = 0
@@ -484,6 +495,9 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
     on_disk: int = 0
     """Of the replicas that have the write, those that have it on disk."""
     index: int = 0
+    """Leader mode: the partition's log position of a write, or the last one that the replica of a read had applied.
+    In the other modes it is the end of that replica's own log, and cannot be compared between replicas.
+    """
     stamp: int = 0
     """The hybrid time of the answer."""
     staleness_ms: int = 0

@@ -62,29 +62,37 @@ class OpenRequests:
             size = sum(map(len, request.keys))
         else:
             size = SMALL_REQUEST_BYTES
+
         if self.stopping:
             raise NotReady("the node is stopping")
         if deadline <= now:
             raise DeadlineExceeded("the deadline had passed when the request arrived")
+
+        # A poll of a change feed may wait for a long time, so polls have a limit of their own.
         if isinstance(request, FeedRequest):
             if len(self._feeds) >= FEEDS_MAX:
                 raise Overloaded(f"{len(self._feeds)} change feed requests are waiting", retry_after_ms=1_000)
             self._feeds[handle] = deadline
             return
+
         if isinstance(request, OutcomeRequest) and request.client > CLIENT_ID_MAX:
             check_client(request.client)
         if size > self._limits.request_bytes_max:
             allowed = f"at most {self._limits.request_bytes_max} are allowed (limits.request_bytes_max of the node)"
             raise RequestTooLarge(f"the request has {size} bytes, {allowed}")
+
+        # Internal requests do not count, because they may wait for as long as a replica is down. An idle node takes any
+        # request, so that one which is larger than the whole queue can succeed.
         count = len(self._open) - len(self._internal)
-        if count and (
-            count >= self._limits.queue_requests_max or self.bytes_open + size > self._limits.queue_bytes_max
-        ):
+        limits = self._limits
+        if count and (count >= limits.queue_requests_max or self.bytes_open + size > limits.queue_bytes_max):
             raise Overloaded(f"{count} requests are waiting", retry_after_ms=50)
+
         if not forwarded and isinstance(request, WriteRequest):
             check_client_batch(request.commands)
             if request.quota_exemptions:
                 raise InvalidRequest("only nodes may exempt a write from a quota; nothing was written")
+
         self._open[handle] = _OpenRequest(deadline, size)
         self.bytes_open += size
 
@@ -122,6 +130,7 @@ class OpenRequests:
         now = out.now.monotonic
         for handle in [handle for handle, opened in self._open.items() if opened.deadline <= now]:
             out.reply(handle, _EXPIRED)
+
         if now - self._feeds_checked_at >= FEEDS_CHECK_INTERVAL_MS:
             self._feeds_checked_at = now
             for handle in [handle for handle, deadline in self._feeds.items() if deadline <= now]:

@@ -69,15 +69,18 @@ class Redirects:
         """
         if place.partition.group in self._replicas.closed.unwritten:
             raise NotReady(f"{self._me} is opening the partitions of a split; nothing was done", split=True)
+
         replicas = place.partition.replicas
         found = self.preferred_replica(out, replicas)
         if found is not None:
             return found
+
         nodes = self._replicas.ring.nodes if self._replicas.ring is not None else {}
         is_lost = all(each in nodes and not nodes[each].is_member for each in replicas)
         why = f"none of the key's replicas ({' '.join(replicas)}) is up; nothing was done"
         if is_lost:
             why += ". They were removed from the cluster: drop the keyspace, or run kvstore cluster recover"
+
         if place.keyspace.settings.mode != "leader":
             raise QuorumUnreachable(why, needed=1, got=0, replicas="")
         if is_lost:
@@ -90,19 +93,15 @@ class Redirects:
         """
         nodes = self._replicas.ring.nodes if self._replicas.ring is not None else {}
         zone = self._config.node.zone
+        now = out.now.monotonic
 
         def distance(peer: NodeId) -> tuple[bool, int, float, int, bool]:
-            now = out.now.monotonic
-            is_far = peer not in nodes or nodes[peer].zone != zone
-            round_trip_ms = self._liveness.peers[peer].round_trip.ms
+            has_stalled = self._liveness.has_stalled(peer)
             avoided_ms = self._forwards.avoided_ms(peer, now)
-            return (
-                self._liveness.has_stalled(peer),
-                avoided_ms,
-                self._liveness.slowness(peer, now),
-                round_trip_ms,
-                is_far,
-            )
+            slowness = self._liveness.slowness(peer, now)
+            round_trip_ms = self._liveness.peers[peer].round_trip.ms
+            is_far = peer not in nodes or nodes[peer].zone != zone
+            return has_stalled, avoided_ms, slowness, round_trip_ms, is_far
 
         return min((peer for peer in replicas if self._liveness.is_up(peer)), key=distance, default=None)
 
@@ -130,6 +129,7 @@ class Redirects:
             is_serving = partition.replica.is_coordinator or isinstance(request, OutcomeRequest)
         else:
             is_serving = partition.replica.is_serving and not partition.replica.is_recovering
+
         if not is_serving:
             return tuple(partition.replica.up)
         return () if isinstance(request, OutcomeRequest) else self._liveness.substitutes_in_stall(partition.voters)

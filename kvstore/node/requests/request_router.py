@@ -59,15 +59,17 @@ class RequestRouter:
         self._disk_waits = disk_waits
 
     def on_request(self, out: StepOutput, event: ClientRequest, *, forwarded: bool = False) -> None:
+        """Admit a request and route it, or refuse it."""
+        now = out.now.monotonic
         try:
-            self._open_requests.admit(
-                event.handle, event.request, event.deadline, out.now.monotonic, forwarded=forwarded
-            )
-        except Exception as error:  # nothing has changed yet
+            self._open_requests.admit(event.handle, event.request, event.deadline, now, forwarded=forwarded)
+        except Exception as error:  # nothing has changed yet, so the node can continue
             self._answers.refuse(out, event.handle, Failure.of(request_error(error)))
-        else:
-            if not self._disk_waits.holds_request(out.now.monotonic, event.handle, event.request, forwarded):
-                self._route(out, event.handle, event.request, forwarded)
+            return
+
+        # A request whose rows are not in memory comes back through `route_loaded`.
+        if not self._disk_waits.holds_request(now, event.handle, event.request, forwarded):
+            self._route(out, event.handle, event.request, forwarded)
 
     def on_peer_message(self, out: StepOutput, sender: NodeId, message: PeerMessage) -> None:
         """Handle a request that a peer has forwarded, or its answer to one that this node has forwarded."""
@@ -90,6 +92,8 @@ class RequestRouter:
         if leader is not None and isinstance(request, WriteRequest | ReadRequest | PageRequest | FeedRequest):
             self._forwards.named_leaders[request.group] = NodeId(leader)
 
+        # The answer is final if it names no leader, or the request has run out of hops or time. Otherwise the request
+        # goes to that leader, which may be this node by now.
         if leader is None or forwarded.hops == HOPS_MAX or not self._open_requests.is_open(forwarded.handle):
             out.reply(forwarded.handle, answer)
         elif leader != self._me:
@@ -118,6 +122,8 @@ class RequestRouter:
 
     def _route(self, out: StepOutput, handle: int, request: Request, forwarded: bool) -> None:
         try:
+            # Writes and reads come first, because they are the most frequent. Any other request may name the node that
+            # has to answer it, so that is tested before its kind.
             if isinstance(request, WriteRequest):
                 self._writes.write(out, handle, request, forwarded)
             elif isinstance(request, ReadRequest):

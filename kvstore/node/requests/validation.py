@@ -80,6 +80,8 @@ def check_write(request: WriteRequest, place: Place, check_room: CheckRoom) -> A
         if isinstance(batch, Publication):
             return batch  # a node has made it from intents that were checked
         return check_transaction(batch, place, len(request.commands), check_room)
+
+    # The form of the batch.
     if not 1 <= len(batch) <= OPERATIONS_PER_BATCH_MAX:
         raise InvalidRequest(f"a batch has 1 to {OPERATIONS_PER_BATCH_MAX} commands, this has {len(batch)}")
     check_client(batch.client)
@@ -91,11 +93,14 @@ def check_write(request: WriteRequest, place: Place, check_room: CheckRoom) -> A
         raise InvalidRequest("a batch with a fingerprint has one command, for one partition")
     if not 0 <= request.acks <= Acks.ALL:
         raise InvalidRequest(f"acks {request.acks}: there is no such level")
+
+    # Its keys and values. The leader divides a spanning batch among the partitions itself.
     batch.check(place.keyspace.settings.value_bytes_max)
     if not request.spans:
         check_partition(batch.keys, place)
     if place.keyspace.settings.mode != "leader":
         _check_kinds(batch, place.keyspace.settings)
+
     check_room(len(request.commands), batch.frees_space, place)
     return batch
 
@@ -108,12 +113,14 @@ def check_transaction(batch: AnyBatch, place: Place, size_bytes: int, check_room
             f"{keyspace.name} is in {keyspace.mode} mode, where writes have no single order: "
             + transaction_advice(keyspace.mode)
         )
+
     if isinstance(batch, CommitBatch):
         batch.check(keyspace.value_bytes_max)
         _check_shares(batch, place)
         check_room(size_bytes, frees_space(batch, place), place)
     elif not isinstance(batch, (*PLAIN_BATCHES, DecisionForgotten, Publication)):
         check_operation(batch.client, batch.sequence)
+
     if isinstance(batch, PrepareRequest):
         batch.check(keyspace.value_bytes_max)
         _check_stamps(batch, place)
@@ -156,30 +163,37 @@ def check_read(request: ReadRequest | PageRequest | HistoryRequest | OutcomeRequ
     """Check a read. Raises EmptyKey, KeyTooLarge, WrongPartition, WrongMode, MalformedFrame or InvalidRequest."""
     if isinstance(request, OutcomeRequest):
         return
+
     if not 0 <= request.level <= ReadLevel.SNAPSHOT:
         raise InvalidRequest(f"read level {request.level}: there is no such level")
-    if (
+    reads_old_versions = (
         request.level == ReadLevel.SNAPSHOT
         or isinstance(request, HistoryRequest)
         or _is_snapshot_page_on_follower(request)
-    ):
+    )
+    if reads_old_versions:
         check_history_read(request, place)
     elif request.as_of:
         raise InvalidRequest("`as_of` requires the read level SNAPSHOT: other reads return the present state")
+
     if isinstance(request, ReadRequest) and request.digests > len(request.keys):
         raise InvalidRequest(f"{request.digests} digests of {len(request.keys)} keys")
     if isinstance(request, ReadRequest) and request.lock:
         _check_locking_read(request)
+
+    # A page has a range, and the other reads have keys.
     if isinstance(request, PageRequest):
         _check_bounds(request.start, request.end)
         if request.spans or request.beside:
             _check_may_span(place, is_plain=request.level <= ReadLevel.LINEARIZABLE and not request.after)
             _check_partitions_beside(request, place)
         return
+
     keys = [request.key] if isinstance(request, HistoryRequest) else request.keys
     for key in keys:
         if not 0 < len(key) <= KEY_BYTES_MAX:
-            check_key(key)
+            check_key(key)  # raises the fitting error; a valid key saves the call
+
     if isinstance(request, ReadRequest) and request.spans:
         needs_leader = request.level not in (ReadLevel.LEADER, ReadLevel.FOLLOWER)
         _check_may_span(place, is_plain=needs_leader and not request.after)
@@ -225,6 +239,7 @@ def _check_shares(batch: CommitBatch, place: Place) -> None:
     shares = [each for shares in batch.transactions for each in shares.items()]
     for _, share in shares:
         _check_stamps(share, place)
+
     partitions = place.keyspace.partitions
     named = [(partition, check.key) for partition, share in shares for check in share.checks]
     named += [(partition, command.key) for partition, share in shares for command in share.commands]
@@ -250,22 +265,28 @@ def _check_may_span(place: Place, *, is_plain: bool) -> None:
 
 
 def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
-    """Check a batch for a keyspace without a leader. Raises WrongMode for conditions, WrongType for puts of plain
-    values where values are CRDTs, and for updates where they are not.
+    """Check a batch for a leaderless or multi-leader keyspace.
+
+    Raises WrongMode for conditions. Raises WrongType for puts of plain values where values are CRDTs, and for updates
+    where they are not.
     """
     if batch.is_unconditional_write and not settings.merges:
         return  # the usual case
+
+    # These are the types of CRDTs that the keyspace holds. A keyspace of plain values has none.
     types = settings.types
     for command in batch.commands:
         if (command.kind == Kind.EDIT and not types) or (command.kind == Kind.PUT_UNTIL and types):
             raise edits_unavailable(settings.mode, settings.conflicts)
         if command.kind == Kind.EDIT:
             _check_crdt_edit(command, settings)
+
         if command.condition != Condition.NONE:
             raise WrongMode(
                 f"replicas of a {settings.mode} keyspace accept writes independently, so this write cannot have a "
                 f"condition: {transaction_advice(settings.mode)}"
             )
+
         if command.kind == Kind.PUT and types and not _is_crdt_state(command, types):
             raise WrongType(
                 f"keyspace {settings.name!r} holds CRDTs ({settings.conflicts}): update them, as "
@@ -273,6 +294,7 @@ def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
                 "keyspace",
                 key=command.key,
             )
+
         if command.kind == Kind.UPDATE:
             update = updates.decode(command.value)
             if update.is_bounded:

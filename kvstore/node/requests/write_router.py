@@ -7,6 +7,9 @@ at the end of the step.
 A write may also be the commit of a transaction, which has one *share* for each of its partitions. If one Raft group is
 the *carrier* of them all, a single log entry decides it: a *joint commit*. Otherwise a coordinator runs a two-phase
 commit.
+
+The transactions of a leaderless keyspace commit to a hidden keyspace of *intents* (`core/intents.py`). The `Publisher`
+then sends their values to the leaderless replicas, in a *publication*.
 """
 
 from functools import partial
@@ -105,16 +108,20 @@ class WriteRouter:
 
     def _route(self, out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
         place = self._replicas.place_of(request.group)
+
+        # Another node takes the write if the client asks for the first leader, if there is no replica here, or if this
+        # one is a Raft follower.
         seeks_first_leader = request.to_first_leader and not forwarded
         if seeks_first_leader and self._redirects.forward_to_first_leader(out, handle, request, place):
             return
         partition = self._replicas.partition(request.group)
         if partition is None or (isinstance(partition, LeaderPartition) and not partition.carrier.raft.is_leader):
-            leader = partition.raft.leader if partition is not None else None
-            self._redirects.to_leader(
-                out, handle, request, leader or self._redirects.find_leader(out, place), forwarded
-            )
+            known_leader = partition.raft.leader if partition is not None else None
+            leader = known_leader or self._redirects.find_leader(out, place)
+            self._redirects.to_leader(out, handle, request, leader, forwarded)
             return
+
+        # The publisher takes a commit of intents over, and submits it again as a request of this node: its own.
         has_intents = is_intents(place.keyspace.settings.name)
         is_own = has_intents and not (forwarded or is_client_handle(handle))
         if has_intents and not is_own:
@@ -133,15 +140,11 @@ class WriteRouter:
                     check_crdt_level(batch, self._replicas.metadata.level)
             if has_intents:
                 self._check_intents(request, batch, place, is_own=is_own)
+
+        # Three kinds of batches do not go into the partition's log as they are.
         if isinstance(batch, Publication):
             assert isinstance(partition, LeaderlessPartition), "only leaderless keyspaces have intents"
-            check_in_time(request, out.now, self._replicas.metadata.level)
-            if forwarded or not self._redirects.forward_if_recovering(out, handle, request, partition):
-                self._write_admission.check_write(
-                    len(request.commands), batch.frees_space, place, [place.keyspace.name]
-                )
-                self._replicas.touch(partition.group)
-                partition.publish(out, handle, batch.records, self._open_requests.deadline_of(handle))
+            self._publish(out, handle, request, place, partition, batch, forwarded)
             return
         if isinstance(batch, CommitBatch):
             assert isinstance(partition, LeaderPartition), "`check_write` refuses transactions in this mode"
@@ -152,6 +155,7 @@ class WriteRouter:
                 self._usage.count_commit(place.keyspace.id, len(batch.shares))
             self._on_transaction(out, handle, partition, batch, request)
             return
+
         try:
             self._clock_guard.check()
         except ClockTooFarAhead:
@@ -159,6 +163,7 @@ class WriteRouter:
             if not place.keyspace.settings.merges and isinstance(batch, PLAIN_BATCHES):
                 self._clock_refusals.add(out.now, place.partition.group, batch)
             raise
+
         if isinstance(partition, LeaderPartition):
             partition.write(out, handle, request, batch)
             self._replicas.touch(partition.carrier.group)
@@ -170,6 +175,7 @@ class WriteRouter:
                 request = _with_second_copy(request, place.keyspace.settings)
             partition.write(out, handle, request, batch, self._open_requests.deadline_of(handle))
             self._replicas.touch(partition.group)
+
         count = len(batch)
         self._replicas.gathering.commands += count
         self._operations["write"] += count
@@ -179,6 +185,28 @@ class WriteRouter:
             self._usage.count_writes(place.keyspace.id, count, request.bulk_calls, request.bulk_keys)
         elif isinstance(batch, PrepareRequest) and batch.is_single_partition:
             self._usage.count_commit(place.keyspace.id, partitions=1)
+
+    def _publish(
+        self,
+        out: StepOutput,
+        handle: int,
+        request: WriteRequest,
+        place: Place,
+        partition: LeaderlessPartition,
+        publication: Publication,
+        forwarded: bool,
+    ) -> None:
+        """Store the records of committed intents in their leaderless partition."""
+        check_in_time(request, out.now, self._replicas.metadata.level)
+        if not forwarded and self._redirects.forward_if_recovering(out, handle, request, partition):
+            return
+
+        # The quota was checked before the commit, and must not refuse what is committed.
+        exempt = [place.keyspace.name]
+        self._write_admission.check_write(len(request.commands), publication.frees_space, place, exempt)
+
+        self._replicas.touch(partition.group)
+        partition.publish(out, handle, publication.records, self._open_requests.deadline_of(handle))
 
     def _room_check_for(self, request: WriteRequest) -> CheckRoom:
         check = self._write_admission.check_write
@@ -204,11 +232,13 @@ class WriteRouter:
             acks = request.acks
             if acks != Acks.ALL and self._commit_together(out, handle, request, partition, batch):
                 return
+
             acks = Acks.ALL if acks == Acks.ALL else Acks.DEFAULT  # never fewer than the keyspace of a share requires
             deadline = self._open_requests.deadline_of(handle)
             weigh = self._quota_exemptions.weigh_commit
             self._transaction_coordinators.begin(out, handle, partition, batch, deadline, acks, weigh)
             return
+
         partition.release(out, TransactionId(batch.client, batch.sequence))
         self._replicas.touch_partition(partition.group)
         out.reply(handle, Written(encode([]), partition.receipt()))

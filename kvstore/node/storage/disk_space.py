@@ -18,7 +18,6 @@ from typing import Final
 from kvstore.core.causality import decode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
-from kvstore.core.intents import is_delete
 from kvstore.core.log_entries import Entry, batches_of
 from kvstore.core.transaction_messages import LogBatch, PrepareRequest, decode_logged
 from kvstore.node.effects import PeerMessage
@@ -74,19 +73,24 @@ class DiskSpace:
         free_bytes = engine.free_bytes()
         waiting_bytes, flushing_bytes = self._flushes.unflushed_bytes(self._replicas)
         may_wait_bytes = self._flushes.may_wait_bytes(waiting_bytes, flushing_bytes, more_bytes)
-        # small rows take up to about twice their size in the pages of a B-tree
+
+        # Small rows take up to about twice their size in the pages of a B-tree.
         accepted_bytes = 2 * (waiting_bytes + flushing_bytes)
         # The request that asks for `more_bytes` is open already, and must not count twice.
         accepted_bytes += WRITES_PER_BYTE * max(0, self._requests.bytes_open - more_bytes)
+
         wanted_bytes = accepted_bytes + WRITES_PER_BYTE * more_bytes
         allocated_bytes = engine.allocate(wanted_bytes)
         self._can_allocate = allocated_bytes >= wanted_bytes
         self.free_bytes = free_bytes if self._can_allocate else min(free_bytes, allocated_bytes)
         self.is_full = engine.is_full()
+
+        # A further write needs room both in memory and on the disk.
         room_bytes = (allocated_bytes - accepted_bytes) // WRITES_PER_BYTE
         self.unflushed_bytes_left = min(may_wait_bytes, room_bytes)
         self.light_bytes_left = min(may_wait_bytes + self._flushes.unflushed_bytes_max // HEADROOM_SHARE, room_bytes)
         self.exceeds_unflushed_limit = may_wait_bytes < 0
+
         self.is_reserve_low = self.is_full and engine.is_exhausted(accepted_bytes, share_left=4)
         self._flushes.on_capacity(waiting_bytes, self.free_bytes)
 
@@ -119,6 +123,7 @@ class DiskSpace:
         replica = self._replicas.by_id(group)
         if not (page.records and isinstance(replica, LeaderlessPartition) and replica.replica.would_store(page)):
             return False
+
         # All partitions may copy at the same time, and their pages are in the log before they become rows.
         size_bytes = WRITES_PER_BYTE * sum(len(key) + len(record) for key, record in page.records)
         lacks_room = self.lacks_room(size_bytes + sum(self._flushes.unflushed_bytes(self._replicas)))
@@ -169,6 +174,6 @@ def _may_use_reserve(entry: Entry) -> bool:
 
 def _frees_space(batch: LogBatch) -> bool:
     # An entry does not name its keyspace. A plain value that looks like an intent has passed the leader's admission.
-    if isinstance(batch, PrepareRequest) and all(is_delete(command.value) for command in batch.commands):
+    if isinstance(batch, PrepareRequest) and batch.deletes_intents:
         return True
     return getattr(batch, "frees_space", True)

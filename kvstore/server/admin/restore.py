@@ -1,10 +1,16 @@
-"""Ends a restore: one change of the metadata *switches* each name to its restored keyspace.
+"""Ends a restore, by giving the restored keyspaces their names.
 
-A switch drops the keyspace that it replaces, and that must undo no transaction in another keyspace. The *decider* of a
-keyspace is the one whose logs decide its transactions: the keyspace of its intents, or itself. A decider in leader mode
-is prepared as for a drop (`drop_keyspace.py`). It is *marked* as dropping, so that it decides no more transactions of
-other keyspaces. Then its earlier decisions must reach their participants; an *obstacle* is the reason why they may not
-have.
+A restore loads each keyspace under a temporary name. One change of the metadata then *switches* all names to the
+restored keyspaces, and drops the keyspaces that had these names before.
+
+Such a drop must not undo a transaction in another keyspace. That could happen, because the log of one participant is
+the only record that a two-phase commit has succeeded. So each replaced keyspace is prepared as for a plain drop
+(`drop_keyspace.py`):
+
+1. Its *decider* is found: the keyspace whose logs decide its transactions. That is the keyspace itself, or, for a
+leaderless one with transactions, the hidden keyspace that commits for it.
+2. The decider is *marked* as dropping, so that it decides no more transactions of other keyspaces.
+3. Its earlier decisions must reach their participants. An *obstacle* is a message that says why they may not have.
 """
 
 import asyncio
@@ -31,20 +37,25 @@ async def switch_keyspaces(
     request: pb.SwitchKeyspacesRequest,
     ends_at: float,
 ) -> None:
-    """`commit` submits a change and returns the ring that has it. Raises KvError."""
+    """Switch all keyspaces of the request, or none.
+
+    `commit` submits a change of the metadata with a timeout in milliseconds, and returns the ring that has it.
+    `ends_at` is the deadline, in the seconds of `now`. Raises KvError.
+    """
     switches = _decode(request)
 
     preparations: dict[str, DropPreparation] = {}
     for switch in switches:
         replaced = replaced_by(ring.keyspaces, switch)
         if replaced is None:
-            continue
+            continue  # the name is free, or has been switched already
         decider = ring.keyspaces.decider_of(replaced)
-        if decider.settings.mode == "leader":
+        if decider.settings.mode == "leader":  # the other modes have no two-phase commits
             preparations[switch.name] = DropPreparation(host, decider, commit, ends_at)
 
     try:
         revisions = {name: await preparation.mark() for name, preparation in preparations.items()}
+
         obstacles = await asyncio.gather(*(each.wait_for_decisions() for each in preparations.values()))
         if obstacle := next(filter(None, obstacles), ""):
             raise ChangeIncomplete(f"{obstacle}, or first drop it with force (--force)")
@@ -54,6 +65,7 @@ async def switch_keyspaces(
         left_ms = max(1, int((ends_at - now()) * 1000))
         await commit(SwitchKeyspacesRequest(prepared), left_ms)
     except KvError:
+        # The replaced keyspaces stay in use, so they must decide transactions again.
         for preparation in preparations.values():
             await preparation.unmark()
         raise

@@ -67,11 +67,14 @@ class HandOverMember:
             self._flush_until = None
             self._rounds = 0
         self.wake_at = NEVER
+
+        # A stage that was reported needs no more work. The preparation continues, because new writes arrive.
         source = self._replica_by_id(hand_over.source)
         target = self._replica_by_id(hand_over.target)
         may_report = repeat or not self._is_reported
         if not isinstance(target, SharedGroup) or not (may_report or hand_over.stage == Stage.PREPARING):
             return
+
         seal = None
         if hand_over.stage == Stage.ADOPTING:
             is_done = self._has_adopted(hand_over, target)
@@ -82,6 +85,7 @@ class HandOverMember:
         else:
             seal = self._flushed_seal(out, hand_over, source)
             is_done = seal is not None
+
         if is_done and may_report:
             self._is_reported = True
             self._report(out, HandOverReport(self._me, hand_over.number, hand_over.stage, seal))
@@ -98,6 +102,8 @@ class HandOverMember:
             return False
         if target.has_row(partition):
             return False  # it carried the partition before, and has not removed it yet
+
+        # A round archives and flushes what the source had applied when the round began.
         now = out.now.monotonic
         if self._flush_until is None:
             self._flush_until = state.applied.index
@@ -106,15 +112,16 @@ class HandOverMember:
                 calm_ms = min(CALM_MS_MAX, GROUP_CALM_MS_MAX // partitions)
                 self._pacer = SlicePacer(calm_ms)
                 self._calm_until = Millis(now + calm_ms)
+
         if self._archive(out, source, partition, self._flush_until + source.offset_of(partition)):
             if state.flushed.index < self._flush_until:
                 is_urgent = self._rounds >= CALM_ROUNDS or now >= self._calm_until
                 self._flush_scheduler.flush_now(source, is_urgent=is_urgent)
             elif state.dirty_rows > self._flush_scheduler.piece_rows:
-                self._flush_until = None
-                self._rounds = self._rounds + 1
+                self._flush_until = None  # the next step begins another round
+                self._rounds += 1
             else:
-                return True
+                return True  # the rest fits into one piece of a flush
         return self._rounds >= ROUNDS_MAX
 
     def _archive(self, out: StepOutput, source: PartitionGroup, partition: GroupId, upto: int) -> bool:
@@ -127,10 +134,12 @@ class HandOverMember:
             return True
         if self._pacer.is_busy and not source.archive.is_stored(partition):
             return False  # the first piece does not wait: it replaces a header that is damaged on disk
+
         self._pacer.end_slice(now)
         if now < self._pacer.pause_until and source.dirty_since is not None:
             self.wake_at = self._pacer.pause_until
             return False
+
         self._pacer.begin_slice(now)
         return archive_next_piece(out.batch, source, partition, upto)
 

@@ -45,7 +45,9 @@ class SharedLogCompaction(LogCompaction):
     def __init__(self, group: "SharedGroup", limits: LogLimits) -> None:
         super().__init__(group, limits)
         self._rows = group.rows
+        """The group's record of each partition. One whose data id is NO_DATA has no keys on this disk."""
         self._usage = LogUsage(limits, group.raft.log_start.index)
+        """How much of the log each keyspace fills."""
         self.cut_wanted = Index(0)
         """Where the log is cut as soon as the archive has the entries."""
         self._with_archive: set[GroupId] = set()
@@ -83,8 +85,9 @@ class SharedLogCompaction(LogCompaction):
             return upto
 
         # No feed and no absent replica needs the long log, so it shrinks to the short one, or to what followers lack.
-        newest_first = reversed([*raft.log.sizes(raft.log_start.index, raft.last.index)])
-        short_log_entries = 1 + bisect_left([*accumulate(newest_first)], self.limits.bytes_max // SHORT_LOG_SHARE)
+        sizes = list(raft.log.sizes(raft.log_start.index, raft.last.index))
+        bytes_from_end = list(accumulate(reversed(sizes)))
+        short_log_entries = 1 + bisect_left(bytes_from_end, self.limits.bytes_max // SHORT_LOG_SHARE)
         followers_have = [each.match for each in raft.followers()]
         return max(upto, min([raft.last.index - short_log_entries, *followers_have]))
 
@@ -132,13 +135,13 @@ class SharedLogCompaction(LogCompaction):
 
     def _find_keyspace(self, keyspace: int) -> Keyspace | None:
         """Return a keyspace as this node's copy of the cluster's metadata has it; None if it is unknown there."""
-        return self._group.changes.metadata.keyspaces.by_id(KeyspaceId(keyspace))
+        return self._group.keyspaces.by_id(KeyspaceId(keyspace))
 
     def _stored_of(self, keyspace: int) -> list[GroupId]:
         """Return the partitions of a keyspace whose rows this group has."""
         known = self._find_keyspace(keyspace)
-        numbers = self._rows if known is None else [each.group for each in known.partitions]
-        rows = ((each, self._rows.get(each)) for each in numbers)
+        candidates = self._rows if known is None else [each.group for each in known.partitions]
+        rows = ((each, self._rows.get(each)) for each in candidates)
         return [each for each, row in rows if row and row.data_id != NO_DATA and row.settings.keyspace == keyspace]
 
     def _count_retained(self, keyspace: int) -> int:

@@ -199,10 +199,12 @@ class PartitionGroup(RaftGroup):
             if self._alarm is not None:
                 self._set_alarm(None)
             return False
+
         has_writes = may_propose and self.has_collected_writes
         is_due = self.changes.is_outdated or self.closed_timestamps.needs_entry or self._alarm is not None
         if not (has_writes or self.queues.reading or is_due or (self._state is not None and self._state.is_expiring)):
             return False
+
         proposes_writes = self._propose(out, may_propose=may_propose)
         if self.queues.reading:  # the reads that are left need another step
             self._set_alarm(out.now.monotonic)
@@ -220,16 +222,21 @@ class PartitionGroup(RaftGroup):
             wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, out.now.wall)
         if self.is_single_replica and self._liveness.awaits_clock_check:  # it was elected without any message
             wait_ms = CLOCK_CHECK_POLL_MS
-        proposes_writes = may_propose and not wait_ms and not is_catching_up and self.has_collected_writes
-        if self.changes.is_outdated and not wait_ms and not is_catching_up:
+
+        # Changes of partitions go first, and may hold the writes back.
+        is_ready = not wait_ms and not is_catching_up
+        proposes_writes = may_propose and is_ready and self.has_collected_writes
+        if self.changes.is_outdated and is_ready:
             proposes_writes = self.changes.propose(out) and proposes_writes
         if proposes_writes:
             self.proposals.propose_collected(out)
+
         if self.queues.reading:
             self.reads.start(out)
         if wait_ms:
             self._set_alarm(Millis(out.now.monotonic + wait_ms))
             return False
+
         # The calls above may have applied entries or found damage, so the role and the state are checked again.
         if self.closed_timestamps.needs_entry and self.raft.is_leader and not self._is_catching_up:
             self.proposals.propose_entry(out, [])
@@ -237,6 +244,7 @@ class PartitionGroup(RaftGroup):
             self._set_alarm(self.proposals.propose_time(out, self._state.next_expiry()))
         elif self._alarm is not None:
             self._set_alarm(None)
+
         return proposes_writes
 
     @property
@@ -255,6 +263,8 @@ class PartitionGroup(RaftGroup):
                 return  # damaged in the meantime: a snapshot will bring the rest
             if entry.index <= state.applied.index:
                 continue
+
+            # The leader still has the decoded batches of an entry that it has proposed.
             proposed = self.proposals.pop_committed(out, entry) if self.proposals.entries else None
             batches = [write.batch for write in proposed.writes] if proposed is not None else None
             try:
@@ -264,10 +274,12 @@ class PartitionGroup(RaftGroup):
                     proposed.fail(out, OutcomeUnknown(f"a damaged record was found: {error}"))
                 self.on_damage(out, error)
                 return
+
             if proposed is not None:
                 self.proposals.answer(out, entry.index, proposed, answers)
             if self.dirty_since is None:
                 self.dirty_since = out.now.monotonic
+
         if self.changes.end:  # an entry with changes was proposed
             self.changes.on_applied(out)
         if self.queues.blocked or self.joints.blocked:
@@ -368,6 +380,7 @@ class PartitionGroup(RaftGroup):
         end = self.raft.last
         if self._state is not None:
             self._apply(out, self.raft.log.between(self._state.applied.index, end.index))
+
         states = {each: state for each in self._stored_partitions() if (state := self.state_of(each)) is not None}
         if self._state is None:
             branch = LostBranch(self.group, end, dict.fromkeys(self._stored_partitions(), ()), "none")

@@ -70,6 +70,7 @@ class RollingSender:
             self._copied_upto = {}
             self._restarts = {}
             self._installed = {}
+
         log = self._raft.log
         state = self._group.state
         if log.start.index or change.is_last_step or not change.arriving:
@@ -77,6 +78,7 @@ class RollingSender:
         has_adopted = any(span.after for span in self._spans().values())
         if not has_adopted and sum(log.sizes(log.start.index, log.last.index)) <= REPLAYED_BYTES_MAX:
             return True
+
         if state is not None and state.flushed.index:
             self._group.compaction.cut(out, Index(1))
         return bool(log.start.index)
@@ -87,31 +89,36 @@ class RollingSender:
     def read(self, now: Millis, wanted: SnapshotChunkRequest) -> Part | None:
         """Return the requested part; None if it has to wait. Raises Corruption."""
         peer = wanted.peer
-        free_bytes = 0
-        is_learner = self._is_learner(wanted.peer)
+        is_learner = self._is_learner(peer)
         self.delayed.pop(peer, None)
         if is_learner and now < self._next_chunk_at.get(peer, 0):
             self.delayed[peer] = wanted
             return None
+
+        # The recent writes for watches follow the rows. If the request is not for those, it is for the next rows.
         part = self._history.read(wanted)
+        free_bytes = 0
         if part is None:
             rolling, cursor = self._snapshot_for(wanted)
             if cursor and not rolling.is_next_part_loaded():
                 self.delayed[peer] = wanted
                 return None
+
             rolling.on_reply(cursor, wanted.delay_ms, self._new_bytes_max(wanted))
             found = rolling.read(now, cursor, max(wanted.mark_min, self._oldest_mark))
             if found is None:
                 return None
+
             # The copy would never end if the throttle were slower than the writes of clients.
             free_bytes = rolling.changed_bytes
             part = self._history.follow(peer, found, rolling.copied_bytes if is_learner else None)
+
         if not is_learner:
             return part
         self._next_chunk_at[peer] = self._throttle.charge(now, len(part.data), free_bytes)
         self._copied_bytes += len(part.data)
         self._copied_upto[peer] = part.mark.index
-        self._installed[peer] = Index(part.mark.index * part.done)
+        self._installed[peer] = part.mark.index if part.done else Index(0)
         return part
 
     def _new_bytes_max(self, wanted: SnapshotChunkRequest) -> int:
@@ -131,6 +138,8 @@ class RollingSender:
         """Return the snapshot to read, and the cursor in it. It is a new one unless the request continues the last."""
         group = self._group
         peer = wanted.peer
+
+        # Unless the last snapshot can continue, the reason is kept for the progress report.
         rolling = self._store.rolling.get((group.group, peer))
         if rolling is not None and rolling.has_cursor(wanted.cursor):
             if rolling.due_rows <= DUE_ROWS_MAX:
@@ -140,6 +149,7 @@ class RollingSender:
             self._restarts[peer] = "the log was cut before it had caught up: raise raft.log_bytes_max"
         elif peer in self._copied_upto and (rolling is None or rolling.copied_bytes):
             self._restarts[peer] = "it did not answer for a minute, or has lost the earlier parts"
+
         self._store.close(group.group, peer)
         self._readers += 1
         rolling = self._store.rolling[group.group, peer] = RollingSnapshot(

@@ -30,6 +30,7 @@ from kvstore.node.snapshots.history import LogSpan
 from kvstore.node.snapshots.parts import Part
 from kvstore.node.snapshots.receiver import SharedSnapshotReceiver
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.replication.raft.effects import Damaged, SnapshotChunkRequest
 from kvstore.replication.raft.messages import AppendRequest, Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
@@ -101,6 +102,7 @@ class SharedGroup(PartitionGroup):
 
     def receive(self, out: StepOutput, sender: NodeId, message: Message) -> None:
         waits = self._apply_waits
+        # If committed entries have waited too long for their rows, new ones are dropped. The leader sends them again.
         if not (waits.entries and type(message) is AppendRequest and waits.is_lagging(out.now.monotonic)):
             super().receive(out, sender, message)
 
@@ -118,6 +120,11 @@ class SharedGroup(PartitionGroup):
     @property
     def state(self) -> SharedState | None:
         return self._state
+
+    @property
+    def keyspaces(self) -> KeyspaceTable:
+        """The keyspaces in this node's copy of the cluster's metadata."""
+        return self.changes.metadata.keyspaces
 
     @property
     def waits_for_first_partition(self) -> bool:
@@ -170,9 +177,11 @@ class SharedGroup(PartitionGroup):
         shares: list[Share] = []
         stamp: int = first_stamp
         joints = 0
+
+        # Transactions and spanning batches get shares of their own. Adjacent plain batches of one partition share one.
         for write in writes:
             if write.joint is not None:
-                joints += bool(write.handle)
+                joints += bool(write.handle)  # only the first share of a transaction has a handle
                 shares.append(Share(write.partition.group, stamp, [write.data], joints))
             elif write.runs:
                 shares.append(Share(write.partition.group, stamp, [write.data], 0, write.runs))
@@ -181,16 +190,20 @@ class SharedGroup(PartitionGroup):
             else:
                 shares.append(Share(write.partition.group, stamp, [write.data]))
             stamp += write.stamps
+
         return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, shares, list(changes)))
 
     def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
+        # Committed entries that have waited for their rows may be ready by now.
         if self._apply_waits.entries:
             self._on_committed(out, [])
+
         state = self._state
         if state is not None and state.damage is not None:
             error = state.damage
             state.damage = None
             self.on_damage(out, error)
+
         changes = self.changes
         compaction = self.compaction
         if changes.adopt_at is not None and changes.adopt_at <= out.now.monotonic:
@@ -198,7 +211,10 @@ class SharedGroup(PartitionGroup):
             changes.is_outdated = True
         if compaction.cut_wanted:
             compaction.cut(out, compaction.cut_wanted)
+
         proposes = super().finish(out, may_propose=may_propose)
+
+        # Work that is left needs another step, even if no event arrives.
         soon = Millis(out.now.monotonic + CUT_INTERVAL_MS) if compaction.cut_wanted else changes.adopt_at
         if self._apply_waits.entries or (self.rolling.delayed and self._engine.prefetcher.is_cold):
             soon = Millis(out.now.monotonic + LOAD_POLL_MS)
@@ -220,6 +236,8 @@ class SharedGroup(PartitionGroup):
         super()._apply(out, entries)
         if state is None or not state.partitions.changed_rows:
             return
+
+        # The entries have opened, adopted or dropped partitions, whose records go to the disk in this step.
         for adoption, adopted in state.partitions.adoptions:
             self._sealed_rows.take(out, adoption)
             adopted.put_adopted(out.batch)
@@ -228,6 +246,7 @@ class SharedGroup(PartitionGroup):
             put_partition(out.batch, partition, row)
             if not row.dropped_at and not row.adopted_at:
                 self.archive.add(out.batch, partition, 0, 0)
+
         self.changes.on_rows_changed(state.partitions.changed_rows)
         state.partitions.adoptions = []
         state.partitions.changed_rows = {}
@@ -250,13 +269,16 @@ class SharedGroup(PartitionGroup):
             return False
         if not self.rows or self._snapshots.states.has_deletions:
             return False
+
         self._snapshots.close_all(self.group)
         for partition, row in self.rows.items():
             self._snapshots.states.delete_partition(out.batch, partition, row, self.archive)
         self.rows.clear()
+
         self._snapshots.states.schedule_deletion(out.batch, self.group_metadata.data_id)
         self.group_metadata = self.group_metadata.without_data()
         put_metadata(out.batch, self.group, self.group_metadata)
+
         self._drop_state()
         self.step_replica(out, Damaged())
         return True

@@ -56,14 +56,16 @@ class SinglePartitionState(PartitionState):
         assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
         answers: list[Answers | None] = []
         position = LogPosition(entry.term, entry.index)
+
+        # An entry has changes of the partition, or writes, or nothing for the state machine.
         if is_group_entry(entry.payload):
             content = decode_entry(entry.payload)
             for change in content.changes:
                 if isinstance(change, AlterPartition):
                     self.alter(content.first_stamp, change)
-                    continue
-                assert isinstance(change, SealPartition | UnsealPartition), "the group has one partition for ever"
-                self.apply_seal(entry.index, content.first_stamp, change)
+                else:
+                    assert isinstance(change, SealPartition | UnsealPartition), "the group has one partition for ever"
+                    self.apply_seal(entry.index, content.first_stamp, change)
             self.advance(position, content.next_stamp, max(self.closed_timestamp, content.closed_timestamp))
         elif has_commands(entry.payload):
             payload = decode_payload(entry.payload)
@@ -73,6 +75,7 @@ class SinglePartitionState(PartitionState):
             self.advance(position, stamp, max(self.closed_timestamp, payload.closed_timestamp))
         else:
             self.rows.applied = position
+
         return answers
 
     @property

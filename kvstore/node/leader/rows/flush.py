@@ -105,12 +105,15 @@ class Flush:
         self.table = table
         self._before = before
         self.after = after
+
         self._versions = versions
         self._with_history = versions > 1
         self._expiring = expiring or bool(table.expiries)
         self._behind_max = SLACK * versions if versions <= COUNTED_VERSIONS_MAX else BEHIND_MAX
+        """The number of versions behind a current row above which the surplus ones are deleted."""
         self._behind: list[int] = []
         """For each write so far: how many versions may be on disk behind it."""
+
         self.keys = keys
         self._superseding = len(table) if self._with_history else 0
         """Number of writes whose predecessors may have to be kept."""
@@ -118,8 +121,11 @@ class Flush:
         """Whether some keys have as many writes in the table as versions are kept."""
         self._may_be_new = NEW_KEYS_MIN <= self._superseding == len(table.newest) and not table.deletes
         """Whether no key was found yet that supersedes a version."""
+
         self._keys_done = 0
+        """How many of `keys` have their current row in a slice."""
         self._writes_done = 0
+        """How many writes have the version before them in a slice."""
         self._drops_history = False
         """Whether there is no space for older versions."""
         self.is_done = False
@@ -129,21 +135,26 @@ class Flush:
         """Put the next rows into a batch. Return their number. The slice before and all answers must be on disk."""
         assert not self.is_done, "a complete flush has no further slice"
         keys_before = self._keys_done
+
         if free_bytes < NARROW_BYTES:
             rows_max = min(rows_max, NARROW_ROWS_MAX)
         if free_bytes < LOW_SPACE_BYTES and self._writes_done < self._superseding:
             self._drops_history = True
             self.after = self.after._replace(past_from=self.after.stamp)
+
+        # Values come first only while all keys are new. Otherwise they get the rows that the history leaves.
         rows = self._put_new_values(batch, rows_max) if self._may_be_new else 0
         if not rows:
             rows = self._put_history(batch, rows_max)
             if self._writes_done < self._superseding:
                 rows = rows_max  # also if large rows have ended the slice
             rows += self._put_values(batch, rows_max - rows)
+
         if self._writes_done == self._superseding and self._keys_done == len(self.keys):
             self.is_done = True
             self.after.put(batch, self._data_id)
-        elif self._keys_done > keys_before == 0:
+        elif keys_before == 0 and self._keys_done > 0:
+            # This is the first slice with values. After a crash from now on, the entries have to be redone.
             past_from = max(self._before.past_from, self.after.past_from)
             self._before._replace(redo_until=self.after.applied.index, past_from=past_from).put(batch, self._data_id)
         return rows
@@ -169,15 +180,18 @@ class Flush:
         return len(keys)
 
     def _put_history(self, batch: DiskBatch, rows_max: int) -> int:
+        """Put the versions that the next writes have superseded. Return the number of these writes."""
         begin = self._writes_done
         size = 0
         last = min(self._superseding, begin + rows_max)
         records: list[bytes | None] = []
+
         while self._writes_done < last:
             start = self._writes_done
             self._writes_done = min(last, start + SUPERSEDED_ROWS_AT_ONCE)
             found = self._superseded(start, self._writes_done)
             records += found
+
             size += sum(map(len, filter(None, found)))
             if size >= SUPERSEDED_BYTES_MAX:
                 last = self._writes_done
@@ -193,6 +207,8 @@ class Flush:
         end = self._writes_done
         keys = table.keys[begin:end]
         stamps = table.stamps[begin:end]
+
+        # A record of None is not written.
         if self._keys_done:  # these keys were new, and their rows may be on disk by now
             last_key = self.keys[self._keys_done - 1]
             records = [record if key > last_key else None for key, record in zip(keys, records, strict=True)]
@@ -200,6 +216,7 @@ class Flush:
             for place, (key, number) in enumerate(zip(keys, table.numbers[begin:end], strict=True)):
                 if self._exceeds_count(key, number):
                     records[place] = None
+
         if table.deletes or self._drops_history:
             deleted = [value is None for value in table.values[begin:end]]
             if self._drops_history:  # the same that `Reclaimer.collect` leaves of them
@@ -208,6 +225,7 @@ class Flush:
             rows = [pack_superseded(key, record, by) for key, record, by in columns if record]
         else:
             rows = pack_all_superseded(list(compress(keys, records)), list(filter(None, records)))
+
         batch.put_all(history_keys(self._data_id, compress(stamps, records)), rows)
 
     def _superseded(self, start: int, end: int) -> list[bytes | None]:
@@ -215,9 +233,12 @@ class Flush:
         table = self.table
         prefix = self._prefix
         behind = self._behind
+
+        # A write that names itself as the older one is the first of its key in the table. It supersedes a row on disk.
         older = table.older[start:end].tolist()
         first_here = compress(table.keys[start:end], map(eq, older, count(start)))
         on_disk = iter(self._engine.get_many([prefix + key for key in first_here]))
+
         records: list[bytes | None] = []
         for place, before in enumerate(older, start):
             if before == place:
@@ -255,9 +276,11 @@ class Flush:
         table = self.table
         stamps = list(map(table.stamps.__getitem__, places))
         values = list(map(table.values.__getitem__, places))
+
         expiries = [table.expiries.get(place, 0) for place in places] if self._expiring else None
         if expiries is not None:
             self._put_expiries(batch, keys, row_keys, expiries)
+
         committed = [table.committed.get(place, 0) for place in places] if table.committed else None
         rows = pack_currents(stamps, values, behind, expiries, committed, with_tombstones=table.deletes > 0)
         if table.deletes and not self._with_history:  # the time of the deletion is not needed
@@ -296,6 +319,7 @@ class Flush:
         """
         if self._behind_max == BEHIND_MAX:
             return min(behind, BEHIND_MAX)
+
         position = written
         record = self._engine.get(self._prefix + key)
         while record is not None and record != DROPPED:
@@ -307,6 +331,7 @@ class Flush:
                 superseded = unpack_superseded(row)
             except Corruption:
                 break  # reported when it is read, and removed by its age
+
             position += 1
             if position >= self._versions:
                 batch.delete(row_key)

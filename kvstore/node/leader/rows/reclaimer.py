@@ -97,18 +97,23 @@ class Reclaimer:
         first, end = table_range(HISTORY, self._data_id)
         start = max(first, start, self._purged_to if everything else b"")
         if everything and self._rows.meta.past_from < self._rows.meta.stamp:
+            # The history will have gaps, so reads of the past before this stamp have to be refused.
             self._rows.meta = self._rows.meta._replace(past_from=self._rows.meta.stamp)
             self._rows.meta.put(batch, self._data_id)
+
+        # The rows before this key are outdated.
         late_enough = history_key(self._data_id, self._rows.flushed_history.horizon(self._rows.meta.stamp))
         horizon = end if everything else late_enough
+
         last = b""
         bytes_left = self._collected_bytes_max
         for row, record in islice(self._engine.scan(start, min(end, horizon)), rows_max):
             if bytes_left <= 0:
                 break
             last = row
-            bytes_left = bytes_left - len(record)
-            if record[:1] == BY_VALUE:  # the usual case
+            bytes_left -= len(record)
+
+            if record[:1] == BY_VALUE:  # the usual case: a put has superseded it
                 batch.delete(row)
                 continue
             try:
@@ -116,6 +121,7 @@ class Reclaimer:
             except Corruption:  # outdated, and so short that it contains nothing
                 batch.delete(row)
                 continue
+
             stamp = int.from_bytes(row[-8:], "big")
             if version.by_tombstone and row >= late_enough:  # every replica has to keep the deletion for the same time
                 if version.record != DROPPED:
@@ -127,6 +133,7 @@ class Reclaimer:
                     continue  # its tombstone is being flushed: once on disk, this row leads to it
                 self._collect_tombstone(batch, version.key, stamp)
             batch.delete(row)
+
         self.collected_bytes += self._collected_bytes_max - bytes_left
         if last:
             start = last + b"\0"
@@ -144,6 +151,8 @@ class Reclaimer:
         log_time = self._rows.log_time
         if wall < log_time + IDLE_MS:
             return False
+
+        # In each table, such rows lie between the horizon of the log's time and that of the wall clock.
         kept_ms = history.seconds * 1000 if history.is_kept else 0
         ranges = [[history_key(self._data_id, history.horizon(stamp)) for stamp in (self._rows.stamp, stamp_at(wall))]]
         if self._rows.is_expiring:
@@ -171,7 +180,8 @@ class Reclaimer:
         late_enough = self._expired_end(everything=everything)
         if late_enough <= self._expired_from:
             return
-        removed = 0
+
+        removed = 0  # the latest expiry among the removed values
         bytes_left = self._collected_bytes_max
         for row, _ in islice(self._engine.scan(self._expired_from, late_enough), rows_max):
             if bytes_left <= 0:
@@ -180,14 +190,16 @@ class Reclaimer:
             key = key_of_row(row)
             if key in self._rows.flushing.newest or key in self._rows.dirty.newest:
                 continue  # the flush of the newer write removes the row
+
             record = self._engine.get(self._prefix + key)
             bytes_left -= len(record or b"")
             if record is not None and expiry_of(record) == expiry_of_row(row):
                 batch.delete(self._prefix + key)
-                self.expired_rows = self.expired_rows + 1
+                self.expired_rows += 1
                 removed = expiry_of_row(row)
             batch.delete(row)
         self.collected_bytes += self._collected_bytes_max - bytes_left
+
         if removed and self._records_removals:
             with suppress(Corruption):  # a damaged row is replaced
                 removed = max(removed, self._rows.removed_expiry)

@@ -138,6 +138,7 @@ class LeaderPartition(LeaderPartitionReads):
         """
         data = encode(batch)  # the bytes of the client may have further fields, which were not checked
         acks = request.acks or self._default_acks
+
         if request.spans:  # its result is known only when it is applied
             assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses others"
             runs = runs_of(self._partition_place.keyspace, batch.keys)
@@ -145,6 +146,8 @@ class LeaderPartition(LeaderPartitionReads):
             self._collected_writes.append(QueuedWrite(self, handle, data, batch, len(batch), acks, None, runs))
             self.carrier.queues.add_writing(self)
             return
+
+        # No other replica could repair a damaged row, so a batch that depends on one must stay out of the log.
         state = self.carrier.state_of(self.group)
         if self.carrier.is_single_replica and state is not None:
             try:
@@ -153,6 +156,7 @@ class LeaderPartition(LeaderPartitionReads):
                 self.fail(out, [handle], error)
                 self.carrier.on_damage(out, error)
                 return
+
         if not isinstance(batch, PLAIN_BATCHES):
             try:
                 self.admit_transaction(out, batch)
@@ -161,22 +165,26 @@ class LeaderPartition(LeaderPartitionReads):
                     raise  # its coordinator aborts it
                 self.abort(out, handle, batch, acks)
                 return
+
         if acks == Acks.LEADER and (self.admission.is_transactional or not _is_unconditional_write(batch)):
             acks = Acks.MAJORITY  # its result is known only when it is applied: stronger than requested, never weaker
         if type(batch) is CommandBatch and is_intents(self.keyspace.name):
             acks = ON_PROPOSAL  # these are deletes of published intents, which a sweep repeats if they are lost
+
         write = QueuedWrite(self, handle, data, batch, len(batch), acks)
-        if self.admission.must_wait(batch, NO_PREPARED_LOCKS if state is None else state.open.locks):
-            if request.divisible and isinstance(batch, PLAIN_BATCHES) and not batch.atomic:
-                are_locked = self.are_locked(batch.keys)
-                if not all(are_locked):
-                    raise refusal_of_locked(are_locked)
-                write = write._replace(is_divisible=len(set(batch.keys)) > 1)
-            self.block(write)
-            self._blocked_writes.replace_earlier_copy(out, write)
-        else:
+        if not self.admission.must_wait(batch, NO_PREPARED_LOCKS if state is None else state.open.locks):
             self._collected_writes.append(write)
             self.carrier.queues.add_writing(self)
+            return
+
+        # Transactions have locked keys of the batch. If only some, its client may prefer to send the others apart.
+        if request.divisible and isinstance(batch, PLAIN_BATCHES) and not batch.atomic:
+            are_locked = self.are_locked(batch.keys)
+            if not all(are_locked):
+                raise refusal_of_locked(are_locked)
+            write = write._replace(is_divisible=len(set(batch.keys)) > 1)
+        self.block(write)
+        self._blocked_writes.replace_earlier_copy(out, write)
 
     @property
     def keyspace(self) -> Keyspace:
@@ -191,12 +199,14 @@ class LeaderPartition(LeaderPartitionReads):
         """
         writes = self._collected_writes
         self._collected_writes = []
+
         state = self.carrier.state_of(self.group)
         if not self.carrier.changes.accepts_writes(self.group, state):
             self.fail(out, [write.handle for write in writes], self.not_leader())
             return []
         if state is not None and state.open.locks and any(isinstance(write.batch, Decision) for write in writes):
             writes = list(self._without_repeated_decisions(writes))
+
         taken = []
         for write in writes:
             batch = write.batch
@@ -208,7 +218,7 @@ class LeaderPartition(LeaderPartitionReads):
                     check_spanning_write(self.carrier, batch, write.runs, stamp_at(out.now.wall))
                 elif state is None:
                     pass  # the entry that opens it is not applied yet
-                elif batch.first <= state.client_table.new_after(batch.client):
+                elif batch.first <= state.client_table.new_after(batch.client):  # it may be a retry
                     _check_retry(state, batch, max(stamp_at(out.now.wall), state.stamp))
             except (NotReady, OperationExpired, OperationReused, TransactionConflict, WrongPartition) as error:
                 self.fail(out, [write.handle], error)
@@ -227,6 +237,7 @@ class LeaderPartition(LeaderPartitionReads):
             for each in proposed
             if each.partition is self and isinstance(each.batch, Decision)
         }
+
         for write in writes:
             if isinstance(batch := write.batch, Decision):
                 if (batch.client, batch.sequence) in decided:
@@ -345,6 +356,7 @@ class LeaderPartition(LeaderPartitionReads):
         self._blocked_reads = [(handle, request) for handle, request in self._blocked_reads if is_open(handle)]
         self._lock_queue.drop_closed(is_open)
         self._arrival_stamps = {handle: stamp for handle, stamp in self._arrival_stamps.items() if is_open(handle)}
+
         were_reserved = self._blocked_writes.end_reservations()
         if not (self.admission.locks.expire(out.now.monotonic) or were_reserved):
             return False

@@ -94,15 +94,20 @@ def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Seque
         for each in group.queues.active.keys() & partitions
         if group.queues.active[each].has_locks
     }
+
+    # The cheapest case: new puts without locks, which the group can keep in its common buffer.
     is_open = not locking and group.changes.being_sealed not in partitions
     if is_open and type(batch) is PutBatch and isinstance(shared, SharedState) and shared.can_buffer(batch, runs):
         return  # without a look at each state
+
     states = _states_of(group, partitions)
     if not all(map(group.changes.accepts_writes, states, states.values())):
         raise refusal("a partition of the keys is being handed over")
     reads_rows = group.is_single_replica and not batch.is_unconditional_write
     if not (locking or reads_rows) and all(state.takes_at_once(batch) for state in states.values()):
         return  # the usual case
+
+    # Each partition checks its own part, as it would check a request of its own.
     are_locked: list[bool] = []
     for partition, part in parts_of(batch, runs):
         state = states[partition]
@@ -116,6 +121,7 @@ def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Seque
                 check_rows(state, part)
         except Corruption as error:
             raise refusal("a row is damaged") from error
+
     if any(are_locked):
         raise refusal_of_locked(are_locked)
 
@@ -126,24 +132,28 @@ def read_with_free_locks(out: StepOutput, group: "PartitionGroup", keyspace: Key
     Only partitions that are `active` take locks, because the heartbeat expires those.
     """
     numbers = partition_ids_of(keyspace, request.keys)
-    size = 0
+    locks = decode_lock_batch(request.lock)
     states = {each: group.state_of(each) for each in dict.fromkeys(numbers) if each in group.queues.active}
+
+    size = 0
     grants: list[tuple[int, Row | None] | None] = [None] * len(numbers)
-    for place, (key, number, lock) in enumerate(
-        zip(request.keys, numbers, decode_lock_batch(request.lock), strict=True)
-    ):
+    for place, (key, number, lock) in enumerate(zip(request.keys, numbers, locks, strict=True)):
         state = states.get(number)
         if state is None or not group.queues.active[number].can_lock_at_once(state, key, lock):
             continue
         try:
             row = state.rows.read(key)
         except Corruption:
-            continue
-        if row is None or len(row) == 2 or not has_expired(row[EXPIRES], out.now.wall):
+            continue  # the key is read again alone, which reports the damage
+
+        is_expired = row is not None and len(row) > EXPIRES and has_expired(row[EXPIRES], out.now.wall)
+        if not is_expired:
             grants[place] = group.queues.active[number].take_free_lock(out, state, key, lock), row
+
         size += 0 if row is None else len(row[VALUE])
         if size >= LOCK_BATCH_BYTES_MAX:
             break
+
     out.read_effort += size + ROW_EFFORT * len(grants)
     return encode(grants)
 

@@ -39,9 +39,11 @@ def check_edits(batch: AnyBatch, level: int) -> None:
     """Check the commands of a batch that need `Feature.EDITS`. Raises NotYetAvailable or InvalidRequest."""
     if not isinstance(batch, CommandBatch | PrepareRequest):
         return  # a batch of commits needs that level itself, and the shares of a commit arrive as PrepareRequests
+
     commands = [command for command in batch.commands if command.kind >= _EDIT]
     if commands and not Feature.EDITS.is_at(level):
         raise edits_unavailable()
+
     own = [edits.decode(command.value) for command in commands if command.kind == _EDIT]
     if own and batch.atomic:
         raise InvalidRequest("an atomic batch or a commit cannot contain edits: each is atomic by itself")
@@ -62,6 +64,7 @@ def apply_edit(state: PartitionState, client: int, command: Command, stamp: int)
             is_changed = after.result.changed
             reply = edits.encode_reply(after.result)
             is_deletion = is_changed and after.value is None
+
     state.keep_reply(client, command.sequence, stamp, KeptReply(command.key, is_deletion, reply))
     return (_WRITTEN, stamp) if is_changed else (_UNCHANGED, 0, stamp)
 
@@ -104,10 +107,12 @@ def _execute(state: PartitionState, command: Command, stamp: int) -> edits.Edite
         if not state.rows.is_single_replica:
             raise
         return edits.encode_reply(error)
+
     value = None if row is None else row[VALUE]
-    expires = row[EXPIRES] if row is not None and len(row) > 2 else 0
+    expires = row[EXPIRES] if row is not None and len(row) > EXPIRES else 0
     edit = edits.decode(command.value)
     now = stamp >> COUNTER_BITS
+
     state.edited_bytes(edits.cost_of(edit, len(value or b"")))
     try:
         after = edits.apply_edit(
@@ -115,6 +120,7 @@ def _execute(state: PartitionState, command: Command, stamp: int) -> edits.Edite
         )
     except InvalidRequest as error:
         return edits.encode_reply(error)
+
     if after.result.changed:
         state.rows.put(command_for(command.key, after.value, after.expires), stamp, 0)
     return after

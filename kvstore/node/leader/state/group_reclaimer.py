@@ -46,35 +46,45 @@ class GroupReclaimer:
         With `everything` they are more, and each keeps its turn as long as it has rows to remove. Otherwise those
         with many such rows get further turns, so that they do not wait for thousands of partitions without any.
         """
-        waits_for_time = False
         count = RECLAIMED_AT_ONCE_IF_FULL if everything else RECLAIMED_AT_ONCE
         if not self._to_reclaim or (everything and len(self._partitions.rows) <= count):
             self._to_reclaim = deque(self._partitions.rows)
+
+        waits_for_time = False
         unfinished = []
         bytes_left = RECLAIMED_BYTES_MAX
         for partition in self._reclaim_turns(count):
             if not self._partitions.is_here(partition, applied):
                 continue
+            # A partition without old versions is not opened just for this.
             if partition not in self._partitions.states and not self._partitions.has_rows(partition, HISTORY):
                 continue
             state = state_of(partition)
             if state is None:
                 continue
+
             state.advance_flushed(self._partitions.flushed)
             if not (everything or state.reclaimer.is_loaded()):
-                self._with_many_outdated[partition] = None
+                self._with_many_outdated[partition] = None  # its rows are being loaded for its next turn
                 continue
-            before = len(batch.operations)
+
+            operations_before = len(batch.operations)
             bytes_before = state.reclaimer.collected_bytes
-            meta = meta_key(state.data_id)
             waits_for_time |= state.reclaim(batch, everything=everything, wall=wall)
+            added = batch.operations[operations_before:]
             read_bytes = state.reclaimer.collected_bytes - bytes_before
-            if everything and any(key != meta for key, _, _ in batch.operations[before:]):
+
+            # The meta row may change although no row was removed.
+            meta = meta_key(state.data_id)
+            if everything and any(key != meta for key, _, _ in added):
                 unfinished.append(partition)
-            elif len(batch.operations) - before >= COLLECTED_ROWS_MIN or read_bytes >= COLLECTED_BYTES_MIN:
+            elif len(added) >= COLLECTED_ROWS_MIN or read_bytes >= COLLECTED_BYTES_MIN:
                 self._with_many_outdated[partition] = None
-            if (bytes_left := bytes_left - read_bytes) <= 0:
+
+            bytes_left -= read_bytes
+            if bytes_left <= 0:
                 break
+
         self._to_reclaim.extendleft(unfinished)
         return waits_for_time
 

@@ -45,10 +45,12 @@ class PartitionFlusher:
         self._replies = replies
         self._transactions = transactions
         self._reclaimer = reclaimer
+
         self.stored_seal = stored_seal
         self._flushing_seal = stored_seal
         self.must_store_retention = False
         """Whether the partition retains its change feed, and the disk does not say so yet."""
+
         self._flush: Flush | None = None
         self._replay_stamp = 0
         """The stamp of the last complete flush. Until the present one is complete, a crash leaves the entries after it
@@ -106,11 +108,15 @@ class PartitionFlusher:
         """
         assert self._flush is not None, "no flush is in progress"
         self._loaded_rows -= rows_max
+
+        # Outdated rows of each kind are removed in proportion to the slice.
         self._collect_from = self._reclaimer.collect(batch, COLLECTED_ROWS_MIN + 2 * rows_max, start=self._collect_from)
         if self._reclaimer.may_remove_expired():
             self._reclaimer.remove_expired(batch, rows_max)
         self._client_table.sweep(batch, self._replay_stamp, self._client_table.rows_to_sweep(rows_max))
         self._replies.sweep(batch, self._replay_stamp, rows_max)
+
+        # No value may reach the disk before all replies and answers have.
         rows = self._replies.flush_slice(batch, rows_max)
         if self._replies.has_slices:
             return rows
@@ -118,9 +124,12 @@ class PartitionFlusher:
             rows += self._client_table.flush_slice(batch, rows_max * PARTS_PER_ROW) // PARTS_PER_ROW
             if self._client_table.has_slices:
                 return max(1, rows)
+
         rows += self._flush.next_slice(batch, max(1, rows_max - rows), free_bytes) + 1
+        # On a nearly full disk the flush drops old versions, so reads of the past end at once and not with the flush.
         if self._flush.after.past_from > self._rows.meta.past_from:
             self._rows.meta = self._rows.meta._replace(past_from=self._flush.after.past_from)
+
         if self._flush.is_done:
             self._transactions.put_frozen(batch)
             self.put_retention(batch)
@@ -135,10 +144,13 @@ class PartitionFlusher:
         self._collect_from = b""
         if not self._flush.is_done:
             return False
+
         flush = self._flush
         self._rows.end_flush(flush.after)
         self._flush = None
         self.stored_seal = self._flushing_seal
+
+        # Freeing a large table at once would delay the step.
         if len(flush.keys) >= DEFERRED_ENTRIES_MIN:
             self.deferred_free.add(flush.keys)
             flush.table.free_memory(self.deferred_free)

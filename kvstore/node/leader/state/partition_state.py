@@ -61,6 +61,7 @@ class PartitionState:
         """Set while the partition is being handed over. It then serves no requests."""
         self.retains_feed = not is_shared or has_retained_feed(engine, data_id)
         """Whether its past writes are kept, because a watch or a backup may have a cursor. This never ends."""
+
         self.client_table = ClientTable(engine, data_id, alone=alone, has_run_table=is_shared)
         self.replies = EditReplies(engine, data_id)
         self.open = OpenTransactions(engine, data_id)
@@ -70,6 +71,7 @@ class PartitionState:
         self.flusher = PartitionFlusher(
             self.rows, self.client_table, self.replies, self.open, self.reclaimer, self.seal, deferred_free
         )
+
         self.uses_fast_paths = uses_fast_paths
         self.is_redoing = False
         """Whether the rows may already have what is being applied, because a crash has interrupted their flush."""

@@ -60,30 +60,37 @@ class SharedEntry:
         """The partitions that got more than new puts. The caller has to advance them."""
 
     def apply_change(self, position: LogPosition, entry: GroupEntry, change: PartitionChange) -> None:
+        """Apply a change. A partition that it alters counts as touched, and needs a flush."""
         shared = self._shared
-        partitions = self._shared.partitions
+        partitions = shared.partitions
+
         match change:
             case OpenPartitions():
                 partitions.add(change)
+
             case DropPartitions():
                 for partition in map(GroupId, range(change.first, change.first + change.count)):
                     partitions.drop(position.index, partition)
+
             case SealPartition() | UnsealPartition():
                 state = shared.to_change(change.partition)
                 if state is None or (state.has_applied(position.index) and change.partition not in self.touched):
                     return
                 if state.apply_seal(position.index, entry.first_stamp, change):
                     self.touched[change.partition] = partitions.dirty[change.partition] = state
+
             case AlterPartition():
                 state = shared.to_change(change.partition)
                 if state is not None and state.alter(entry.first_stamp, change):
                     self.touched[change.partition] = partitions.dirty[change.partition] = state
+
             case RetainFeeds():
                 for partition in map(GroupId, range(change.first, change.first + change.count)):
                     state = shared.to_change(partition)
                     if state is not None and state.seal is None and not state.has_applied(position.index):
                         partitions.retain_feed(partition)
                         self.touched[partition] = partitions.dirty[partition] = state
+
             case AdoptPartition() if change.seal.hand_over > partitions.adopted:
                 closed_timestamp = max(shared.closed_timestamp, entry.closed_timestamp)
                 partitions.adopt(change, position, entry.next_stamp, closed_timestamp)
@@ -104,6 +111,7 @@ class SharedEntry:
         if not share.runs and not (len(batches) == 1 and isinstance(batches[0], PutBatch)):
             self._answers += self._apply_batches(share.partition, share.first_stamp, batches)
             return
+
         batch = batches[0]
         assert isinstance(batch, PLAIN_BATCHES), "transactions do not span partitions"
         runs = share.runs or [(share.partition, len(batch))]
@@ -120,18 +128,22 @@ class SharedEntry:
         """Apply a batch to the partitions of its runs. Return None unless all of them have an answer."""
         shared = self._shared
         index = self._index
+
         end = 0
-        others: list[tuple[int, int, Answers | None]] = []
+        others: list[tuple[int, int, Answers | None]] = []  # the start, end and answers of runs that took no shortcut
         for partition, count in runs:
             start = end
-            end = end + count
+            end += count
             state = shared.to_append(partition)
+
+            # The shortcut is for new puts. It returns their size, or 0 if it has done nothing.
             size_bytes = 0
             if state is not None and state.uses_fast_paths and state.rows.applied.index < index + state.offset:
                 if isinstance(batch, PutBatch):
                     size_bytes = apply_new_puts(state, index, stamp + start, batch, start, end)
                 elif puts := as_puts(state, batch.client, batch.commands[start:end]):
                     size_bytes = apply_new_puts(state, index, stamp + start, puts, 0, count)
+
             if state is not None and size_bytes:
                 shared.partitions.dirty[partition] = state
                 shared.dirty_rows += count
@@ -139,6 +151,8 @@ class SharedEntry:
             else:
                 (found,) = self._apply_batches(partition, stamp + start, [batch.part(start, end)])
                 others.append((start, end, found))
+
+        # The commands of the shortcut were all written, each at its own stamp.
         run = StampRun(stamp, end)
         if not others:
             return run
@@ -153,6 +167,7 @@ class SharedEntry:
         state = self._shared.to_change(partition)
         if state is None or state.has_applied(self._index):
             return [None] * len(batches)
+
         table = state.rows.dirty
         rows_before = len(table.keys)
         bytes_before = table.size_bytes
@@ -168,6 +183,8 @@ class SharedEntry:
         sizes = [(len(state.rows.dirty.keys), state.rows.dirty.size_bytes) for state in behind.values()]
         for state in behind.values():
             state.begin_entry(index, shares[0].first_stamp)
+
+        # The shortcut needs partitions without prepared transactions, and without a flush to redo.
         unlocked = {each: state for each, state in behind.items() if not state.is_redoing and not state.open.locks}
         for _, same in groupby(shares, key=_JOINT_OF):
             own = []
@@ -179,12 +196,14 @@ class SharedEntry:
                 assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
                 own.append((partition, batch, share.first_stamp))
                 is_fast = is_fast and partition in unlocked and has_valid_puts(unlocked[partition], batch)
+
             if is_fast:
-                _, _, committed = own[0]
+                _, _, committed = own[0]  # all shares take effect at the stamp of the first
                 for partition, batch, stamp in own:
                     self._answers.append([commit_puts(unlocked[partition], batch, stamp, committed)])
             else:
                 self._answers += _apply_joint(own, states, behind)
+
         for (partition, state), (rows_before, bytes_before) in zip(behind.items(), sizes, strict=True):
             state.rows.sort_new_keys()
             self._on_changed(partition, state, rows_before, bytes_before)

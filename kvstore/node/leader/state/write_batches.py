@@ -27,30 +27,38 @@ def apply_batch(state: PartitionState, batch: WriteBatch, stamp: int) -> Answers
     """Apply a batch at consecutive stamps. Return None, without any effect, if a transaction has locked a key."""
     if state.open.locks.prepared and state.open.locks.blocks_any_write(batch.keys):
         return None
+
     window = state.client_table.window(batch.client)
     if isinstance(batch, PutBatch) and batch.first > window.sequence_max and state.uses_fast_paths:
         return apply_put_batch(state, batch, window, stamp)
+
+    # The fingerprint is a hash of the write. It tells a retry from another write under the same operation id.
     if batch.fingerprint:
         if state.client_table.known_answer(batch.client, batch.first, stamp) is None:
             state.client_table.record_fingerprint(batch.client, batch.first, batch.fingerprint, stamp)
         elif state.client_table.is_reused(batch.client, batch.first, batch.fingerprint, stamp):
             return [(Status.REUSED.value, 0, stamp)]
+
     if batch.atomic:
         return _apply_atomic(state, batch, window, stamp)
+
     state.replies.drop_answered(batch.client, batch.answered_below)
     answers: list[Answer] = []
     for command in batch.commands:
         is_edit = command.kind == _EDIT
         is_new = command.sequence > window.sequence_max
         answer = None if is_new else state.client_table.find_or_ignore(batch.client, command.sequence, stamp)
-        if answer is None:
-            answer = (
-                apply_edit(state, batch.client, command, stamp) if is_edit else _apply_command(state, command, stamp)
-            )
-            if is_new and not answer[STATUS]:
+        if answer is None:  # it was not executed before
+            if is_edit:
+                answer = apply_edit(state, batch.client, command, stamp)
+            else:
+                answer = _apply_command(state, command, stamp)
+
+            if is_new and not answer[STATUS]:  # the status WRITTEN is 0
                 window.written(command.sequence, 1, stamp)
             else:
                 window.record_answer(command.sequence, answer)
+
         answers.append(with_reply(state, command, answer) if is_edit else answer)
         stamp += 1
     return answers
@@ -66,6 +74,8 @@ def redo_batch(state: PartitionState, batch: WriteBatch, stamp: int) -> list[Ans
         answer = state.client_table.recorded(batch.client, command.sequence, own)
         if answer is None:
             return None
+
+        # A command is repeated if it was executed at this stamp, and the row on disk is still older.
         if answer[STATUS] == Status.WRITTEN and answer[STAMP] == own and state.rows.row_stamp(command.key) < own:
             if command.kind == Kind.UPDATE:
                 _update(state, command, own)
@@ -88,6 +98,7 @@ def _apply_atomic(state: PartitionState, batch: WriteBatch, window: Window, firs
     stamps = range(first_stamp, first_stamp + len(sequences))
     if not any(refusals):
         refusals = [_refusal(state, command, stamp) for command, stamp in zip(batch.commands, stamps, strict=True)]
+
     if any(refusal is not None for refusal in refusals):
         answers = [
             refusal if refusal is not None else (Status.NOT_EXECUTED.value, 0, stamp)
@@ -97,6 +108,7 @@ def _apply_atomic(state: PartitionState, batch: WriteBatch, window: Window, firs
         answers = [
             _write(state, command, stamp, first_stamp) for command, stamp in zip(batch.commands, stamps, strict=True)
         ]
+
     for sequence, answer in zip(sequences, answers, strict=True):
         window.record_answer(sequence, answer)
     return answers
@@ -114,8 +126,9 @@ def _refusal(state: PartitionState, command: Command, stamp: int) -> Answer | No
     if not command.condition:
         return None
     found = state.rows.stamp_of(command.key)
-    held = found == 0 if command.condition == _ABSENT else found == command.stamp != 0
-    return None if held else (Status.FAILED_CONDITION.value, found, stamp)
+    is_absent = found == 0
+    holds = is_absent if command.condition == _ABSENT else (not is_absent and found == command.stamp)
+    return None if holds else (Status.FAILED_CONDITION.value, found, stamp)
 
 
 def _write(state: PartitionState, command: Command, stamp: int, committed: int = 0) -> Answer:
@@ -139,13 +152,16 @@ def check_rows(state: PartitionState, batch: LogBatch) -> None:
     """Read the rows that the batch depends on, so that it can be refused before it is logged. Raises Corruption."""
     if isinstance(batch, Decision | DecisionQuery | DecisionForgotten):
         return
+
     known = state.client_table.window(batch.client).sequence_max
     if batch.is_unconditional_write and batch.first > known:
         return
+
     if isinstance(batch, PrepareRequest):
         for key in batch.keys:
             state.rows.read(key)
         return
+
     for command in batch.commands:
         if command.sequence <= known:
             state.client_table.find(batch.client, command.sequence, state.stamp)
