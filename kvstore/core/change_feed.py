@@ -247,6 +247,7 @@ class Sources:
         """`outage_s`: how long a partition may be unreachable."""
         self._outage_s = outage_s
         self.all: list[Source] = []
+
         self.lost: set[Source] = set()
         """Sources that have compacted the position and for which no other source is complete yet. They are not
         polled.
@@ -257,6 +258,7 @@ class Sources:
         """Sources without a position, which may continue from those of the others."""
         self.failing: dict[Source, float] = {}
         """Since when a source has not responded."""
+
         self._complete_from: dict[Source, float] = {}
         """From when on a source is complete, so that it may replace others that have compacted the position;
         infinite: not known yet. It is compared with `_read_until`, because a watch may be far behind the present.

@@ -226,12 +226,10 @@ def _expire(value: bytes | None, expires: int, new_expires: int, edit: Expire) -
 
 
 def _change_content(value: bytes | None, edit: Edit) -> tuple[bytes | None, EditResult]:
+    """Return the stored value after an edit that leaves the expiry alone, and the result for the client."""
     match edit:
         case Increment(field=None) | IncrementFloat(field=None):
             return _add(_string(value), edit)
-        case Increment(field=bytes(name)) | IncrementFloat(field=bytes(name)):
-            text, result = _add(entries_of(value, "hash", [name]).get(name), edit)
-            return with_entries(value, "hash", {name: text}), result
         case Take():
             return None, EditResult(value is not None, 0, _string(value))
         case Append():
@@ -239,12 +237,19 @@ def _change_content(value: bytes | None, edit: Edit) -> tuple[bytes | None, Edit
             return typed_values.escape(text), EditResult(True, len(text))
         case AddVector():
             return _add_vector(value, edit)
+
+        case Increment(field=bytes(name)) | IncrementFloat(field=bytes(name)):
+            before = entries_of(value, "hash", [name]).get(name)
+            text, result = _add(before, edit)
+            return with_entries(value, "hash", {name: text}), result
         case SetFields():
             return _set_entries(value, "hash", edit.fields, if_absent=edit.if_absent)
-        case AddMembers():
-            return _set_entries(value, "set", dict.fromkeys(edit.members, b""), if_absent=True)
         case DeleteFields():
             return _remove_entries(value, "hash", edit.names)
+
+        # A set is stored like a hash whose values are empty.
+        case AddMembers():
+            return _set_entries(value, "set", dict.fromkeys(edit.members, b""), if_absent=True)
         case RemoveMembers():
             return _remove_entries(value, "set", edit.members)
     raise AssertionError(f"{type(edit).__name__} changes more than the content")

@@ -85,10 +85,13 @@ async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOpti
     ring = runtime.node.ring
     assert ring is not None, "the database is open"
     links.addresses[options.keyspace] = parse_url(options.url).endpoints
+
     existing = next((keyspace for keyspace in ring.keyspaces if keyspace.name == options.keyspace), None)
     if existing is not None and existing.home is not None:  # first, so that the password is not sent without TLS
         await links.use_tls(existing.name, options.tls_paths)
     await links.log_in(options.keyspace, Authorization(parse_url(options.url).credentials.or_environment()))
+
+    # The keyspace is new, or a local one, or was joined before: with another prefix, or with the same.
     if existing is None:
         await _create_keyspace(runtime, options)
     elif existing.home is None:
@@ -102,6 +105,7 @@ async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOpti
         )
     elif options.rejoin or (not existing.home.before and options.name not in ("", existing.home.name)):
         await links.rejoin(existing.name, name_of(options))
+
     await links.wait_for_admission(options.keyspace)
 
 

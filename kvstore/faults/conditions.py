@@ -60,18 +60,22 @@ def counterpart(fault: Fault, usual: Conditions = HEALTHY) -> Fault | None:
             return Restart((node,))
         case Pause(node=node) | Suspend(node=node):
             return Resume(node)
+
+        # A fault that sets the usual conditions has nothing to revert.
         case Weather(network=network, links=links) if network != usual.network:
             return Weather(usual.network, links)
         case ClientWeather(network=network, nodes=nodes) if network != usual.clients:
             return ClientWeather(usual.clients, nodes)
         case SlowDisk(node=node) if fault != SlowDisk(node, *usual.fsync_us):
             return SlowDisk(node, *usual.fsync_us)
+
         case Drain(node=node):
             return Undrain(node)
         case FullDisk(node=node):
             return RoomyDisk(node)
         case FailingDisk(node=node) | CrashAt(node=node):
             return Restart((node,))
+
         case ClockJump(node=node, by_ms=by_ms) if by_ms:
             return ClockJump(node, -by_ms)
         case ClockDrift(node=node, rate=rate) if rate != usual.clock_rates.get(node, TRUE_RATE):

@@ -320,16 +320,23 @@ def add_node(folder: Path, record: ClusterRecord, name: str | None, zone: str | 
     if name in names:
         raise InvalidRequest(f"there is or was a node {name}: choose another name")
     name = name or next(each for i in count(len(names) + 1) if (each := f"n{i}") not in names)
+
+    # By default the node goes to the zone with the fewest members, which may be a default zone without any.
     members = [node for node in record.nodes if not node.is_removed]
     zones = Counter(node.zone for node in members)
     if zone is None and zones.keys() <= set(PLAIN_ZONES):
         zones.update(dict.fromkeys(PLAIN_ZONES, 0))
+
+    # The ports of stopped nodes are free now, but they will need them again.
     taken = {int(address.rpartition(":")[2]) for node in record.nodes for address in node.addresses}
     client, http, peer, redis, *_ = (f"{host}:{port}" for port in free_ports(4 + len(taken)) if port not in taken)
+
+    # Running nodes come first.
     seeds = [node.client for node in sorted(members, key=lambda node: not node.listens)]
     added = NodeRecord(name, zone or min(zones, key=zones.__getitem__), client, http, peer, join=seeds)
     added.redis = redis if record.redis_url else ""
     added.ca = record.nodes[0].ca
+
     _write_node_file(folder, record, added, settings_of(folder, names[0]))
     record.nodes.append(added)
     return added

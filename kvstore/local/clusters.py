@@ -59,19 +59,28 @@ def up(
     and NotReady if a node does not start.
     """
     topology = read_topology(file) if file is not None else Topology.plain(n, settings=settings)
-    topology = replace(topology, name=name) if name is not None else topology
+    if name is not None:
+        topology = replace(topology, name=name)
+
     kept = _kept_folder(topology.name, dir)
     _check_name(topology.name, kept)
-    if kept is not None and port is not None and not ProcessCluster(kept).record.nodes[0].client.endswith(f":{port}"):
-        raise InvalidRequest(f"the data in {kept} belongs to a cluster that has its ports: start it without --port")
-    if kept is not None and tls and not ProcessCluster(kept).record.nodes[0].ca:
-        raise InvalidRequest(f"the data in {kept} belongs to a cluster without TLS: choose another name")
     if kept is not None:
+        # A kept cluster starts as it was, so options that contradict it are refused.
+        if port is not None and not ProcessCluster(kept).record.nodes[0].client.endswith(f":{port}"):
+            raise InvalidRequest(f"the data in {kept} belongs to a cluster that has its ports: start it without --port")
+        if tls and not ProcessCluster(kept).record.nodes[0].ca:
+            raise InvalidRequest(f"the data in {kept} belongs to a cluster without TLS: choose another name")
         return _restart(kept, topology if file is not None else None)
+
     if port is not None:
         topology = replace(topology, ports=BasePorts.from_first(port, len(topology.nodes)))
         _check_free(topology)
-    folder = Path(dir) if dir is not None else cluster_files.state_folder() / topology.name if keep else None
+
+    folder = None
+    if dir is not None:
+        folder = Path(dir)
+    elif keep:
+        folder = cluster_files.state_folder() / topology.name
     return ProcessCluster.create(
         replace(topology, tls=tls),
         folder=folder,

@@ -77,9 +77,11 @@ def set_faults(
 def _collect_answers(
     call: Callable[[NodeRecord], Future[R]], waiting: list[NodeRecord], timeout_s: float
 ) -> dict[str, R]:
+    """Call each node until it answers or has ended. Raise a refusal only after all others have had the call."""
     answers: dict[str, R] = {}
     refusals: list[InvalidRequest] = []
     give_up_at = time.monotonic() + timeout_s
+
     while waiting:
         futures = [(node, call(node)) for node in waiting]
         waiting = []
@@ -97,6 +99,7 @@ def _collect_answers(
                 waiting.append(node)
         if waiting:
             time.sleep(_RETRY_S)
+
     if refusals:
         raise refusals[0]
     return answers
@@ -147,6 +150,7 @@ def inject(cluster: "ProcessCluster", fault: kinds.Fault) -> None:
                     cluster.pause(node)
         case kinds.Resume(node=node):
             _resume(cluster, node)
+
         case kinds.WipeDisk(node=node):
             _kill(cluster, [node])
             cluster.wipe(node)
@@ -161,6 +165,7 @@ def inject(cluster: "ProcessCluster", fault: kinds.Fault) -> None:
                     f"{node} is running: bits can only be flipped while no process writes to the disk; stop the node"
                 )
             _flip_bit(cluster.data_path(node), tables, Random())
+
         case kinds.LeaderTransfer(group=group, to=to):
             running = [each for each in cluster.record.nodes if each.listens]
             with suppress(Unavailable):  # a group without a leader has nothing to transfer
@@ -181,10 +186,12 @@ def inject(cluster: "ProcessCluster", fault: kinds.Fault) -> None:
             member_changes.commit(cluster.record.nodes, Replace(node, successor))
         case kinds.Drain(node=node) | kinds.Undrain(node=node):
             member_changes.drain(cluster.record.nodes, node, is_drained=isinstance(fault, kinds.Drain))
+
         case kinds.SplitKeyspace(keyspace=keyspace, partitions=partitions, hash_tags=hash_tags):
             member_changes.split(cluster.record.nodes, keyspace, partitions, hash_tags=hash_tags)
         case kinds.CancelSplit(keyspace=keyspace):
             member_changes.cancel_split(cluster.record.nodes, keyspace)
+
         case kinds.Heal():
             cluster.change_faults(InjectedFaults.heal)
             for name in cluster.nodes:

@@ -123,6 +123,7 @@ class InjectedFaults(msgspec.Struct):
         fault: SlowDisk | FullDisk | RoomyDisk | FailingDisk | ClockJump | ClockDrift | CrashAt | StallAt,
         node: NodeFaults,
     ) -> None:
+        # The number identifies a fault that happens once, so that a node can tell it from one that it has had.
         self.number += 1
         match fault:
             case SlowDisk(fsync_us_min=low, fsync_us_max=high):
@@ -133,10 +134,12 @@ class InjectedFaults(msgspec.Struct):
                 node.is_full = False
             case FailingDisk():
                 node.failing_fsync = self.number
+
             case ClockJump(by_ms=by_ms):
                 node.wall_offset_ms += by_ms
             case ClockDrift(rate=rate):
                 node.clock_rate = rate
+
             case CrashAt(point=point, visits=visits):
                 node.failpoints.append(Failpoint(self.number, point, visits))
             case StallAt(point=point, visits=visits, ms=ms):
@@ -220,8 +223,14 @@ class InjectedFaults(msgspec.Struct):
     def message_for(self, node: NodeId) -> pb.Faults:
         """Return the message for a node with its faults."""
         own = self.nodes[node]
+        links = [link for peer in self.nodes if peer != node and (link := self._link(node, peer)).ByteSize()]
+        failpoints = [
+            pb.Failpoint(number=each.number, point=each.point, visits=each.visits, stall_ms=each.stall_ms)
+            for each in own.failpoints
+        ]
+
         faults = pb.Faults(
-            links=[link for peer in self.nodes if peer != node and (link := self._link(node, peer)).ByteSize()],
+            links=links,
             fsync_us_min=own.fsync_us[0],
             fsync_us_max=own.fsync_us[1],
             pauses_repair=self.is_repair_paused,
@@ -229,13 +238,9 @@ class InjectedFaults(msgspec.Struct):
             failing_fsync=own.failing_fsync,
             wall_offset_ms=own.wall_offset_ms,
             clock_rate=own.clock_rate if own.clock_rate != TRUE_RATE else 0,
-            failpoints=[
-                pb.Failpoint(
-                    number=failpoint.number, point=failpoint.point, visits=failpoint.visits, stall_ms=failpoint.stall_ms
-                )
-                for failpoint in own.failpoints
-            ],
+            failpoints=failpoints,
         )
+
         conditions = _encode_conditions(own.clients)
         if conditions.ByteSize():
             faults.clients.CopyFrom(conditions)

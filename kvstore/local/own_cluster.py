@@ -63,11 +63,13 @@ def read_own_cluster(config: NodeConfig) -> OwnCluster | None:
     folder = data.parent.parent
     if data != cluster_files.data_folder(folder, config.node.id):
         return None
+
     try:
         record = cluster_files.load(folder)
         faults = injected_faults.load(folder / cluster_files.FAULTS, [node.id for node in record.nodes])
     except (OSError, ForeignData, VersionSkew):
         return None
+
     processes = {node.id: state_of(node) for node in record.nodes if not node.is_removed and node.id in faults.nodes}
     members = list(map(NodeId, processes))
     return OwnCluster(

@@ -168,6 +168,8 @@ async def _serve_once(
         runtime.exposure.check(is_new=is_new)
         await listeners.open()
         log.info("node %s of %s: clients %s, http %s", config.node.id, config.cluster.id, listen.client, listen.http)
+
+        # The node serves until a signal arrives, or until it ends by itself.
         stopping = asyncio.ensure_future(stop.wait())
         joining = asyncio.ensure_future(join_cluster(runtime))
         freeing = asyncio.ensure_future(free_removed_replicas(runtime.node.replicas))
@@ -176,10 +178,12 @@ async def _serve_once(
         await asyncio.wait([stopping, runtime.ended], return_when=asyncio.FIRST_COMPLETED)
         for task in (stopping, joining, freeing, returning, notifying):
             task.cancel()
+
         if runtime.is_removed:
             return REMOVED
         if runtime.must_restart:
             return None
+
         failed = runtime.ended.done()
         if not failed:
             log.info("node %s is stopping: transferring leaderships", config.node.id)
@@ -225,35 +229,37 @@ class Listeners:
         self._listen = listen
         self._http = HttpServer(runtime, listen.http)
         self.frontend = frontend(runtime, listen, self._http) if frontend is not None else None
+
         self._calls = RunningCalls()
         self._sessions: WeakSet[ServerSession] = WeakSet()
         self._dismisses_sessions = False
         self._setting_root: asyncio.Task[None] | None = None
+
         strangers = runtime.gate.connections.strangers
         self.framed = FramedEndpoint(runtime.gate.connections)
         self._relay = GrpcRelay(runtime.tls, strangers) if runtime.tls.is_enabled else None
         self.fault_injector = _create_fault_injector(runtime)
+
+        interceptors = [
+            *([self._relay] if self._relay is not None else []),
+            self._calls,
+            MalformedRequestInterceptor(),
+            AdmissionInterceptor(runtime),
+            *([self.fault_injector.client_interceptor] if self.fault_injector is not None else []),
+        ]
+        options = [
+            ("grpc.so_reuseport", 0),  # a second process on the port must fail, not share it
+            ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+            ("grpc.max_send_message_length", RESPONSE_BYTES_MAX),
+            # Offline leaders disappear without closing the connection when a laptop sleeps.
+            ("grpc.keepalive_time_ms", 20_000),
+            ("grpc.keepalive_timeout_ms", 10_000),
+            ("grpc.http2.ping_timeout_ms", 60_000),  # on a slow link a ping waits behind the data
+            ("grpc.http2.max_pings_without_data", 0),
+            ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
+        ]
         create_server = without_fork_handlers()(grpc.aio.server)
-        self._grpc = create_server(
-            interceptors=[
-                *([self._relay] if self._relay is not None else []),
-                self._calls,
-                MalformedRequestInterceptor(),
-                AdmissionInterceptor(runtime),
-                *([self.fault_injector.client_interceptor] if self.fault_injector is not None else []),
-            ],
-            options=[
-                ("grpc.so_reuseport", 0),  # a second process on the port must fail, not share it
-                ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-                ("grpc.max_send_message_length", RESPONSE_BYTES_MAX),
-                # offline leaders disappear without closing the connection when a laptop sleeps
-                ("grpc.keepalive_time_ms", 20_000),
-                ("grpc.keepalive_timeout_ms", 10_000),
-                ("grpc.http2.ping_timeout_ms", 60_000),  # on a slow link a ping waits behind the data
-                ("grpc.http2.max_pings_without_data", 0),
-                ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
-            ],
-        )
+        self._grpc = create_server(interceptors=interceptors, options=options)
 
     async def open(self) -> None:
         """Open all listeners. Raises ConfigError naming the port that is taken."""
@@ -263,16 +269,20 @@ class Listeners:
         listen = self._listen
         self._setting_root = start_setting_root(runtime)
         runtime.metrics.export_node(runtime.node, runtime.now)
+
+        # gRPC takes services only before its server starts.
         add_session_call(self._grpc, self._open_session)
         admin_pb2_grpc.add_AdminServicer_to_server(AdminService(self._admin_api), self._grpc)
         sync_pb2_grpc.add_SyncServicer_to_server(SyncService(runtime, lambda: current_call().caller), self._grpc)
         services = (*_SERVICES, *(self.frontend.add_services(self._grpc) if self.frontend is not None else ()))
         health_pb2_grpc.add_HealthServicer_to_server(HealthService(runtime, services), self._grpc)
         reflection.enable_server_reflection(services, self._grpc)
+
         try:
             await runtime.peer_connections.listen()
         except OSError as error:
             raise port_error("listen.peer", listen.peer, error) from error
+
         try:
             if self._relay is not None:
                 await self._relay.open(self._grpc, *split_address(listen.client))
@@ -280,10 +290,12 @@ class Listeners:
                 self._grpc.add_insecure_port(listen.client)
         except (RuntimeError, OSError) as error:
             raise port_error("listen.client", listen.client, error) from error
+
         await self._open_framed()
         await self._grpc.start()
         if self.frontend is not None:
             await self.frontend.open()
+
         try:
             await self._http.open()
         except OSError as error:

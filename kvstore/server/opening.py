@@ -20,6 +20,8 @@ def open_runtime(config: NodeConfig) -> NodeRuntime:
     )
     config = _with_size_limit(config)
     storage = config.storage
+
+    # Whatever is open when a later step fails is closed again, so that the directory can be opened once more.
     try:
         engine = directory.open_engine(
             map_bytes_max=storage.map_bytes_max,
@@ -28,7 +30,7 @@ def open_runtime(config: NodeConfig) -> NodeRuntime:
         )
         try:
             journal = directory.open_journal(engine, storage.journal_bytes)
-            # the journal's content must fit into the data file
+            # The journal's content must fit into the data file.
             engine.reserve_disk(DISK_RESERVE_BYTES + storage.journal_bytes)
         except KvError:
             engine.close()
@@ -36,6 +38,7 @@ def open_runtime(config: NodeConfig) -> NodeRuntime:
     except KvError:
         directory.close()
         raise
+
     try:
         return NodeRuntime(config, directory, engine, journal, admit(config.merge.functions))
     except BaseException:

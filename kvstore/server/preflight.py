@@ -67,6 +67,7 @@ def check_certificates(config: NodeConfig) -> list[str]:
             raise ConfigError(certificates.grpc_problem)
     except OSError as error:
         warnings.append(f"the certificates could not be tried with gRPC: {error}")
+
     member = config.cluster.member(config.node.id)
     assert member is not None, "a node with TLS has listeners"
     host, _ = split_address(member.client)
@@ -74,6 +75,7 @@ def check_certificates(config: NodeConfig) -> list[str]:
         certificates.verify_own(host)
     except ssl.SSLError:
         warnings.append(f"{config.tls.cert} is not valid for {host}, so clients cannot use the address {member.client}")
+
     if len(certificates.issuers) > 1:
         warnings.append(
             f"{config.tls.ca} has a CA above the one that signed the node's certificate, so every other CA below it "

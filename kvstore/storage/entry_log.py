@@ -54,6 +54,7 @@ def load(reader: Reader, group: GroupId, after: Index, count: int | None = None,
     entries: list[Entry] = []
     last_term = Term(0)
     end = log_range(group)[1] if count is None else log_key(group, Index(after + 1 + count))
+
     for key, row in reader.scan(log_key(group, Index(after + 1)), end):
         entry = decode_row(key, row)
         expected = after + 1 + len(entries)
@@ -69,9 +70,11 @@ def load(reader: Reader, group: GroupId, after: Index, count: int | None = None,
                 group=group,
                 index=entry.index,
             )
+
         last_term = entry.term
         entries.append(entry)
-        if (bytes_max := bytes_max - len(row)) <= 0:
+        bytes_max -= len(row)
+        if bytes_max <= 0:
             break
     return entries
 

@@ -94,18 +94,22 @@ async def connect(create_protocol: Callable[[], P], host: str, port: int, tls: S
     loop = asyncio.get_running_loop()
     untried = list(await resolve(host))
     attempts: list[asyncio.Task[tuple[asyncio.Transport, P]]] = []
+
+    # The next address is dialled when an attempt ends or after NEXT_ADDRESS_S. The earlier attempts continue.
     try:
         while untried or not all(each.done() for each in attempts):
             if untried:
                 name = host if tls else None
                 dial = loop.create_connection(create_protocol, untried.pop(0), port, ssl=tls, server_hostname=name)
                 attempts.append(loop.create_task(dial))
+
             running = [each for each in attempts if not each.done()]
             await asyncio.wait(running, timeout=NEXT_ADDRESS_S, return_when=asyncio.FIRST_COMPLETED)
             for attempt in attempts:
                 if attempt.done() and attempt.exception() is None:
-                    attempts.remove(attempt)
+                    attempts.remove(attempt)  # the others are closed below
                     return attempt.result()[1]
+
         errors = [error for each in attempts if (error := each.exception())]
         raise min(errors, key=lambda error: isinstance(error, ConnectionRefusedError))  # another error says more
     finally:

@@ -132,15 +132,18 @@ def _identifier_of(issuer: KeyPair) -> x509.AuthorityKeyIdentifier:
 def _make(
     subject: "list[x509.NameAttribute[str]]", days: float, issuer: KeyPair | None, extensions: list[x509.ExtensionType]
 ) -> KeyPair:
+    """Make a key and its certificate. Without an `issuer` it is a self-signed authority. Raises ConfigError."""
     key = ec.generate_private_key(ec.SECP256R1())
     is_authority = issuer is None
+
     now = datetime.now(UTC)
     end = now + timedelta(days=days)
     if issuer is not None:
         if issuer.certificate.not_valid_after_utc < now:
             raise ConfigError("the CA has expired: make a new one in another directory")
-        end = min(end, issuer.certificate.not_valid_after_utc)
+        end = min(end, issuer.certificate.not_valid_after_utc)  # it would be useless after its authority
         extensions = [*extensions, _identifier_of(issuer)]
+
     usage = x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=is_authority,
@@ -152,6 +155,7 @@ def _make(
         encipher_only=False,
         decipher_only=False,
     )
+
     builder = (
         x509.CertificateBuilder()
         .subject_name(x509.Name(subject))

@@ -31,10 +31,12 @@ def make_certificates(
     for name in (*nodes, *users):
         if not _NAME.fullmatch(name):
             raise ConfigError(f"{name!r}: a name has letters, digits and the signs _ . @ + -")
+
     has_authority = any(map(os.path.lexists, _files(folder, AUTHORITY)))
     if renew and not has_authority:
         raise ConfigError(f"{folder} has no CA, and nothing was renewed: give the directory of ca.key with --dir")
     authority = read_authority(folder) if has_authority else make_authority()
+
     made = {} if has_authority else {AUTHORITY: authority}
     for node, hosts in nodes.items():
         former, _ = _files(folder, f"node-{node}")
@@ -42,6 +44,7 @@ def make_certificates(
         made[f"node-{node}"] = make_node_certificate(authority, node, [*hosts, *kept, *authority.loopback_hosts], days)
     for user in users:
         made[f"client-{user}"] = make_client_certificate(authority, user, days)
+
     existing = [file for name in made for file in _files(folder, name) if os.path.lexists(file)]
     if existing and not renew:
         raise ConfigError(f"{existing[0]} exists, and nothing was written: --renew replaces it")

@@ -132,9 +132,11 @@ def _after_action(state: Access, action: AccessAction) -> Access:
         case AlterUser(name=name):
             return _with_user(state, name, _altered(_user_named(state, name), action))
         case DeleteUser(name=name):
-            _user_named(state, name)
+            _user_named(state, name)  # raises an error if there is none
             users = {each: user for each, user in state.users.items() if each != name}
-            return replace(state, users=users, tokens={id: t for id, t in state.tokens.items() if t.user != name})
+            tokens = {id: token for id, token in state.tokens.items() if token.user != name}
+            return replace(state, users=users, tokens=tokens)
+
         case AddRole(name=name):
             _check_new("role", name, name in state.roles)
             return replace(state, roles=state.roles | {name: ()})
@@ -142,12 +144,14 @@ def _after_action(state: Access, action: AccessAction) -> Access:
             return _with_grants(state, action)
         case DeleteRole(name=name):
             return _without_role(state, name)
+
         case AddToken():
             return _with_token(state, action.id, action.token)
         case DeleteToken():
             if action.id not in state.tokens:
                 raise InvalidRequest("there is no token with this id: `kvstore token list` shows the ids")
             return replace(state, tokens={id: each for id, each in state.tokens.items() if id != action.id})
+
         case SetEnabled(enabled=enabled):
             return replace(state, enabled=enabled)
         case SetRoot():

@@ -294,14 +294,20 @@ def smaller(value: Any) -> Iterator[Any]:
     """
     match value:
         case bool():
-            yield from (False,) if value else ()
+            if value:
+                yield False
         case int():
             yield from dict.fromkeys(each for each in (0, value // 2, value - 1) if 0 <= each < value)
-            yield from (-value,) if value < 0 else ()
+            if value < 0:
+                yield -value
         case float():
-            yield from (int(value),) if value != int(value) else ()
+            if value != int(value):
+                yield int(value)
         case str() | bytes():
-            yield from (value[:0], value[: len(value) // 2], value[1:], value[:-1]) if value else ()
+            if value:
+                yield from (value[:0], value[: len(value) // 2], value[1:], value[:-1])
+
+        # A container first loses one of its items, and then has one of them made smaller.
         case dict():
             for left in value:
                 yield {key: each for key, each in value.items() if key != left}

@@ -89,6 +89,7 @@ class NeededRows:
         self._replicas = replicas
 
     def of_request(self, request: Request) -> Iterator[Keys | Span]:
+        """Yield the rows for a request; none if another node will answer it."""
         match request:
             case WriteRequest() if self._serves(request.group, ReadLevel.LEADER):
                 yield from self._of_write(request)
@@ -98,12 +99,14 @@ class NeededRows:
                 yield from self._of_history(request)
             case PageRequest() if self._serves(request.group, request.level):
                 yield from self._of_page(request)
-            case BackupPageRequest() if request.node in ("", self._me):
-                size = min(request.bytes_max or BACKUP_PAGE_BYTES, BACKUP_PAGE_BYTES)
-                yield from self._span(request.group, request.start, request.end, UNLIMITED, size)
+
+            # These requests may name the node that has to answer.
             case FeedRequest() if request.after and request.node in ("", self._me):
                 if self._serves(request.group, ReadLevel.LEADER):
                     yield from self._of_log(request.group, request.after, expirations=request.expirations)
+            case BackupPageRequest() if request.node in ("", self._me):
+                size = min(request.bytes_max or BACKUP_PAGE_BYTES, BACKUP_PAGE_BYTES)
+                yield from self._span(request.group, request.start, request.end, UNLIMITED, size)
             case BackupLogRequest() if request.node in ("", self._me):
                 yield from self._of_log(request.group, request.after)
             case RestorePageRequest() if request.node in ("", self._me):

@@ -186,11 +186,13 @@ def config_from(tables: Mapping[str, Any], name: str) -> NodeConfig:
 
 
 def _config_from(tables: Mapping[str, Any]) -> NodeConfig:
-    kinds = get_type_hints(NodeConfig)
     check_known("", tables, [part.name for part in fields(NodeConfig)])
+    # In TOML, a key below the header of a table belongs to that table.
     for name, table in tables.items():
         if isinstance(table, Mapping) and "insecure" in table:
             raise ConfigError(f"{name}.insecure: expected `insecure` before the first table of the file")
+
+    # The node's line in the list of members gives the defaults for its zone and its addresses.
     own = dict(table_at(tables, "node"))
     cluster = _cluster_from(_with_lines_of_peers(table_at(tables, "cluster"), own))
     member = cluster.member(own["id"]) if isinstance(own.get("id"), str) else None
@@ -200,9 +202,10 @@ def _config_from(tables: Mapping[str, Any]) -> NodeConfig:
         for port in ("client", "peer", "http"):
             address = getattr(member, port)
             listen.setdefault(port, listen_address(address) if cluster.peers else address)
+
     parts = {
         part: build(kind, table_at(tables, part), part)
-        for part, kind in kinds.items()
+        for part, kind in get_type_hints(NodeConfig).items()
         if part in tables and part not in ("insecure", "node", "cluster", "listen")
     }
     return NodeConfig(

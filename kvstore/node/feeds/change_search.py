@@ -83,12 +83,15 @@ class ChangeSearch:
         """Return the next changes after a position that match. Raises KvError."""
         feed = self._feed
         found = FoundChanges()
+
+        # Spans that earlier searches have passed are skipped, if they have no matching key.
         start = feed.offset_in_log(position) if self.examined_keys.spans else None
         if start is not None and (later := self._skip(position, start, key_filter)) != position:
             if self.examined_keys.would_drop(start):  # the other requests must pass these spans first
                 found.last = ChangeBatch(encode_context(later), feed.stamp, [], ends_answer=True)
                 return found
             position = later
+
         found.examined += self._search_cost
         examined_max = self.examined_max
         prefix, is_key = key_filter  # `matches` would cost a call for each write
@@ -99,11 +102,13 @@ class ChangeSearch:
                 found.examined += self._write_cost * examined_max
             else:
                 found.examined += self._write_cost * (len(batch.rows) or 1)
+
             if rows := [row for key, row in batch.rows if (key == prefix if is_key else key.startswith(prefix))]:
                 found.add(batch, rows)
             if found.last is not None or examined >= examined_max or batch.ends_answer:
                 found.last = batch
                 break
+
         if not found.batches and len(passed) >= KEYS_MIN:
             reached = feed.end_position if found.last is None else decode_position(found.last.position)
             self._cache_keys(now, position, reached, passed)

@@ -50,18 +50,24 @@ class FeedCopies:
         now = out.now.monotonic
         if feed is None:
             return ""
+
         replica = feed.partition
         sources = [each for each in feed.history_sources(change) if each not in replica.replica_set.dead]
         source = next(filter(self._liveness.is_up, sources), None)
+
+        # The copy begins again if its source changes, but keeps its time limit.
         history = replica.feed_history
         if history is None or (history.is_copying and history.source != source):
             gives_up_at = Millis(now + COPY_MS_MAX) if history is None else history.gives_up_at
             history = replica.feed_history = FeedHistory(source, now, gives_up_at)
+
+        # Without a source, or after the time limit, the move continues without a history.
         if history.is_copying and (not sources or now > history.gives_up_at):
             history.is_copying = False
             history.clear()
         if history.is_copying and now >= history.request_at:
             self._request_page(out, change.group, history)
+
         if not history.is_copying:
             return ""
         return f"copies the change feed of {source or sources[0]}"

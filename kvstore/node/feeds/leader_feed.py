@@ -124,21 +124,27 @@ class LogFeed:
         index = Index(position.get(LOG, 0))
         delivered = position.get(COMMANDS_OF_NEXT, 0)
         if index > self.end:
+            # With a lease this leader has all committed entries, so no replica can have issued the cursor.
             if self._has_lease:
                 raise InvalidRequest(UNKNOWN_WRITES)
             raise NoLeader("this leader may be outdated: its log ends before the cursor")
+
         self._removals.begin_answer()
         for logged in self.logged_after(index):
             if isinstance(logged, StretchEnd):
                 yield self._stretch_end(logged.entry)
                 continue
+
+            # `delivered` counts commands of the entry right after the position. Later entries are new as a whole.
             is_later = self.position_of(logged) > index + 1
             try:
                 changes = self._changes_in(logged)
             except SearchPaused:
+                # The answer ends before this entry, and the next request continues with it.
                 reached = log_position(self.position_of(logged) - 1, 0 if is_later else delivered)
                 yield ChangeBatch(encode_context(reached), self._writes_in(logged).first_stamp, [], ends_answer=True)
                 return
+
             for count, batch in changes:
                 if is_later or count > delivered:
                     yield batch

@@ -97,14 +97,17 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         return None
 
     def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
+        """Yield the records after an entry, apart from the first `delivered` ones of the next entry."""
         log = self.partition.log
         log.hold.on_read(index)
+
         read_bytes = 0
         for entry in range(index + 1, self.end + 1):
             if read_bytes >= READ_BYTES_MAX:
                 yield self._mark(self._position(entry - 1), ends_answer=True)
             if self._is_copy and not delivered and log.id_at(entry) != log.id_at(entry - 1):
                 yield self._mark(self._position_before(entry))
+
             try:
                 batches = self.decoded.get(Index(entry)) or self._read(entry)
             except Corruption as error:
@@ -112,6 +115,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
                     yield self._mark(self._position(entry - 1), ends_answer=True)
                 lost = f"changes after the cursor are lost on {self._me}: {error}"
                 raise feed_gap(lost, self._position(entry)) from error
+
             for batch in batches[delivered:]:
                 ((_, row),) = batch.rows
                 read_bytes += len(row)

@@ -78,23 +78,27 @@ class LogReader:
         if log is not self._log:  # a recovery has replaced it
             self._log = log
             self._clear()
+
         size = 0
         while after < upto:
+            # An indexed block is passed at once. Elsewhere the entries are examined one by one.
             block = self._block(log, Index(after - after % BLOCK_ENTRIES), upto)
             if block is not None and block.last is not None:
-                entry_bits = block.entry_bits.get(partition, 0) >> after % BLOCK_ENTRIES
-                own = [
-                    self._entry(log, after + 1 + at) for at in range(entry_bits.bit_length()) if entry_bits >> at & 1
-                ]
+                # After the shift, bit `at` is set if entry `after + 1 + at` has writes of the partition.
+                entry_bits = block.entry_bits.get(partition, 0) >> (after % BLOCK_ENTRIES)
+                indexes = [after + 1 + at for at in range(entry_bits.bit_length()) if entry_bits >> at & 1]
+                own = [self._entry(log, index) for index in indexes]
                 last = block.last
-                size = size + block.size_bytes
+                size += block.size_bytes
             else:
                 last = self._entry(log, after + 1)
                 own = [last] if last.payload and partition in self.split(last).partitions else []
                 size += _size_of(last)
+
             if size > STRETCH_BYTES // LAGGING_FRACTION:
                 self._has_lagging_request = True
                 self._lagging.add(partition)
+
             yield from own
             after = last.index
             if size >= STRETCH_BYTES and after < upto:

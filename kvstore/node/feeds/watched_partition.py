@@ -37,17 +37,20 @@ class WatchedPartition:
         self.requested_at = now
         self.behind_at: Millis | None = None
         """When a request last had more changes ahead of it than one answer takes."""
+
         self.replicas = replicas
         self.majority_at = now
         """When this node last reached a majority of the replicas."""
         self.cut_off_notified_at = now
         """When it last notified the waiting clients that it does not."""
+
         self.end = feed.end
         self.position = feed.end_position
         """Up to where the log was examined for all waiting requests."""
         self.cursors: deque[OldestCursor] = deque(maxlen=2)
         """For the last two periods that had a request. A move takes the writes after them to the new replica."""
         self.search = ExpirySearch(feed) if isinstance(feed, ExpiryFeed) else ChangeSearch(feed)
+
         self.waiting: dict[KeyFilter, set[int]] = {}
         """The handles of the waiting requests."""
         self._filters: dict[tuple[bytes, bool], KeyFilter] = {}

@@ -132,11 +132,16 @@ class Feeds:
             watched = None
         if watched is None:
             watched = self._open(now, feed_id, partition, place)
+
         is_first_reader = isinstance(partition, LeaderlessPartition) and partition.retain_feed(out)
         watched.requested_at = now
         watched.replicas = place.partition.replicas
+
+        # The waiting polls get their changes first, which brings `watched.position` to the end of the feed.
         self._send_changes(out, watched)
         watched.feed.check(now)
+
+        # A request without a position only asks for the present one.
         key_filter = KeyFilter(request.prefix, request.is_key)
         position = decode_position(request.after) if request.after else watched.position
         watched.add_cursor(now, position.get(LOG, 0))
@@ -144,9 +149,12 @@ class Feeds:
             reply = out.reply_after_fsync if is_first_reader else out.reply  # the position must outlast a crash
             reply(handle, self._empty_answer(watched))
             return
+
+        # A request at the end of the feed has nothing to search, so it never goes to the backlog.
         is_cheap = position == watched.position and not request.expirations
         if not is_cheap and self.backlog.defers((handle, request, now), is_step_full=self.examined >= STEP_WRITES_MAX):
             return
+
         with before_any_change:
             changes = watched.search.find(now, position, key_filter)
         self.examined += changes.examined
@@ -156,6 +164,8 @@ class Feeds:
         if found.feed != EMPTY_FEED or found.behind_ms or not request.wait_ms:
             out.reply(handle, found)
             return
+
+        # Nothing matches yet, so the request becomes a poll.
         until = Millis(now + min(request.wait_ms, EXPIRY_WAIT_MS_MAX if request.expirations else WAIT_MS_MAX))
         self.polls[handle] = WaitingPoll(feed_id, key_filter, until, position.get(LOG, 0))
         self._due.setdefault(until // 1_000, set()).add(handle)
@@ -282,6 +292,7 @@ class Feeds:
         if isinstance(feed, VectorFeed) and not feed.partition.replica.is_serving:
             self._answer_all(out, watched, self._empty_answer(watched))  # a new leader needs recent cursors
             return
+
         try:
             feed.check(out.now.monotonic)
             if isinstance(feed, LogFeed):
@@ -291,11 +302,13 @@ class Feeds:
                 watched.skip_to(log.examined_position(feed.partition.carrier, feed.partition.group))
             if feed.end == watched.end:
                 return
+
             since = watched.position
             watched.position = feed.end_position
             watched.end = feed.end
             if not watched.waiting:
                 return
+
             for key_filter, found in watched.changes_by_filter(since).items():
                 answer = self._answer_with(watched, found, key_filter)
                 for handle in list(watched.waiting[key_filter]):

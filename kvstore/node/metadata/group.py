@@ -105,6 +105,7 @@ class MetadataGroup(RaftGroup):
         self._founders = founders
         self._nodes_per_founder = nodes_per_founder
         self._on_change = on_change
+
         self._state: MetadataState | None = None
         self._latest = Metadata()
         self._proposed: dict[Index, _Proposal] = {}
@@ -112,6 +113,7 @@ class MetadataGroup(RaftGroup):
         """Whether something prevents that the level rises (`level_raise.py`)."""
         self.damage = ""
         """Why the state could not be opened; empty once a snapshot has replaced it."""
+
         try:
             self._open_state()
         except Corruption as error:
@@ -119,6 +121,7 @@ class MetadataGroup(RaftGroup):
                 raise Corruption(f"{error}; {_HAS_NO_COPY}", **error.facts) from error
             self.damage = f"{error}; {_WAITS_FOR_COPY}"
             raft.step(now, Damaged(needs_whole_log=True))  # has no effects, since no leader is known yet
+
         self._notified = self._latest
         """The metadata at the last call of `on_change`, or as read from disk."""
         self._notified_up_to = Index(0) if self._state is None else self._state.applied.index

@@ -47,6 +47,7 @@ def on_join_request(
     if request.timeline:
         out.reply(handle, AdminResult())
         return
+
     _check_level(group, request)
     known = metadata.ring().nodes.get(node.id)
     if known is None:
@@ -55,6 +56,7 @@ def on_join_request(
         joining = replace(node, standing=MembershipState.JOINING)
         group.propose(out, handle, SetNode(joining, request.incarnation))
         return
+
     with before_any_change:
         _check_known(metadata, known, request, liveness)
     if metadata.member_list is None:  # a founder has lost its disk, and needs a list to find its peers

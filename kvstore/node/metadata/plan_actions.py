@@ -66,6 +66,7 @@ def command_for(metadata: Metadata, action: PlanAction, down: Collection[NodeId]
     """Return the command for an action. `down` are the members that do not respond. Raises InvalidRequest."""
     plan = metadata.plan
     assert not isinstance(action, ShowPlan), "it changes nothing"
+
     match action:
         case StageChange(change=change):
             _check_change(metadata, change, down)
@@ -75,6 +76,7 @@ def command_for(metadata: Metadata, action: PlanAction, down: Collection[NodeId]
             return _checked_commit(metadata, action, down, measure) if plan.staged else SetPlan(plan)
         case ClearPlan():
             return SetPlan(plan.with_staged(()))
+
         case PauseMoves(paused=paused):
             return SetPlan(replace(plan, is_paused=paused))
         case CancelPlan():
@@ -82,10 +84,10 @@ def command_for(metadata: Metadata, action: PlanAction, down: Collection[NodeId]
         case DrainNode():
             return SetPlan(plan, (_drained(metadata, action),))
         case SetBalancing(enabled=enabled):
+            # Balancing that has begun by itself stops. A committed plan continues.
             is_stopped = not enabled and not plan.committed and plan.activity is Activity.BALANCE
-            return SetPlan(
-                replace(plan, is_balancing=enabled, activity=Activity.REPAIR if is_stopped else plan.activity)
-            )
+            activity = Activity.REPAIR if is_stopped else plan.activity
+            return SetPlan(replace(plan, is_balancing=enabled, activity=activity))
         case SetGrouping():
             return _regrouping(metadata, action, measure)
         case _:
@@ -222,6 +224,7 @@ def plan_commit(metadata: Metadata, down: Collection[NodeId]) -> Commit:
     """Return what a commit would do now. The staged changes are checked again, because the cluster may have changed."""
     plan = metadata.plan
     ring = metadata.ring()
+
     valid = []
     refusals = []
     for change in plan.staged:
@@ -230,6 +233,7 @@ def plan_commit(metadata: Metadata, down: Collection[NodeId]) -> Commit:
             valid.append(change)
         except KvError as error:
             refusals.append(f"{change}: {error}")
+
     nodes = tuple(_changed_nodes(metadata, valid, down))
     after = _plan_after_commit(metadata, valid)
     successors = _successors(valid)
@@ -241,9 +245,13 @@ def plan_commit(metadata: Metadata, down: Collection[NodeId]) -> Commit:
     }
     command = SetPlan(after, nodes, grown)
     result = apply_change(metadata, command)
+
+    # Some refusals show only when all changes are taken together.
     departing = {node.id for node in nodes if node.standing in (MembershipState.LEAVING, MembershipState.DEAD)}
     refusals += [f"{name} cannot both leave and replace another node" for name in successors if name in departing]
     refusals += too_few_nodes(result.ring(), goal_of(after))
+
+    # Force is needed to declare a node dead that still has data.
     dying = {node.id for node in nodes if not node.is_member and ring.nodes[node.id].is_member}
     needs_force = [
         f"{each.node} is down and cannot hand its data over: it is declared dead, and can never return"
@@ -308,11 +316,14 @@ def _cancellation(metadata: Metadata) -> SetPlan:
     plan = metadata.plan
     weights = {each.node: each.weight for each in plan.former_weights}
     dead = {node.id for node in metadata.nodes if node.standing is MembershipState.DEAD}
+
     nodes = []
     for node in metadata.nodes:
         standing = MembershipState.UP if node.standing is MembershipState.LEAVING else node.standing
         if (restored := replace(node, standing=standing, weight=weights.get(node.id, node.weight))) != node:
             nodes.append(restored)
+
+    # A keyspace keeps its new number of replicas if there are too few nodes for the former one.
     staying = sum(node.standing in (MembershipState.UP, MembershipState.LEAVING) for node in metadata.nodes)
     counts = {number: each.before if each.before <= staying else each.after for number, each in plan.resizes.items()}
     after = replace(
@@ -325,5 +336,6 @@ def _cancellation(metadata: Metadata) -> SetPlan:
         has_new_partitions=False,
         is_paused=False,
     )
+
     cancelled = tuple(change.number for change in metadata.changes if dead.isdisjoint(change.leaving))
     return SetPlan(after, tuple(nodes), cancelled=cancelled)

@@ -92,23 +92,26 @@ class PlanCoordinator:
         now = out.now.monotonic
         down = [node.id for node in metadata.nodes if node.is_member and self._liveness.is_down(node.id)]
         executor = self._leadership_of(now, group).executor
-        if isinstance(request.action, ShowPlan):
-            self._follow_changes(now, metadata)
-            progress = {
-                change.number: MoveProgress(copied, (now - since) / 1000, self._changes.waits_for(metadata, change))
-                for change, since, copied in self._running.values()
-            }
-            with before_any_change:
-                plan = show_plan(metadata, executor, down, progress, self._bytes_per_s)
-            split = self._splits.view(now, group).running
-            plan = replace(plan, split=split, moves_done=self._recent.moves, bytes_done=self._recent.bytes)
-            out.reply(handle, AdminResult(msgspec.json.encode(plan)))
-        else:
+
+        if not isinstance(request.action, ShowPlan):
             require_level(Feature.PLANS, metadata.level)
             group.check_idle()
             with before_any_change:
                 command = command_for(metadata, request.action, down, executor.goal)
             group.propose(out, handle, command)
+            return
+
+        self._follow_changes(now, metadata)
+        progress = {
+            change.number: MoveProgress(copied, (now - since) / 1000, self._changes.waits_for(metadata, change))
+            for change, since, copied in self._running.values()
+        }
+        with before_any_change:
+            plan = show_plan(metadata, executor, down, progress, self._bytes_per_s)
+
+        split = self._splits.view(now, group).running
+        plan = replace(plan, split=split, moves_done=self._recent.moves, bytes_done=self._recent.bytes)
+        out.reply(handle, AdminResult(msgspec.json.encode(plan)))
 
     def on_report(self, out: StepOutput, group: MetadataGroup, report: NodeReport) -> None:
         leadership = self._leadership_of(out.now.monotonic, group)

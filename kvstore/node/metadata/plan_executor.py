@@ -172,6 +172,8 @@ class PlanExecutor:
             return SetPlan(replace(plan, activity=Activity.REPAIR))
         if not plan.activity and _founders_need_both_zones(metadata) and not _balancing_waits_for(metadata, down):
             return SetPlan(replace(plan, activity=Activity.REPAIR))
+
+        # After a join or a split, balancing is either delayed or due. Otherwise the periodic check may begin it.
         if plan.awaits_balancing and (reason := _balancing_waits_for(metadata, down)):
             if plan.is_balancing and plan.newcomers:
                 self.waits_for.append(f"{', '.join(plan.newcomers)} has no share yet: {reason}")
@@ -180,6 +182,7 @@ class PlanExecutor:
         elif plan.awaits_balancing and now >= self._grown_at + JOIN_WAIT_MS:
             if plan.is_balancing:
                 return SetPlan(replace(plan, activity=Activity.BALANCE, newcomers=(), has_new_partitions=False))
+            # Without balancing, the metadata group still gets the voters that the new size of the cluster calls for.
             nodes = sum(node.may_hold_replicas for node in metadata.nodes)
             if not plan.activity and len(metadata.ring().voters) < voters_for(nodes):
                 return SetPlan(replace(plan, activity=Activity.REPAIR))
@@ -217,12 +220,14 @@ class PlanExecutor:
         if down and plan.activity is Activity.BALANCE and not plan.committed and not _departing(metadata):
             self.waits_for.append(f"{', '.join(sorted(down))} is down")
             return None
+
         is_new = not self.is_current(metadata)
         if is_new and (command := self._new_groupings(metadata)) is not None:
             return command
         if is_new and not self._plan(now, metadata, down):
             return None
         assert self.tasks is not None, "a plan was made"
+
         try:
             next_command = self.tasks.next_command(now, metadata, down)
         except OutdatedPlanError:
@@ -232,12 +237,15 @@ class PlanExecutor:
             return None
         if next_command is not None or self.tasks.tasks or metadata.changes or metadata.hand_over:
             return next_command
+
+        # All tasks of this plan are done.
         self.tasks = None
         if plan.activity is Activity.BALANCE:
             is_requested = any(isinstance(each, Rebalance) for each in plan.committed)
             plans_again = self._is_interrupted and is_requested and not is_new
             self._is_interrupted = False
             return None if plans_again else SetPlan(replace(plan, activity=Activity.REPAIR))
+
         # Only a new plan without tasks shows that nothing was missed, such as a keyspace that was created meanwhile.
         self._plan_at = now + REPLAN_MS if is_new else now
         return _completion(plan) if is_new and not _departing(metadata) else None

@@ -104,10 +104,13 @@ class TaskList:
                     return None
                 self._name_group(task, GroupId(metadata.next_group))
                 return CreateGroups((task.replicas,))
+
             case HandPartitions():
                 partition = task.partitions[0]
-                place = ring.place_of(task.partitions[0])
+                place = ring.place_of(partition)
                 assert place is not None, "partitions that were dropped are done"
+                # The partition is still here after its last hand-over, so that has failed. A pause precedes the next
+                # try.
                 is_resting = self._last_handed_over == partition and now < self._retry_at
                 obstacle = _absent(ring, place.partition.replicas, down)
                 if self._waits(ring, task.group, task.partitions, obstacle) or metadata.hand_over or is_resting:
@@ -115,10 +118,12 @@ class TaskList:
                 self._last_handed_over = partition
                 self._retry_at = Millis(now + HAND_OVER_RETRY_MS)
                 return BeginHandOver(partition, task.target)
+
             case ChangeMembers():
                 if any(copies[node] >= MOVES_PER_NODE_MAX for node in _copying(ring, task.before, task.after)):
                     return None
                 self._check_size(task, ring)
+
                 command = BeginChange(task.group, task.after)
                 obstacle = (
                     unsafe_because(ring, task, down)
@@ -129,6 +134,7 @@ class TaskList:
                 # If all its partitions were dropped, a new plan removes the group instead of waiting.
                 _expect(not partitions or any(map(ring.place_of, partitions)))
                 return None if self._waits(ring, task.group, partitions, obstacle) else command
+
             case RemoveGroup():
                 return DropGroup(task.group)
 

@@ -171,13 +171,18 @@ def _load(rows: Iterable[tuple[Sequence[NodeId], Bundle]]) -> tuple[Counter[Node
 def _members(
     ring: Ring, executor: PlanExecutor, down: Collection[NodeId], present: Iterable[Bundle], target: Iterable[Bundle]
 ) -> Iterator[Member]:
+    # A replica that is being moved counts for the nodes that it had before.
     copying = {change.group: change.before for change in ring.changes}
     replicas, size = _load((copying.get(bundle.origin, bundle.before), bundle) for bundle in present)
     replicas_after, size_after = _load((bundle.row, bundle) for bundle in target)
     preferred = Counter(row[0] for row in (ring.voters, *(group.replicas for group in ring.groups)))
+
     for name, node in ring.nodes.items():
         is_up = node.is_member and name not in down
         report = executor.reports.get(name)
+
+        # A node without a report is taken to lead the groups that prefer it.
+        leads = preferred[name] if report is None else report.leads
         yield Member(
             node=name,
             state=node.standing,
@@ -187,7 +192,7 @@ def _members(
             weight=node.weight,
             is_voter=name in ring.voters,
             is_drained=node.drained,
-            leads=(preferred[name] if report is None else report.leads) if is_up else 0,
+            leads=leads if is_up else 0,
             replicas=replicas[name],
             replicas_after=replicas_after[name],
             bytes=size[name],

@@ -77,6 +77,8 @@ class ChangeCoordinator:
             if any(progress.is_done for progress in reports.values()):
                 return []
             return [f"{node}: {each.waits_for}" for node, each in reports.items()] or ["the group has no leader"]
+
+        # Every confirmer that is still a member has to be done. An outdated report counts as none.
         members = [node.id for node in metadata.nodes if node.is_member]
         reasons = []
         for node in change.confirmers:
@@ -85,6 +87,7 @@ class ChangeCoordinator:
                 progress = None
             if node not in members or (progress is not None and progress.is_done):
                 continue
+
             if not self._is_up(node):
                 reasons.append(f"{node} is down")
             elif progress is None:

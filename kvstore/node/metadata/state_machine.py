@@ -67,12 +67,14 @@ class MetadataState:
         self.applied = LOG_START
         self._in_rows = NO_KEYSPACES
         """The keyspaces that have rows."""
+
         record = engine.get(meta_key(data_id))
         if record is not None:
             body = verified_body(record, "metadata")
             self.applied = LogPosition(*_POSITION.unpack_from(body))
             _level, encoded = format_levels.unmark(body[_POSITION.size :])
             self.now = _STATES.decode(encoded)
+
         if self.now.level > format_levels.FIRST_LEVEL:
             groups = {group.id: group.replicas for group in self.now.groups}
             rows = (
@@ -80,6 +82,7 @@ class MetadataState:
             )
             self._in_rows = KeyspaceTable(_with_nodes(_KEYSPACES.decode(row), groups) for row in rows)
             self.now = replace(self.now, keyspaces=self._in_rows)
+
         self.flushed = self.applied
         self.on_disk = self.now
         """The metadata as of `flushed`."""

@@ -171,7 +171,8 @@ class ReplicaFactory:
         if place.keyspace.settings.mode == "multileader":
             return self._open_multileader_partition(partition_id, group_metadata, place, ring, now)
 
-        # A partition in leader mode has a Raft group of its own only at format level 1. The first replica should lead it.
+        # A partition in leader mode has a Raft group of its own only at format level 1. Its first replica is
+        # the preferred leader.
         replicas = place.partition.replicas
         raft, group_metadata = self._create_raft_replica(
             batch, partition_id, group_metadata, replicas, replicas[0], now

@@ -166,12 +166,13 @@ def check_read(request: ReadRequest | PageRequest | HistoryRequest | OutcomeRequ
 
     if not 0 <= request.level <= ReadLevel.SNAPSHOT:
         raise InvalidRequest(f"read level {request.level}: there is no such level")
-    reads_old_versions = (
-        request.level == ReadLevel.SNAPSHOT
-        or isinstance(request, HistoryRequest)
+
+    # Only the reads of old versions may have `as_of`.
+    if (
+        isinstance(request, HistoryRequest)
+        or request.level == ReadLevel.SNAPSHOT
         or _is_snapshot_page_on_follower(request)
-    )
-    if reads_old_versions:
+    ):
         check_history_read(request, place)
     elif request.as_of:
         raise InvalidRequest("`as_of` requires the read level SNAPSHOT: other reads return the present state")

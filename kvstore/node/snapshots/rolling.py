@@ -89,6 +89,7 @@ class RollingSnapshot:
         self._with_partitions = with_partitions
         self._new_bytes_max = part_bytes
         self._size = PartSize(CHANGES_SPEED * part_bytes, 0)
+
         self._own = _State(OWN_ROWS, data_id)
         self._states = {OWN_ROWS: self._own}
         self._by_data_id: dict[bytes, _State] = {}
@@ -98,14 +99,17 @@ class RollingSnapshot:
         """The states with due rows or ranges."""
         self._incomplete: deque[_State] = deque()
         """The states with rows that were never sent."""
+
         self._written: dict[tuple[bytes, bytes | None], None] = {}
         """Keys and ranges whose writes have ended since the round began."""
         self._written_bytes = 0
+
         self._round_ends_at = 0
         self._number = 0
         """The number of the last part."""
         self._snapshot: Snapshot | None = None
         self._last: Part | None = None
+
         self.mark = LOG_START
         self.copied_bytes = 0
         """The size of the rows that were sent for the first time."""

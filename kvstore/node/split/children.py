@@ -20,21 +20,20 @@ def create_children(
 ) -> dict[GroupId, GroupMetadata]:
     """Write and return the metadata rows of the children. `keyspace` is the result of the split."""
     assert record.seal is not None, "the children lack rows"
+
     children = {}
     for number, data_id in record.division.children.items():
         group = keyspace.partitions[number].group
-        if record.seal.vector is None:
+        if record.seal.vector is None:  # leaderless
             child = GroupMetadata(data_id, CHILD_START)
         else:
             entry_log.append(batch, group, [first_entry(record.seal.vector)], None)
+            before_first_entry = LogPosition(CHILD_START.term, Index(CHILD_START.index - 1))
+            missing_keys = tuple(key for key in record.seal.missing_keys if keyspace.partitions_of([key]) == [number])
             child = GroupMetadata(
-                data_id,
-                LogPosition(CHILD_START.term, Index(CHILD_START.index - 1)),
-                missing_keys=tuple(
-                    key for key in record.seal.missing_keys if keyspace.partitions_of([key]) == [number]
-                ),
-                collected_stamp=parent.collected_stamp,
+                data_id, before_first_entry, missing_keys=missing_keys, collected_stamp=parent.collected_stamp
             )
+
         if is_older_disk:
             child = child.as_behind()
         put_metadata(batch, group, child)

@@ -81,14 +81,17 @@ class SplitMember:
 
     def step(self, out: StepOutput, *, is_heartbeat: bool) -> None:
         """Do the next piece of work. One write is on its way to the disk at a time."""
+        # If the last step found no work in this state of the split, only time or a pause can bring some.
         split = self._replicas.split
         is_due = is_heartbeat or out.now.monotonic >= self.wake_at
         if split is not None and split is self._idle_in and not split.is_pausing and not is_due:
             return
+
         self.wake_at = NEVER
         if not self._pending_writes.are_rows_written(self._ticket):
             return
         self._pacer.end_slice(out.now.monotonic)
+
         rows = DiskBatch(urgent=True)
         self._remove_ended(rows)
         if split is not None and (keyspace := self._replicas.metadata.keyspaces.by_id(split.keyspace)) is not None:
@@ -99,6 +102,7 @@ class SplitMember:
                 self._report(out, self._build_report(out, split, keyspace, parents), is_heartbeat)
                 self._backfill(out.now.monotonic, rows, split, [parent.copy for parent in parents])
             self._flush_and_seal(rows, split, parents)
+
         self._idle_in = None if rows else split
         if rows:
             out.rows.extend(rows)
@@ -148,6 +152,8 @@ class SplitMember:
         if now < self._pacer.pause_until:
             self.wake_at = self._pacer.pause_until
             return
+
+        # All parents are counted before any is copied, so that a lack of space is found in time.
         if uncounted := [copy for copy in unfinished if not copy.is_counted]:
             uncounted[0].count_some()
             self.wake_at = Millis(now + 1)
@@ -155,10 +161,12 @@ class SplitMember:
         if obstacle := self._lack_of_space(copies):
             self._failures = {split.number: obstacle}
             return
+
         rows_max = SLICE_PIECES * self._flush_scheduler.piece_rows
         if not unfinished[0].is_loaded(rows_max):
             self.wake_at = Millis(now + 1)
             return
+
         self._pacer.begin_slice(now)
         try:
             unfinished[0].backfill(rows, rows_max)

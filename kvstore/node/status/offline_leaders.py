@@ -35,31 +35,37 @@ def offline_leaders_status(
     replicas: Replicas, problems: Mapping[NodeId, SyncProblem], wall: Millis
 ) -> list[OfflineLeaderStatus]:
     """Describe the offline leaders of all partitions on this node."""
+    # An offline leader has a link to each partition of its keyspace, and one line in the status.
     links: dict[tuple[str, NodeId], list[tuple[MultileaderReplica, Link]]] = {}
     for partition in replicas.multileader_partitions():
         for link in partition.replica.links.values():
             if link.offline_relation is not None:
                 links.setdefault((partition.keyspace.name, link.peer), []).append((partition.replica, link))
+
     found = []
     for (keyspace, peer), here in sorted(links.items()):
         _, first_link = here[0]
         relation = first_link.offline_relation
+        prefix = relation.prefix.decode(errors="replace") if relation is not None else ""
+
+        # Until the offline leader has said what it has, neither figure is known.
         known = [(replica, link) for replica, link in here if link.ever_sent_vector]
+        lag = sum(link.lag(replica) for replica, link in known) if known else None
         waiting = sum(link.lead(replica) for replica, link in known) if known else None
+
         problem = problems.get(peer, SyncProblem(""))
-        found.append(
-            OfflineLeaderStatus(
-                name=peer,
-                keyspace=keyspace,
-                prefix=relation.prefix.decode(errors="replace") if relation is not None else "",
-                connected=any(peer not in replica.down for replica, _ in here),
-                lag=sum(link.lag(replica) for replica, link in known) if known else None,
-                heard_ms=replicas.offline_leader_message_at.get(peer, 0),
-                waiting=waiting if problem.refused_writes is None else problem.refused_writes,
-                refused=problem.refused_writes is not None,
-                problem=problem.why if wall < problem.until_ms else "",
-            )
+        status = OfflineLeaderStatus(
+            name=peer,
+            keyspace=keyspace,
+            prefix=prefix,
+            connected=any(peer not in replica.down for replica, _ in here),
+            lag=lag,
+            heard_ms=replicas.offline_leader_message_at.get(peer, 0),
+            waiting=waiting if problem.refused_writes is None else problem.refused_writes,
+            refused=problem.refused_writes is not None,
+            problem=problem.why if wall < problem.until_ms else "",
         )
+        found.append(status)
     return found
 
 

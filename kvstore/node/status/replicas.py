@@ -38,10 +38,12 @@ class ReplicaListing(NamedTuple):
 
 
 def list_replicas(replicas: Replicas, now: Instant) -> ReplicaListing:
+    """Return an entry for the metadata group and each listed partition, and count those that are not listed."""
     entries: list[GroupStatus] = []
     listed = listed_partitions(replicas.metadata)
     unlisted = {}
     unlisted_leads = 0
+
     for replica in replicas.raft_groups():
         status = _group_status(replica, _place_of(replicas, replica.group))
         if not isinstance(replica, SharedGroup):
@@ -51,6 +53,7 @@ def list_replicas(replicas: Replicas, now: Instant) -> ReplicaListing:
         if unlisted_count := replica.size - len(listed[replica.group]):
             unlisted[int(replica.group)] = unlisted_count
             unlisted_leads += unlisted_count * replica.raft.is_leader
+
     entries += [
         _leaderless_status(replica, _place_of(replicas, replica.group), now)
         for replica in replicas.leaderless_partitions()
@@ -59,6 +62,7 @@ def list_replicas(replicas: Replicas, now: Instant) -> ReplicaListing:
         _multileader_status(replica, _place_of(replicas, replica.group))
         for replica in replicas.multileader_partitions()
     ]
+
     partitions = [entry for entry in entries if entry.group != METADATA_GROUP]
     return ReplicaListing(
         entries,
@@ -130,6 +134,8 @@ def _leaderless_status(partition: LeaderlessPartition, place: Place | None, now:
     replica = partition.replica
     last = partition.replica.last.index
     counts = replica.anti_entropy.counts if replica.anti_entropy is not None else Counts()
+    hints: dict[str, int] = {peer: count for peer in replica.peers if (count := replica.hints.count(peer))}
+
     return GroupStatus(
         group=partition.group,
         keyspace=place.keyspace.name if place is not None else "",
@@ -147,7 +153,7 @@ def _leaderless_status(partition: LeaderlessPartition, place: Place | None, now:
         followers=[],
         mode="leaderless",
         replicas=sorted([replica.me, *replica.peers]),
-        hints={peer: count for peer in replica.peers if (count := replica.hints.count(peer))},
+        hints=hints,
         hints_dropped=replica.hints.dropped,
         read_repairs=replica.reads.repairs,
         exchanges=counts.exchanges,
@@ -165,6 +171,8 @@ def _multileader_status(partition: MultileaderPartition, place: Place | None) ->
     """Describe a multileader replica in the same form."""
     replica = partition.replica
     last = partition.replica.log.last
+    lags: dict[str, int] = {link.peer: lag for link in replica.peers if (lag := link.lag(replica))}
+
     return GroupStatus(
         group=partition.group,
         keyspace=place.keyspace.name if place is not None else "",
@@ -184,7 +192,7 @@ def _multileader_status(partition: MultileaderPartition, place: Place | None) ->
         replicas=sorted(replica.membership.serving),
         damaged_rows=replica.row_repair.found,
         lacks=partition.missing_merge_function,
-        lag={link.peer: lag for link in replica.peers if (lag := link.lag(replica))},
+        lag=lags,
         topology=replica.settings.topology,
         hub=replica.log_shipper.hub,
     )

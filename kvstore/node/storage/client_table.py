@@ -122,8 +122,10 @@ class ClientTable:
         """Clients with runs for table `q`, and how many of these were put."""
         self._slice_rows: dict[bytes, bytes] = {}
         """Rows that were put since a slice was last on disk."""
+
         self._rows_read: dict[bytes, RowAnswers] = {}
         """Some rows read since the last flush. The operations that are looked up after a start come in order."""
+
         self._rows_put = 0
         """The number of rows that were put since the last sweep."""
         self._sweep_from: bytes | None = None

@@ -57,12 +57,14 @@ class FlushScheduler:
 
     def __init__(self, config: StorageConfig) -> None:
         self._config = config
+
         self._waiting: dict[GroupId, Millis] = {}
         """When the flush of each group is due; in that order, because all wait equally long."""
         self._due: dict[GroupId, None] = {}
         """Groups whose flush is due or in progress, in the order of their turns."""
         self._unflushed: set[GroupId] = set()
         """Groups that may have values in memory. Idle ones are not among them."""
+
         self.piece_rows = max(1, min(PIECE_ROWS_MAX, config.flush_slice_rows // PIECES_PER_SLICE))
         self._slice = DiskBatch(urgent=True)  # accepted by a full disk, because the log can be cut afterwards
         self._slice_groups: dict[GroupId, None] = {}
@@ -72,6 +74,7 @@ class FlushScheduler:
         """Groups of the slice that is being written to disk."""
         self._groups_to_free: dict[GroupId, None] = {}
         """Groups that may have flushed rows to free."""
+
         self._pauses = SlicePacer(config.flush_interval_ms)
         self._is_hurried = False
         """Whether requests wait for a flush, so that this step must not pause."""
@@ -84,6 +87,7 @@ class FlushScheduler:
         """Whether the last step has left its piece to this one, which must not do the same."""
         self._excess_share = 0.0
         """The part of the waiting rows that takes more memory than should wait."""
+
         self.wake_at = NEVER
         """When there is something to do next."""
         self._is_active = False
@@ -173,10 +177,14 @@ class FlushScheduler:
         self._is_hurried = False
         may_postpone = not (self._is_postponed or is_hurried or self._is_short_of_space)
         self._is_postponed = False
+
         if self._groups_to_free:
             self._free(replicas, FREED_PER_STEP)
         if self._waiting:
             self._end_waits(replicas, out.now.monotonic)
+
+        # There is one slice at a time. A new one begins only if a group is due, and after the pause that follows the
+        # last.
         if self._being_written:
             return
         if not self._slice_groups:
@@ -188,6 +196,7 @@ class FlushScheduler:
                 return
             if out.now.monotonic < self._pauses.pause_until and not (is_hurried or self._must_skip_pause(replicas)):
                 return
+
         if self._has_replaced_state(replicas):
             self._write_slice(out)
         elif may_postpone and (out.effects.send or out.effects.replies or out.batch.operations):
@@ -246,23 +255,28 @@ class FlushScheduler:
 
     def _build_piece(self, out: StepOutput, replicas: Replicas, is_hurried: bool) -> bool:
         """Build the next piece. Return whether the slice is complete: it has enough rows, or all that are due."""
+        # The piece grows with the backlog, and more so if requests wait for the flush.
         extra_rows = self._backlog(replicas) // BACKLOG_PER_ROW + (self._hurried_rows if is_hurried else 0)
         extra_rows = min(EXTRA_ROWS_MAX, extra_rows)
         self._free(replicas, FREED_PER_EXTRA_ROW * extra_rows)
+
         rows_left = min(self.piece_rows, self._rows_left) + extra_rows
         for group in list(self._due):
             replica = replicas.by_id(group)
             if replica is None or replica.state is None or not (replica.state.has_slices or replica.state.needs_flush):
                 del self._due[group]  # dropped, or its state is being replaced
                 continue
+
             rows = replica.flush_piece(out, self._slice, rows_left)
             if not rows:
                 continue  # it waits for its log or for rows; another step follows when the disk is done
+
             self._slice_groups[group] = None
             rows_left -= rows
             self._rows_left -= rows
             if replica.state is None or not replica.state.has_slices:
                 del self._due[group]
+
             if self._slice.size_bytes >= SLICE_BYTES_MAX:
                 return True
             if rows_left <= 0:

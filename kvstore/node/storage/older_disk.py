@@ -76,20 +76,24 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
     """
     if owner_of(engine) in (0, incarnation):
         return
-    batch = DiskBatch(urgent=True)
+
     all_metadata = dict(load_all_metadata(engine))
     metadata_replica = all_metadata.get(METADATA_GROUP)
     try:
         ring = MetadataState(engine, metadata_replica.data_id).now.ring() if metadata_replica is not None else None
     except Corruption:  # the node will get the metadata from a peer
         ring = None
+
+    batch = DiskBatch(urgent=True)
     data_id = next_data_id(engine)
     for group, group_metadata in all_metadata.items():
         if group_metadata.voter_status in (VoterStatus.HINTS_ONLY, VoterStatus.KEPT, VoterStatus.EMPTIED):
-            continue
+            continue  # these rows describe no running replica
         if _can_continue(engine, group, ring):
             put_metadata(batch, group, group_metadata.as_behind())
             continue
+
+        # The replica begins empty, under a new data id. Its old records are put aside.
         if kept_number(group) in all_metadata:  # a second older copy: records since the first one are of no use
             batch.put(deletion_key(group_metadata.data_id), b"")
             entry_log.reset(batch, group)
@@ -99,6 +103,8 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
             put_metadata(batch, kept_number(group), kept)
         put_metadata(batch, group, GroupMetadata(data_id, LOG_START, joined=group_metadata.joined).as_behind())
         data_id += 1
+
+    # The disk gets its new owner in the same commit, so that a crash leaves it either unchanged or prepared.
     claim(engine, batch, incarnation)
     engine.commit(batch)
 
@@ -132,17 +138,22 @@ def accept(engine: Engine) -> list[GroupId]:
         for group, group_metadata in all_metadata.items()
         if group_metadata.voter_status == VoterStatus.RECOVERING and group_metadata.disk == BEHIND
     ]
+
     for group in accepted:
         kept = all_metadata.get(kept_number(group))
         if kept is not None:
+            # The records that were put aside replace what the replica has got since.
             batch.put(deletion_key(all_metadata[group].data_id), b"")
             entry_log.reset(batch, group)
             _move_log(engine, batch, kept_number(group), group, kept.log_start.index)
             delete_metadata(batch, kept_number(group))
             put_metadata(batch, group, kept.with_voter_status(VoterStatus.VOTER))
-            continue
-        put_metadata(batch, group, all_metadata[group].with_voter_status(VoterStatus.VOTER))
-        put_hard_state(batch, group, HardState(Term(load_hard_state(engine, group).term + _TERMS_SKIPPED), VOTE_USED))
+        else:
+            # The replica may have voted in later terms than the copy shows, and must not vote in them again.
+            term = Term(load_hard_state(engine, group).term + _TERMS_SKIPPED)
+            put_metadata(batch, group, all_metadata[group].with_voter_status(VoterStatus.VOTER))
+            put_hard_state(batch, group, HardState(term, VOTE_USED))
+
     if accepted:
         engine.commit(batch)
     return accepted

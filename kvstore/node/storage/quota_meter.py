@@ -267,6 +267,7 @@ class QuotaMeter:
                 yield part
 
     def _measure(self, size: KeyspaceSize) -> Pass:
+        """Read all replicas of a keyspace on this node. Yield the rows and bytes that each part has cost."""
         mode = size.keyspace.settings.mode
         replicas = {}
         prefixes = {}
@@ -276,10 +277,13 @@ class QuotaMeter:
                 replicas[group] = ReplicaSize(scan, mode, self._now.wall, size.replicas.get(group))
                 prefixes[value_prefix(data_id)] = group
             yield 1, 0  # finding a partition costs as much as reading a row
+
+        # From here on, flushes are counted for the new replicas.
         self._stop_counting(size)
         size.replicas = replicas
         size.prefixes = prefixes
         self._by_prefix |= dict.fromkeys(prefixes, size)
+
         for replica in replicas.values():
             for rows, size_bytes in replica.scan:
                 for key, row in rows:

@@ -139,12 +139,14 @@ class Scrubber:
         _, end = table_range(STATE_TABLES[position.table], position.data_id)
         if not self._engine.prefetcher.is_loaded(self, [Span(position.start, end, SLICE_ROWS, SLICE_BYTES)]):
             return rows_max
+
         rows = 0
         size = 0
         for key, row in self._engine.scan(position.start, end):
             if rows >= rows_max or size >= SLICE_BYTES:
                 scrub.position = position
                 break
+
             rows += 1
             size += len(key) + len(row)
             position = position._replace(start=key + b"\0")
@@ -155,7 +157,8 @@ class Scrubber:
                 self._damaged += 1
                 scrub.mending += _repair_row(out, replicas, position.partition, key, error)
         else:
-            scrub.position = self._next_table(position)
+            scrub.position = self._next_table(position)  # the scan has reached the end of the table
+
         scrub.rows += rows
         scrub.bytes += size
         self._rows += rows

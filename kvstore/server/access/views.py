@@ -63,9 +63,12 @@ def status_for(caller: Caller, report: bytes) -> bytes:
     """Return a node's status report, which is JSON, as the caller may see it."""
     if caller.allows(Right.READ):
         return report
+
     whole: dict[str, Any] = msgspec.json.decode(report)
     if "groups" not in whole:
         return report  # the node does not answer
+
+    # Only the fields that are known to be public pass. The others are filtered, or present and empty.
     shown = {name: value for name, value in whole.items() if name in PUBLIC_STATUS}
     shown |= {
         "problems": problems_for(caller, whole["problems"]),

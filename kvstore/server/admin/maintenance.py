@@ -141,6 +141,7 @@ async def _compare(handle: NodeHandle, work: RepairJob, check: bool, ends_at: fl
         else:
             repair_request = RepairRequest(work.partition.group, node, peers, check)
             results = _decode_comparisons(node, peers, await handle.request(repair_request, left_ms))
+
         pairs += [
             pb.ComparedPair(
                 keyspace=work.keyspace.name,
@@ -180,6 +181,7 @@ async def why_not_gc(handle: NodeHandle, ring: Ring, request: pb.WhyNotGcRequest
         raise WrongMode(
             f"{keyspace.name} is in {keyspace.settings.mode} mode: deleted keys are removed together with their history"
         )
+
     check_key(request.key)
     partition = keyspace.partitions[keyspace.partition_of(request.key)]
     collectors = partition.replicas if keyspace.settings.mode == "multileader" else partition.replicas[:1]
@@ -187,11 +189,14 @@ async def why_not_gc(handle: NodeHandle, ring: Ring, request: pb.WhyNotGcRequest
         answer = await handle.request(WhyNotGcRequest(partition.group, collector, request.key), deadline_ms)
         if not (isinstance(answer, Failure) and answer.code == NoLeader.code):
             break
+
+    # A request for a node that is down fails with NoLeader.
     if isinstance(answer, Failure) and answer.code == NoLeader.code:
         why = "is down: this node collects the tombstone and would know the reason"
         return pb.WhyNotGcReply(state="unknown", objections=[pb.Objection(node=collector, why=why)])
     if isinstance(answer, Failure):
         raise answer.error()
+
     assert isinstance(answer, AdminResult), "a node answers this request with AdminResult"
     found = msgspec.json.decode(answer.json, type=WhyNotGc)
     objections = [pb.Objection(node=node, why=why) for node, why in sorted(found.objections.items())]
@@ -277,17 +282,15 @@ async def list_conflicts(
     """List lost values, newest first. Raises UnknownKeyspace, or InvalidRequest for a malformed operation id."""
     keyspace = ring.keyspace(request.keyspace)
     operation = _parse_operation(request.operation) if request.operation else None
+
     names = _members(ring)
-    pages = await asyncio.gather(
-        *(
-            _fetch_page(
-                handle,
-                ConflictsRequest(name, _groups(keyspace), request.prefix, request.before, request.limit, operation),
-                deadline_ms,
-            )
-            for name in names
-        )
-    )
+    groups = _groups(keyspace)
+    queries = [
+        ConflictsRequest(name, groups, request.prefix, request.before, request.limit, operation) for name in names
+    ]
+    pages = await asyncio.gather(*(_fetch_page(handle, query, deadline_ms) for query in queries))
+
+    # A node that does not answer fails nothing. The reply names it, because its values may be missing.
     found = {name: page for name, page in zip(names, pages, strict=True) if page is not None}
     values, upto = merge_pages(found, request.limit)
     return pb.ListConflictsReply(

@@ -112,6 +112,7 @@ class AccessChange:
                 return _alteration(request.alter_user, await self._hash_of(request.alter_user))
             case "delete_user":
                 return actions.DeleteUser(request.delete_user)
+
             case "add_role":
                 return actions.AddRole(request.add_role)
             case "alter_role":
@@ -120,10 +121,12 @@ class AccessChange:
                 return actions.AlterRole(role.name, tuple(map(_grant, role.grant)), tuple(map(_grant, role.revoke)))
             case "delete_role":
                 return actions.DeleteRole(request.delete_role)
+
             case "create_token":
                 return actions.AddToken(token_id(token), self._new_token(request.create_token, token))
             case "delete_token":
                 return actions.DeleteToken(request.delete_token)
+
             case "enabled":
                 return actions.SetEnabled(request.enabled)
             case "restore":

@@ -59,8 +59,10 @@ class MessageFaultModel:
             return MessageFault((), "reset")
         if self._draw(conditions.corrupt_per_mille):
             return MessageFault((0,), "corrupted")
+
         delay = self._delay()
         if conditions.bytes_per_s:
+            # On a link with limited speed, a message also waits for those before it. A full queue drops it.
             free_at = max(now_us, self._free_at_us)
             if free_at - now_us > QUEUE_US_MAX:
                 return MessageFault((), "dropped")
@@ -69,6 +71,7 @@ class MessageFaultModel:
         if not conditions.overtakes:
             delay = max(delay, self._latest_us - now_us)
             self._latest_us = now_us + delay
+
         if self._draw(conditions.repeat_per_mille):
             return MessageFault((delay, delay + self._rng.randint(0, conditions.repeat_us_max)), "repeated")
         return MessageFault((delay,), "delayed" if delay else "")

@@ -58,11 +58,13 @@ class HttpConnection(web.RequestHandler):
             max_headers=HEADERS_MAX,
             read_bufsize=PIECE_BYTES,
         )
+
         self._server = server
         self._connections = connections
         self._limits = limits
         self._slot: Connection | Overloaded = Overloaded()
         """Its place among the connections of the node, or the reason why it has none."""
+
         self._first_head: bytes | None = b""
         """What has arrived of the first head; None once aiohttp has it."""
         self._body: StreamReader | None = None
@@ -71,6 +73,7 @@ class HttpConnection(web.RequestHandler):
         """Bytes that have arrived for later requests."""
         self._has_input_ended = False
         self._input_check: asyncio.Task[None] | None = None
+
         self._is_serving = False
         self._stream: asyncio.Task[object] | None = None
         """The task that sends a stream. Unlike other requests, it is cancelled when the client disconnects."""
@@ -202,8 +205,11 @@ class HttpConnection(web.RequestHandler):
             )
         else:
             response = web.StreamResponse(status=answer.status, headers=_headers_of(answer))
+
+        # The connection ends if it exceeds the node's limit, or if a part of the request's body is unread.
         if isinstance(self._slot, Overloaded) or not request.content.is_eof():
             response.force_close()
+
         try:
             if isinstance(answer.body, bytes):
                 await bodies.send(response, answer.body)

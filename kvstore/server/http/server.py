@@ -57,12 +57,14 @@ class HttpServer:
         self._host, self._port = split_address(address)
         self._server: asyncio.Server | TlsListener | None = None
         self._web = web.Server(self._serve)
+
         self._limits = BodyLimits(
             request_bytes_max=config.limits.request_bytes_max, free_bytes=config.limits.queue_bytes_max
         )
         hosts = [self._host, *(split_address(member.http)[0] for member in config.cluster.nodes)]
         self._browsers = BrowserRules(config.http, hosts)
         self._reporting = asyncio.Lock()
+
         self._routes: dict[str, Handler] = {
             "/": self._index,
             "/healthz": self._healthz,

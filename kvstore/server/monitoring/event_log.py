@@ -43,10 +43,12 @@ class ClusterEventLog:
     """
 
     def __init__(self) -> None:
+        # All these hold the state at the last check, so that only changes are logged.
         self._peers: set[str] = set()
         self._peers_up: set[str] = set()
         self._leader_count = 0
         self._reported_keys: set[tuple[int, bytes]] = set()
+
         self._disk_state = (True, False)
         """Whether the disk has enough space, and whether it is full."""
         self._is_stalled = False
@@ -55,6 +57,7 @@ class ClusterEventLog:
         self._discards = 0
         self._damage_count = 0
         self._metadata_damage = ""
+
         self._keyspaces: KeyspaceTable | None = None
         self._split: Split | None = None
         self._last_split: EndedSplit | None = None
@@ -62,6 +65,7 @@ class ClusterEventLog:
         self._moves: dict[int, str] = {}
         self._obstacles: dict[str, str] = {}
         self._replaced: set[str] = set()
+
         self.recent: deque[ClusterEvent] = deque(maxlen=RECENT_EVENTS_MAX)
 
     def _log(self, level: int, text: str, *values: object) -> None:
@@ -83,32 +87,39 @@ class ClusterEventLog:
 
     def log_changes(self, node: "Node") -> None:
         """Log keyspaces that were created, split or dropped, and moves that began or ended, once the node was ready."""
-        keyspaces = node.replicas.metadata.keyspaces
-        if self._keyspaces is not None and self._keyspaces is not keyspaces:
-            changes = keyspaces.changes_since(self._keyspaces)
-            split = {ancestor.id for _, after in changes if after for ancestor in after.ancestors}
-            if created := [after.name for before, after in changes if after and not before and not after.ancestors]:
-                self._log(INFO, "keyspace created: %s", format_names(created))
-            if dropped := [before.name for before, after in changes if before and not after and before.id not in split]:
-                self._log(INFO, "keyspace dropped: %s", format_names(dropped))
-            if restored := [after.name for before, after in changes if before and after and before.name != after.name]:
-                self._log(INFO, "keyspace restored: %s", format_names(restored))
+        metadata = node.replicas.metadata
         if self._keyspaces is not None:
-            self._log_splits(node.replicas.metadata)
-        self._last_split = node.replicas.metadata.last_split
+            if self._keyspaces is not metadata.keyspaces:
+                self._log_keyspaces(self._keyspaces, metadata.keyspaces)
+            self._log_splits(metadata)
+        self._last_split = metadata.last_split
+
+        # The keyspaces that exist when the node first serves are not news.
         if self._keyspaces is not None or node.readiness.is_serving:
-            self._keyspaces = keyspaces
-        moves = (
-            {move.group: move for move in moves_status(node.replicas, node.metadata_leader)}
-            if node.replicas.metadata.changes
-            else {}
-        )
+            self._keyspaces = metadata.keyspaces
+
+        running = moves_status(node.replicas, node.metadata_leader) if metadata.changes else ()
+        moves = {move.group: move for move in running}
         for group in sorted(self._moves.keys() - moves.keys()):
             self._log(INFO, "the move of %s has ended", self._moves.pop(group))
         for group in sorted(moves.keys() - self._moves.keys()):
             move = moves[group]
             self._moves[group] = move.what
             self._log(INFO, "%s moves from %s to %s", move.what, " ".join(move.before), " ".join(move.after))
+
+    def _log_keyspaces(self, older: KeyspaceTable, keyspaces: KeyspaceTable) -> None:
+        changes = keyspaces.changes_since(older)
+
+        # A split replaces a keyspace by one with a new id. That is neither a creation nor a drop.
+        split = {ancestor.id for _, after in changes if after for ancestor in after.ancestors}
+        if created := [after.name for before, after in changes if after and not before and not after.ancestors]:
+            self._log(INFO, "keyspace created: %s", format_names(created))
+        if dropped := [before.name for before, after in changes if before and not after and before.id not in split]:
+            self._log(INFO, "keyspace dropped: %s", format_names(dropped))
+
+        # Only the end of a restore renames a keyspace.
+        if restored := [after.name for before, after in changes if before and after and before.name != after.name]:
+            self._log(INFO, "keyspace restored: %s", format_names(restored))
 
     def _log_splits(self, metadata: Metadata) -> None:
         last = metadata.last_split

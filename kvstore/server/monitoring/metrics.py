@@ -192,6 +192,7 @@ def raft_group_metrics(replicas: Replicas) -> Iterator[Metric]:
     retained = GaugeMetricFamily(
         "kvstore_group_retained_feeds", "Partitions whose past writes a shared group keeps.", labels=["group"]
     )
+
     metadata = replicas.metadata
     listed = listed_partitions(metadata)
     for host in replicas.raft_groups():
@@ -202,8 +203,9 @@ def raft_group_metrics(replicas: Replicas) -> Iterator[Metric]:
             for place in listed[host.group]:
                 groups.add_metric([str(place.partition.group), str(host.group)], 1)
         elif host.group != METADATA_GROUP:
-            groups.add_metric([str(host.group)] * 2, 1)
+            groups.add_metric([str(host.group)] * 2, 1)  # at format level 1 a partition is its own group
     yield from (groups, sizes, retained)
+
     yield CounterMetricFamily(
         "kvstore_hand_overs", "Hand-overs of partitions that the cluster has begun.", value=metadata.next_hand_over - 1
     )
@@ -212,6 +214,7 @@ def raft_group_metrics(replicas: Replicas) -> Iterator[Metric]:
         "Stage of the present hand-over: 0 none, 1 preparing, 2 sealing, 3 adopting.",
         value=0 if metadata.hand_over is None else metadata.hand_over.stage,
     )
+
     yield CounterMetricFamily(
         "kvstore_move_sent_bytes",
         "Bytes of snapshots that this node has sent to new replicas of Raft groups.",
@@ -242,12 +245,14 @@ def plan_metrics(node: "Node") -> Iterator[Metric]:
     """Return the metrics of members and moves. Only the leader of group 0 counts pending and ended moves."""
     metadata = node.replicas.metadata
     coordinator = node.metadata_leader.plans
+
     members = GaugeMetricFamily("kvstore_members", "Nodes of the cluster, by their state.", labels=["state"])
     for state in MembershipState:
         members.add_metric([state], sum(each.standing is state for each in metadata.nodes))
     yield members
     lacking = partitions_lacking_replicas(node.replicas)
     yield _gauge("kvstore_partitions_lacking_replicas", "Partitions with fewer living replicas than set.", lacking)
+
     pending = coordinator.pending(metadata)
     ended = coordinator.total
     yield GaugeMetricFamily("kvstore_moves_running", "Changes of replicas in progress.", value=len(metadata.changes))
@@ -255,6 +260,7 @@ def plan_metrics(node: "Node") -> Iterator[Metric]:
     yield GaugeMetricFamily("kvstore_move_pending_bytes", "Estimate of what these moves copy.", value=pending.bytes)
     yield CounterMetricFamily("kvstore_moves", "Moves of replicas that have ended.", value=ended.moves)
     yield CounterMetricFamily("kvstore_moved_bytes", "Bytes that these moves copied.", value=ended.bytes)
+
     replaced = len(coordinator.replaced(metadata))
     yield CounterMetricFamily("kvstore_replacements", "Lost nodes that were replaced automatically.", value=replaced)
     blocked = sum(bool(each.obstacle) for each in coordinator.outlooks) if node.config.replacement.is_enabled else 0
@@ -348,6 +354,7 @@ class Metrics:
         self.loop_lag_seconds = Durations(
             "kvstore_event_loop_lag_seconds", "Delay of the node's timer, caused by other work.", self.registry
         ).labels()
+
         self.frames_dropped = self._counter(
             "kvstore_peer_frames_dropped", "Frames dropped: no connection or a full queue."
         )
@@ -355,6 +362,7 @@ class Metrics:
         self.frame_bytes_sent = Count("kvstore_peer_bytes_sent", "Bytes of frames sent to peers.", self.registry)
         self.ring_changes = self._counter("kvstore_ring_changes", "Changes of the ring or of a leader.")
         self.steps = Count("kvstore_steps", "Steps of the node.", self.registry)
+
         self.sessions = self._counter("kvstore_sessions", "Client sessions opened.")
         self.framed_sessions = self._counter("kvstore_framed_sessions", "Sessions that moved to the framed endpoint.")
         self.direct_connections = self._counter(
@@ -366,6 +374,7 @@ class Metrics:
         self.http_seconds = Durations(
             "kvstore_http_request_seconds", "Time until an HTTP response begins.", self.registry, ["method", "status"]
         )
+
         self.journal_bytes = Gauge(
             "kvstore_journal_bytes", "Rows in the journal that the data file does not have yet.", registry=self.registry
         )
@@ -419,17 +428,20 @@ class NodeCollector(Collector):
         for operation, count in node.operations.items():
             operations.add_metric([operation], count)
         yield operations
+
         backups = CounterMetricFamily("kvstore_backup_bytes", "Bytes sent to backups, and restored.", labels=["kind"])
         for kind, count in node.backups.bytes.items():
             backups.add_metric([kind], count)
         yield backups
         yield from backup_metrics(node.status.backups)
+
         yield _gauge("kvstore_requests_open", "Open requests.", node.open_requests.requests_open)
         yield _gauge("kvstore_requests_open_max", "Limit of open requests.", node.config.limits.queue_requests_max)
         yield _gauge("kvstore_request_bytes_open", "Bytes of open requests.", node.open_requests.bytes_open)
         yield _gauge("kvstore_request_bytes_open_max", "Limit of their bytes.", node.config.limits.queue_bytes_max)
         yield _gauge("kvstore_watchers", "Feed requests that wait for changes.", len(node.feeds))
         yield CounterMetricFamily("kvstore_events", "Changes sent to watch clients.", value=node.feeds.changes_sent)
+
         yield _gauge("kvstore_storage_bytes", "Disk used by the data.", node.engine.size_bytes())
         yield _gauge("kvstore_storage_file_bytes", "Size of the data file and the journal.", node.engine.folder_bytes())
         free_bytes = max(0, node.disk_space.free_bytes)  # negative while the reserve is in use
@@ -440,10 +452,12 @@ class NodeCollector(Collector):
             value=node.disk_space.dropped_for_flush,
         )
         yield _gauge("kvstore_storage_bytes_max", "The configured limit.", node.config.storage.map_bytes_max)
+
         quotas = GaugeMetricFamily("kvstore_quota_used_ratio", "Size of a keyspace by its quota.", labels=["keyspace"])
         for name, (used_bytes, quota_bytes) in node.quota_meter.usage().items():
             quotas.add_metric([name], used_bytes / quota_bytes)
         yield quotas
+
         yield _gauge("kvstore_idle_cores", "Cores that the node could use and that are idle.", node.usage.idle_cores)
         yield _gauge("kvstore_ready", "1 if the node can serve, and has its data.", int(node.is_ready))
         yield _gauge(
@@ -456,9 +470,11 @@ class NodeCollector(Collector):
             "Reports of lost writes that no operator has acknowledged.",
             len(node.lost_writes.losses),
         )
+
         ahead_ms = node.clock_guard.ahead_ms
         yield _gauge("kvstore_clock_ahead_seconds", "How far the wall clock is ahead of most peers.", ahead_ms / 1_000)
         yield _gauge("kvstore_clock_ahead_ms", "The same as kvstore_clock_ahead_seconds, in ms.", ahead_ms)
+
         build = GaugeMetricFamily("kvstore_build_info", "1, with the version that the node runs.", labels=["version"])
         build.add_metric([node.status.version], 1)
         yield build
@@ -466,15 +482,18 @@ class NodeCollector(Collector):
         yield _gauge("kvstore_format_level", "The format level of the cluster.", level.level)
         yield _gauge("kvstore_format_level_newest", "The newest format level that this node reads.", level.newest)
         yield _gauge("kvstore_format_level_held", "1 if the format level is held back here.", int(level.held))
+
         yield _gauge("kvstore_disk_batches_open", "Batches that are not yet durable.", node.batches_open)
         yield from self._peers()
         yield from self._hints()
+
         scrub = node.scrubber.status
         yield _gauge("kvstore_scrub_running", "1 while a scrub is running.", int(scrub.running))
         scrubbed = CounterMetricFamily("kvstore_scrub_rows", "Rows read by scrubs, by result.", labels=["result"])
         scrubbed.add_metric(["sound"], scrub.rows - scrub.damaged)
         scrubbed.add_metric(["damaged"], scrub.damaged)
         yield scrubbed
+
         yield from conflict_metrics(conflicts_status(node.ledger, node.clock_refusals))
         yield from transaction_metrics(transactions_status(node.replicas, node.transaction_coordinators))
         yield from self._groups()
@@ -494,25 +513,30 @@ class NodeCollector(Collector):
         for name, peer in node.liveness.peers.items():
             peers.add_metric([name], int(peer.up))
         yield peers
+
         epoch = node.identity.members_epoch
         yield _gauge("kvstore_member_list_epoch", "Rises when a node joins, moves or is removed.", epoch)
+
         suspicion = GaugeMetricFamily("kvstore_peer_suspicion", "Level (phi) that it has failed.", labels=["peer"])
         now = self._now().monotonic
         for name in node.liveness.peers:
             suspicion.add_metric([name], node.liveness.suspicion(name, now))
         yield suspicion
+
         round_trips = GaugeMetricFamily(
             "kvstore_peer_round_trip_seconds", "Round trip of the network; 0 up to 10 ms.", labels=["peer"]
         )
         for name, peer in node.liveness.peers.items():
             round_trips.add_metric([name], peer.round_trip.ms / 1_000)
         yield round_trips
+
         delays = GaugeMetricFamily(
             "kvstore_peer_patience_seconds", "Delay before a read is also sent to another replica.", labels=["peer"]
         )
         for name in node.liveness.peers:
             delays.add_metric([name], node.replicas.hedging.delay_ms(name, now) / 1_000)
         yield delays
+
         refused = GaugeMetricFamily(
             "kvstore_peer_refused", "1 if the peer's configuration does not match.", labels=["peer"]
         )
@@ -557,6 +581,7 @@ class NodeCollector(Collector):
         )
         flush_lag = GaugeMetricFamily("kvstore_flush_lag", "Entries applied, not flushed.", labels=labels)
         expired = CounterMetricFamily("kvstore_expired_rows", "Expired values removed from the disk.", labels=labels)
+
         for host in self._node.replicas.raft_groups():
             name = [str(host.group)]
             state = host.state
@@ -564,12 +589,14 @@ class NodeCollector(Collector):
             term.add_metric(name, host.raft.term)
             leader.add_metric(name, int(host.raft.is_leader))
             changes.add_metric(name, host.leader_changes)
+
             for follower in host.raft.followers():
                 log_lag.add_metric([*name, follower.peer], host.raft.last.index - follower.match)
             commit_lag.add_metric(name, host.raft.last.index - host.raft.commit)
             apply_lag.add_metric(name, host.raft.commit - applied)
             flush_lag.add_metric(name, applied - (state.flushed.index if state is not None else 0))
             expired.add_metric(name, state.expired_rows if isinstance(state, PartitionState | SharedState) else 0)
+
         yield from (term, leader, changes, log_lag, commit_lag, apply_lag, flush_lag, expired)
 
 

@@ -24,6 +24,7 @@ def split_metrics(splits: SplitObserver) -> Iterator[Metric]:
         "Time for which clients have been waiting for the switch of a split; 0 otherwise.",
         value=splits.pause_ms / 1000,
     )
+
     ended = CounterMetricFamily("kvstore_splits", "Splits of keyspaces that have ended.", labels=["result"])
     for result, count in splits.ended.items():
         ended.add_metric([result], count)

@@ -150,9 +150,12 @@ class HomeClusterClient:
             await self._begin_session(name)
             changed = self._table_changed[name] = asyncio.Event()
             dialling: dict[NodeId, asyncio.Task[None]] = {}
+
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._keep_trying(partial(self._request_table, name), first_wait_s=LOOK_UP_AFTER_S))
                 group.create_task(self._watch_for_divergence(name))
+
+                # Each change of the table of replicas ends the streams to former nodes, and begins those to new ones.
                 while True:
                     _, home = self._keyspace(name)
                     for node in dialling.keys() - home.replica_nodes:
@@ -283,10 +286,14 @@ class HomeClusterClient:
                     raise
                 self._on_failed(name, address, error)
                 raise NotConnected(f"{address}: {error}") from error
+
             self._obstacles[name].by_address.pop(address, None)
             if welcome.wall_ms:
+                # The cluster has read its clock at some time during the greeting, so the offset is that uncertain.
                 now = self._runtime.now().monotonic
-                self._runtime.submit(HomeTimeReceived(name, welcome.wall_ms - now, CLOCK_TOLERANCE_MS + now - began))
+                offset_ms = welcome.wall_ms - now
+                tolerance_ms = CLOCK_TOLERANCE_MS + now - began
+                self._runtime.submit(HomeTimeReceived(name, offset_ms, tolerance_ms))
             await self._change_home(name, partial(_as_accepted, wall=Millis(welcome.wall_ms)))
             yield stream
 
@@ -384,6 +391,8 @@ class HomeClusterClient:
             level=format_levels.NEWEST_LEVEL,
             waiting_writes=sum(each.count_waiting_writes() for each in partitions),
         )
+
+        # If this folder may be a copy, the cluster checks by its vectors that it lacks no confirmed deletes.
         if home.maybe_copied_at and keyspace.settings.conflicts == "lww":
             hello.maybe_copied_at = home.maybe_copied_at
             hello.vectors.extend(encode_context(each.replica.vector) for each in partitions)
@@ -480,17 +489,21 @@ class HomeClusterClient:
         outdated = list(self._obstacles[name].by_address.values())
         began = sendable_at = self._runtime.loop.time()
         connecting_until = began + min(CONNECTING_S_MAX, (ends_at - began) / 2)
+
         while True:
             _, home = self._keyspace(name)
             if (error := self._lasting_error(name, outdated)) is not None:
                 raise error
+
             early_s = self._early_s(name)
             is_too_early = early_s > max(0.0, ends_at - self._runtime.loop.time())
             up = {peer for barrier in barriers for peer in barrier.replica.sources}
+
+            # A replica that has come up is first asked for its present version vector. After that the wait ends with
+            # an error if writes can never be sent, with success if all is exchanged, and with an error if only writes
+            # are left whose stamps the cluster will not accept before the deadline.
             if up - queried:
-                self._runtime.submit(
-                    *(OfflineLeaderConnected(peer) for peer in up - queried)
-                )  # requests its current version vector
+                self._runtime.submit(*(OfflineLeaderConnected(peer) for peer in up - queried))
                 queried |= up
             elif lost := sum(barrier.count_unsendable_writes() for barrier in barriers):
                 if self._runtime.loop.time() - sendable_at > DIVERGED_AFTER_S:
@@ -502,6 +515,7 @@ class HomeClusterClient:
                 raise _too_early(early_s)
             else:
                 sendable_at = self._runtime.loop.time()
+
             await asyncio.sleep(SYNC_POLL_S)
 
     def _is_connecting(self, name: str, up: Collection[NodeId]) -> bool:

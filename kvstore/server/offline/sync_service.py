@@ -89,12 +89,15 @@ class SyncService(sync_pb2_grpc.SyncServicer):
                 "recreated or restored since. Join it from an empty folder, and write the missing data again"
             )
         _check_keyspace(ring, hello)
+
         known = _known_leader(ring, hello)
         if known is not None and known.prefix != hello.prefix:  # the rights were checked for that of the hello
             raise InvalidRequest(f"the offline leader {hello.name} has joined with another prefix: choose another name")
+
         problems = self._runtime.node.status.sync_problems
         try:
             replicas = self._replicas(ring, hello)
+            # A stamp that a replica has reached already is accepted, however far ahead it is.
             if all(wall_of(each.clock.latest) < wall_of(Stamp(hello.stamp)) for each in replicas.values()):
                 self._runtime.node.clock.check(self._runtime.wall(), Stamp(hello.stamp))
             if known is not None and hello.before and hello.maybe_copied_at:

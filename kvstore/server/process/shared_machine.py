@@ -25,28 +25,28 @@ def configs_on_machine(config: NodeConfig, count: int) -> list[NodeConfig]:
     own = config.cluster.member(config.node.id)
     listen = config.listen
     assert own is not None and listen is not None, "a file describes a node with addresses"
+
     if not 1 <= count <= MEMBERS_MAX:
         raise ConfigError(f"--nodes: expected a number from 1 to {MEMBERS_MAX}, got {count}")
     if config.cluster.peers:
         raise ConfigError("--nodes needs cluster.nodes instead of --peers; or list each node with a port of its own")
     _check_ports(config, listen, count)
     _check_ports(config, own, count)
+
+    # The configured node only gets the name of its machine.
     own = replace(own, machine=own.machine or own.id)
     lines = tuple(own if line.id == own.id else line for line in config.cluster.nodes)
-    seeds = (own.client, *config.cluster.join, *(line.client for line in config.peers))
     configs = [replace(config, cluster=replace(config.cluster, nodes=lines))]
+
+    seeds = (own.client, *config.cluster.join, *(line.client for line in config.peers))
     others = [replace(own, id=f"{own.id}-{offset + 1}", **_shifted(own, offset)) for offset in range(1, count)]
     cluster = replace(config.cluster, nodes=(*lines, *others), join=seeds)  # they find each other after a move
     for offset, line in enumerate(others, 1):
-        configs.append(
-            replace(
-                config,
-                node=replace(config.node, id=line.id, data=f"{config.node.data}-{offset + 1}"),
-                cluster=cluster,
-                listen=ListenConfig(**_shifted(listen, offset)),
-                framed=replace(config.framed, port=config.framed.port and config.framed.port + offset),
-            )
-        )
+        node = replace(config.node, id=line.id, data=f"{config.node.data}-{offset + 1}")
+        own_listen = ListenConfig(**_shifted(listen, offset))
+        framed_port = config.framed.port + offset if config.framed.port else config.framed.port
+        framed = replace(config.framed, port=framed_port)
+        configs.append(replace(config, node=node, cluster=cluster, listen=own_listen, framed=framed))
     return configs
 
 

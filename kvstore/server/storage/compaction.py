@@ -30,10 +30,13 @@ def compact_directory(path: Path) -> CompactReply:
         if manifest is None or not (folder / DATA_FILE).exists():
             raise ConfigError(f"{path} is not a data directory: it has no {ENGINE_FOLDER}/{DATA_FILE}")
         had_lock_file = (path / LOCK_FILE).is_symlink() or (path / LOCK_FILE).exists()
+
     with locked(path), closing(LmdbEngine.open(folder, readonly=True)) as engine:
         if not had_lock_file:
+            # Locking has created the file, perhaps as another user. The node must be able to open it.
             with translate_errors(path):
                 copy_permissions(path / MANIFEST_FILE, path / LOCK_FILE)
+
         bytes_before = engine.folder_bytes()
         if engine.write_compact_copy():
             with translate_errors(path):

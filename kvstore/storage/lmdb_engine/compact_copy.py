@@ -25,12 +25,15 @@ def write_copy(environment: lmdb.Environment, folder: Path, size_bytes: int) -> 
     """Write a copy with at least this size. Raises StorageFull or Corruption, too; then there is no copy."""
     copy = _copy_in(folder)
     discard_copy(folder)
+
     disk = shutil.disk_usage(copy.parent)
     if disk.total and disk.free < size_bytes:
         raise StorageFull(
             f"nothing was changed: a compaction needs {format_size(size_bytes)} for a copy of the data, and the disk "
             f"has {format_size(disk.free)} free. Delete other files, or enlarge the disk"
         )
+
+    # The copy has all data, so only its owner may read it until it has the permissions of the original.
     descriptor = os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         _inherit_permissions(descriptor, _original_in(folder).stat())

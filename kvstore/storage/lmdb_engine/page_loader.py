@@ -102,6 +102,7 @@ class PageLoader(Prefetcher):
         self._step_lock = step_lock
         self.on_done: Callable[[], None] | None = None
         """Called on a loading thread when a load is done."""
+
         self.faults = 0
         """The major faults of the loading threads."""
         self.loop_faults = major_faults()
@@ -109,6 +110,7 @@ class PageLoader(Prefetcher):
         self._cold_until = 0.0
         self._cold_reads_left = 0
         self._yields_until = 0.0
+
         self._changed = Condition()
         self._new: deque[_QueuedLoad] = deque()
         self._slow = _SharedQueue()
@@ -188,10 +190,12 @@ class PageLoader(Prefetcher):
             if skipped < len(each.keys):
                 sample.extend(each.to_rows(each.keys[skipped::SAMPLE_STRIDE]))
             skipped = (skipped - len(each.keys)) % SAMPLE_STRIDE
+
         with self._changed:
             if self._pauses:
                 return
             self._turns += 1
+
         try:
             self._read(sample, lambda: major_faults() != self.loop_faults)
         finally:

@@ -87,19 +87,24 @@ class RowReader:
         rows_left = span.rows_max
         bytes_left = span.bytes_max
         check_at = bytes_left
+
         cursor = self._transaction.cursor()
         for found, value in cursor.iternext() if cursor.set_range(span.start) else ():
             key = bytes(found)
             self._touch_last_page(value)
             if key >= span.end or rows_left <= 0 or bytes_left <= 0:
                 return
+
             others = [] if span.refers_to is None else list(span.refers_to(key, bytes(value)))
             rows_left -= len(others) or 1
             bytes_left -= len(key) + len(value)
+
             is_stopped = False
             if bytes_left <= check_at:  # about once for each page
                 check_at = bytes_left - _OVERFLOW_BYTES
                 is_stopped = self._must_stop()
+
+            # The rows that this one refers to are read next, and then the rest of the span.
             following = key + b"\0"
             if others or is_stopped or following == span.end:
                 rest = span._replace(start=following, rows_max=rows_left, bytes_max=bytes_left)

@@ -40,12 +40,14 @@ class MemoryTable:
         self.keys: list[bytes] = []
         self.values: list[bytes | None] = []
         """None is a tombstone."""
+
         self.deletes = 0
         """Number of tombstones."""
         self.expiries: dict[int, int] = {}
         """Times of expiry by place, for values that expire."""
         self.committed: dict[int, int] = {}
         """When writes took effect, by place, if that was earlier than their own stamps (`row_format.py`)."""
+
         self.stamps = array("Q")
         self.older = array("I")
         """Place of the previous write to the same key. The first write of a key in this table has its own place."""
@@ -53,7 +55,9 @@ class MemoryTable:
         """Number of writes to the key in this table, up to this one."""
         self.newest: dict[bytes, int] = {}
         """Place of each key's last write."""
+
         self.runs = SortedRuns()
+        """The keys in sorted order, for scans."""
         self.sorted_writes = 0
         """The runs have the keys of this many writes, each once."""
         self.size_bytes = 0

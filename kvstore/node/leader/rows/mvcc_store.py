@@ -127,6 +127,7 @@ class PartitionRows:
         self.is_single_replica = alone
         self._engine = engine
         self.data_id = data_id
+
         self.meta = load_meta(engine, data_id)
         """Describes the rows on disk."""
         self.altered = self.meta.altered
@@ -134,19 +135,24 @@ class PartitionRows:
         self.value_bytes_max = value_bytes_max if self.altered is None else self.altered.value_bytes_max
         self.history = self.flushed_history = history.with_settings(self.meta.altered)
         """The history as of the applied entry, and as of the rows on disk, from which a restart applies entries."""
+
         self.applied = self.meta.applied
         self.stamp = self.meta.stamp
         self.log_time = wall_of(Stamp(self.stamp))
         """The time according to the log, in milliseconds since 1970."""
         self.closed_timestamp = self.meta.closed_timestamp
         """The closed timestamp: leaders may have served snapshots up to it (`closed_timestamps.py`)."""
+
         self._expiries = TtlIndex(engine, data_id)
         self.is_expiring = self._expiries.has_rows
         """Whether there are, or were, values that expire. Without them expiry has no cost."""
+
         self._prefix = value_prefix(data_id)
         self.dirty = MemoryTable()
         self.flushing = NO_WRITES
+
         self._gaps = Gaps()
+        """Ranges of keys that are known to have no values, so that scans skip their tombstones."""
         self._large_stamps: dict[bytes, int] = {}
         """The stamps of large values without expiry that conditions have read since the last flush began."""
         self.unused_bytes = 0
@@ -352,12 +358,17 @@ class PartitionRows:
         """Yield the rows of a range; and the key to continue at, whenever it has skipped this many bytes."""
         if as_of:
             self._check_kept(as_of, 0)
+
+        # The scan shows the versions up to the stamp `latest` that have not expired at `time`.
         now = self.log_time
-        gaps = self._gaps
+        time = wall_of(Stamp(as_of)) if as_of else now
+        latest = as_of or STAMP_MAX
         pause_at = self.unused_bytes + skipped_max
-        time, latest = (wall_of(Stamp(as_of)), as_of) if as_of else (now, STAMP_MAX)
+
+        gaps = self._gaps
         gaps.apply_puts(self.dirty)
         for first, last in gaps.outside(start, end, as_of or last_stamp_at(Millis(now))):
+            # The scan also records new gaps. These describe the present state, even in a scan of the past.
             finder = GapFinder(gaps if self.is_consistent else Gaps(), first)
             key = first
             for key, (stamp, value, expires) in self.newest_versions(first, last):
@@ -365,6 +376,7 @@ class PartitionRows:
                     finder.pass_deleted(key, max(stamp, expires << COUNTER_BITS))
                 elif finder.start is not None:
                     finder.end_at_value(key)
+
                 if stamp > latest:
                     if (row := self.read_at(key, as_of)) is not None:
                         yield (key, *row)
@@ -372,11 +384,14 @@ class PartitionRows:
                 elif value is not None and not 0 < expires <= time:
                     yield (key, stamp, value, expires) if expires else (key, stamp, value)
                     continue
+
+                # The key has no row to show. The caller may end its page after too many such keys.
                 self.unused_bytes += ROW_EFFORT + len(value or b"")
                 if self.unused_bytes >= pause_at and (not end or key + b"\0" < end):
                     finder.end_gap(key + b"\0")
                     pause_at = self.unused_bytes + skipped_max
                     yield key + b"\0"
+
             if last != end:  # a known gap begins there
                 finder.end_gap(last)
             elif finder.key_count:

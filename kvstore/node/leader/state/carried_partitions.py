@@ -52,6 +52,7 @@ class CarriedPartitions:
         self._store = store
         self._is_single_replica = alone
         self._sealed_rows = sealed_rows
+
         self.opened = flushed.opened
         """The largest id of a partition that the log has opened or adopted."""
         self.adopted = flushed.adopted
@@ -60,6 +61,7 @@ class CarriedPartitions:
         """Rows of partitions that were opened, adopted or dropped, and that the caller has to store."""
         self.adoptions: list[tuple[AdoptPartition, PartitionState]] = []
         """Partitions whose rows the caller has to take from their former group, in the same batch."""
+
         self.states: dict[GroupId, PartitionState] = {}
         """The states that are in use. They may lack the latest entries."""
         self.dirty: dict[GroupId, PartitionState] = {}
@@ -70,6 +72,7 @@ class CarriedPartitions:
         self._sealed: dict[GroupId, PartitionState] = {}
         self._with_transactions: dict[GroupId, PartitionState] = {}
         self._dropped = {partition: row.dropped_at for partition, row in rows.items() if row.dropped_at}
+
         self.uses_fast_paths = True
         self.buffer = PutBuffer()
         self.deferred_free = DeferredFree()

@@ -72,19 +72,25 @@ class SharedState:
         self._states = partitions.states
         self._buffer = partitions.buffer
         self.deferred_free = partitions.deferred_free
+
         self.applied = flushed.applied
         self.stamp = flushed.stamp
         self.closed_timestamp = flushed.closed_timestamp
         self.log_time = wall_of(Stamp(self.stamp))
+
         self.logged: defaultdict[int, LoggedSize] = defaultdict(LoggedSize)
         """Shares and bytes that were applied for each keyspace, since the caller last cleared this."""
         self.damage: Corruption | None = None
         """Why the state of a partition could not be opened. The caller has to handle it at the end of the step."""
-        self.dirty_rows = self.dirty_bytes = 0
+        self.dirty_rows = 0
+        self.dirty_bytes = 0
         """Number and approximate size of the writes that are in no flush yet."""
+
         self._redo_until = Index(0)
         self._flush: GroupFlush | None = None
         self._reclaimer = GroupReclaimer(partitions)
+
+        # Most partitions are opened at their first use. Those with unfinished work cannot wait for that.
         for partition in rows:
             try:
                 self._redo_until = max(self._redo_until, partitions.open_if_unfinished(partition))

@@ -139,20 +139,19 @@ class JointCommit:
         for (number, share), answer in zip(shares.items(), answers, strict=True):
             if answer is None:
                 return None
+
             admission = self._by_number[number].admission
             if is_first or admission.locks.owners:
                 admission.on_validated(share, [answer], out.now.monotonic, is_counted=is_first)
+
+            # Any refusal replaces a success. The partition that refused the transaction names the key, so its answer
+            # also replaces that of the others, which have only that it was aborted.
             status = answer[STATUS]
             if status == _WRITTEN:
                 result = result or Result(status, answer[STAMP])
-            elif result is None or result.status == _WRITTEN or result.status == _ABORTED != status:
-                # the partition that refused it names the key; the others only have that it was aborted
-                result = Result(
-                    status,
-                    answer[STAMP],
-                    answer[DECIDED],
-                    b"" if status == _ABORTED else share.key_at(answer[STAMP]),
-                )
+            elif result is None or result.status == _WRITTEN or (result.status == _ABORTED and status != _ABORTED):
+                key = b"" if status == _ABORTED else share.key_at(answer[STAMP])
+                result = Result(status, answer[STAMP], answer[DECIDED], key)
             is_first = False
         return result
 

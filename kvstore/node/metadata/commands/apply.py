@@ -141,14 +141,32 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
     match change:
         case FormCluster():
             return state if state.epoch else formed(change)
+        case SetNode(node=node):
+            return with_node(state, node)
+        case ChangeAccess():
+            return with_access(state, change)
+        case RaiseLevel(level=level):
+            return with_level(state, level)
+
+        # Keyspaces, and the shared groups that carry their partitions.
         case CreateKeyspace():
             return with_keyspace(state, change)
-        case CreateGroups(plan=plan):
-            return replace(with_groups(state, plan), epoch=state.epoch + 1)
         case CreateInGroups():
             return with_carried_keyspace(state, change)
         case EnableTransactions(owner=owner, intents=intents):
             return with_carried_keyspace(_after_change(state, owner), intents)
+        case AlterKeyspace():
+            return with_settings(state, change)
+        case DropKeyspace():
+            return without_keyspace(state, change)
+        case SwitchKeyspaces():
+            return with_switches(state, change)
+        case CreateGroups(plan=plan):
+            return replace(with_groups(state, plan), epoch=state.epoch + 1)
+        case DropGroup(group=group):
+            return without_group(state, group)
+
+        # Hand-overs of partitions between groups.
         case BeginHandOver():
             return with_hand_over(state, change)
         case AdvanceHandOver():
@@ -157,39 +175,30 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
             return without_hand_over(state, number)
         case SetTrial(trial=trial):
             return with_trial(state, trial)
-        case SetNode(node=node):
-            return with_node(state, node)
+
+        # Moves of replicas between nodes.
         case BeginChange():
             return with_change(state, change)
         case AdvanceChange():
             return with_next_step(state, change)
         case CancelChange(number=number):
             return with_cancellation(state, number)
-        case AlterKeyspace():
-            return with_settings(state, change)
         case SetPlan(nodes=nodes, cancelled=cancelled):
             parts: list[Change] = [*map(SetNode, nodes), *map(CancelChange, cancelled)]
             return reduce(_after_change, parts, with_plan(state, change))
-        case DropGroup(group=group):
-            return without_group(state, group)
-        case ChangeAccess():
-            return with_access(state, change)
         case Recover():
             state = recovered(cancelled_split(state, "the cluster was recovered from a disaster"), change)
             for group, replicas in change.replicas.items():
                 state = with_replicas(state, group, replicas)
             return state
-        case DropKeyspace():
-            return without_keyspace(state, change)
-        case SwitchKeyspaces():
-            return with_switches(state, change)
+
+        # Offline leaders.
         case AdmitLeader():
             return with_leader(state, change)
         case ForgetLeader():
             return without_leader(state, change.name)
         case ChangeHome():
             return with_home(state, change)
-        case RaiseLevel(level=level):
-            return with_level(state, level)
+
         case _:
             return after_split_change(state, change)

@@ -153,9 +153,12 @@ def without_keyspace(state: Metadata, change: DropKeyspace) -> Metadata:
         raise UnknownKeyspace(f"there is no keyspace {quoted(change.name)}", keyspace=change.name)
     if (intents := state.keyspaces.intents_of(keyspace)) is not None:
         state = without_keyspace(state, DropKeyspace(intents.name))
+
+    # A hand-over of one of its partitions ends, unless the adoption is decided already.
     hand_over = state.hand_over
     if hand_over is not None and hand_over.stage != Stage.ADOPTING and hand_over.settings.keyspace == keyspace.id:
         hand_over = None
+
     rest = state.keyspaces.without(keyspace)
     groups = resized_groups(state, (), keyspace.partitions)
     numbers = {partition.group for partition in keyspace.partitions}

@@ -55,6 +55,7 @@ def with_leader(state: Metadata, change: AdmitLeader) -> Metadata:
         raise WrongMode(
             f"keyspace {keyspace.name!r} cannot have offline leaders: only multileader keyspaces of a cluster can"
         )
+
     others = {
         leader.name
         for each in state.keyspaces.with_own_replicas
@@ -63,6 +64,7 @@ def with_leader(state: Metadata, change: AdmitLeader) -> Metadata:
     }
     if change.leader.name in others:
         raise InvalidRequest(f"{change.leader.name} is an offline leader of another keyspace: choose another name")
+
     advice = JOIN_FROM_EMPTY_FOLDER if keyspace.settings.conflicts == "lww" else REJOIN
     offline_leaders = with_session(
         keyspace.offline_leaders, change.leader, change.before, state.nodes, advice, state.forgotten_sessions

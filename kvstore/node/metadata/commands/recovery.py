@@ -37,27 +37,33 @@ class Recover(msgspec.Struct, frozen=True, tag="recover"):
 def recovered(state: Metadata, command: Recover) -> Metadata:
     """Return the state after a recovery, apart from the replicas in the ring."""
     ring = state.ring()
+
+    # A recovered metadata group may lack its last entries. The gap keeps their ids and epochs from being used again.
     gap = NUMBERS_SKIPPED if METADATA_GROUP in command.replicas else 0
     number = state.next_change + gap
+
+    # The replicas of an emptied group count as brought by this recovery, so their nodes discard the old ones.
     lineages = dict(state.lineages)
     for group, nodes in command.replicas.items():
         before = ring.replica_set(group)
         assert before is not None, "a recovery is planned from the state that it changes"
         joined = {node: number if group in command.emptied else before.joined_by(node) or 0 for node in nodes}
         lineages[group] = Lineage(number, {node: change for node, change in joined.items() if change})
+
     hand_over = state.hand_over
     if hand_over is not None and (hand_over.stage != Stage.ADOPTING or hand_over.target in command.emptied):
         hand_over = None
     elif hand_over is not None and hand_over.target in command.replicas:
         hand_over = replace(hand_over, replicas=command.replicas[hand_over.target])
+
+    nodes_after = tuple(
+        replace(node, standing=MembershipState.DEAD) if node.id in command.lost_nodes else node for node in state.nodes
+    )
     return replace(
         state,
         epoch=state.epoch + 1 + gap,
         timeline=command.timeline,
-        nodes=tuple(
-            replace(node, standing=MembershipState.DEAD) if node.id in command.lost_nodes else node
-            for node in state.nodes
-        ),
+        nodes=nodes_after,
         voters=ring.voters,
         next_group=state.next_group + gap,
         next_keyspace=state.next_keyspace + gap,

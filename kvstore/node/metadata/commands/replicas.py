@@ -51,12 +51,15 @@ def with_change(state: Metadata, begin: BeginChange) -> Metadata:
     present = ring.replica_set(group)
     place = ring.place_of(group)
     hand_over = state.hand_over
+
     if present is None:
         raise InvalidRequest(f"there is no group {group}")
     if present.change is not None:
         raise Unavailable(f"another change is in progress ({present.change}): try again")
     if hand_over is not None and group in (hand_over.source, hand_over.target):
         raise Unavailable(f"a hand-over is in progress ({hand_over}): try again")
+
+    # A node that has a replica may keep it, even if it could not get a new one.
     if not 1 <= len(set(after)) == len(after) <= max(REPLICAS_MAX, len(present.replicas)):
         raise InvalidRequest(f"replicas {format_names(after)}: name 1 to {REPLICAS_MAX} different nodes")
     for name in after:
@@ -65,9 +68,11 @@ def with_change(state: Metadata, begin: BeginChange) -> Metadata:
             raise InvalidRequest(f"{quoted(name)} cannot get a replica; choose from {known}", node=name)
     if after == present.replicas:
         return state
+
     kind = Kind.RAFT if place is None else KIND_OF_MODE[place.keyspace.settings.mode]
     if place is not None and kind == Kind.LEADERLESS:
         check_quorums_overlap(place.keyspace.settings, len(present.replicas), len(after))
+
     change = ReplicaChange(state.next_change, group, kind, present.replicas, after)
     return replace(state, epoch=state.epoch + 1, changes=(*state.changes, change), next_change=change.number + 1)
 

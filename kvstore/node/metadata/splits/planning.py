@@ -42,6 +42,8 @@ def plan_split(
     if split.partitions == settings.partitions and split.hash_tags != settings.hash_tags:
         _check_target(keyspace, split)
         raise InvalidRequest(f"keyspace {keyspace.name} has 1 partition already: give only the setting for hash tags")
+
+    # A request for the present number of partitions, or one that is repeated, gets a plan and begins nothing.
     is_new = split.partitions != settings.partitions and not _is_repetition(state, split)
     refusals: list[str] = []
     if is_new:
@@ -52,6 +54,7 @@ def plan_split(
         refusals += _cluster_refusals(state, down)
         refusals += _keyspace_refusals(state, keyspace)
         refusals += [refusal for _, check in sorted(request.checks.items()) for refusal in check.refusals]
+
     plan = SplitPlan(
         name=keyspace.name,
         mode=settings.mode,
