@@ -82,30 +82,33 @@ def recoveries(recording: Recording) -> tuple[FaultImpact, ...]:
     """Return the effect of each fault, in the order of the faults."""
     writes = _Writes(recording.history)
     waits = _Waits(writes.outages())
+
+    # `answered[n]` counts the answered ones among the first n operations, so that any interval takes a subtraction.
     begun = sorted((operation.invoked_at, operation.is_answered) for operation in recording.history)
     instants = [at for at, _ in begun]
     answered = [0]
     for _, ok in begun:
         answered.append(answered[-1] + ok)
+
     found = []
     for interval in recording.faults:
         ended = recording.seconds if interval.ended is None else interval.ended
         first = bisect_left(instants, interval.began)
         last = bisect_right(instants, ended)
-        again_after = (
-            None
-            if interval.ended is None
-            else writes.recovered_after(interval.ended, _next(recording.faults, interval.ended))
+        served_share = (answered[last] - answered[first]) / (last - first) if last > first else None
+
+        again_after = None
+        if interval.ended is not None:
+            again_after = writes.recovered_after(interval.ended, _next(recording.faults, interval.ended))
+
+        impact = FaultImpact(
+            interval,
+            served_share=served_share,
+            longest_outage=waits.longest(interval.began, ended),
+            recovered_after=again_after,
+            has_no_overlap=_has_no_overlap(interval, ended + (again_after or 0.0), recording.faults),
         )
-        found.append(
-            FaultImpact(
-                interval,
-                served_share=(answered[last] - answered[first]) / (last - first) if last > first else None,
-                longest_outage=waits.longest(interval.began, ended),
-                recovered_after=again_after,
-                has_no_overlap=_has_no_overlap(interval, ended + (again_after or 0.0), recording.faults),
-            )
-        )
+        found.append(impact)
     return tuple(found)
 
 
@@ -220,10 +223,13 @@ class _Writes:
         places: dict[Hashable, list[Operation]] = {}
         for write in self._all:
             places.setdefault(self._partition_of(write), []).append(write)
+
         found: dict[Hashable, list[tuple[float, float]]] = {}
         for name, writes in places.items():
             those = self._all if name == _UNKNOWN_PARTITION else writes
             served = sorted(_returned_at(write) for write in those if write.known_outcome is Outcome.OK)
+
+            # The attempts are grouped by the acknowledgement in `served` for which they waited.
             tries: dict[int, list[tuple[float, float]]] = {}
             for write in writes:
                 # An answered write waits until its own acknowledgement, an abandoned one until the next
@@ -233,6 +239,8 @@ class _Writes:
                 if write.known_outcome is Outcome.OK:
                     for later in range(place + 1, bisect_left(served, _returned_at(write)) + 1):
                         tries.setdefault(later, []).append((served[later - 1], _returned_at(write)))
+
+            # Attempts after the last acknowledgement wait until the last write of the run begins.
             never = tries.pop(len(served), None)
             found[name] = [wait for place, those in tries.items() for wait in _merge_tries(those, served[place])]
             if never is not None:
@@ -246,19 +254,24 @@ class _Writes:
         waiting: dict[Hashable, _WriteAttempts] = {}
         served: dict[Hashable, float] = {}
         until = min(healed + TRIED_WITHIN_S, next_fault)
+
         for write in self._all[bisect_left(self._begun, healed - self._longest) :]:
             late = write.invoked_at > until
             if late and not waiting:
                 break
+
             place = self._partition_of(write)
             is_answered = write.known_outcome is Outcome.OK
             if write.invoked_at < healed and not (is_answered and _returned_at(write) >= healed):
                 continue
+
+            # The writers of unknown partitions wait until any partition serves a write.
             if is_answered and _UNKNOWN_PARTITION in waiting:
                 del waiting[_UNKNOWN_PARTITION]
                 served[_UNKNOWN_PARTITION] = _returned_at(write) - healed
             if place in served or (late and place not in waiting):
                 continue
+
             tries = waiting.setdefault(place, _WriteAttempts(max(healed, write.invoked_at)))
             if is_answered:
                 served[place] = _returned_at(write) - (healed if tries.failed else tries.since)
@@ -266,6 +279,7 @@ class _Writes:
             else:
                 tries.failed = True
                 tries.last = write.invoked_at
+
         never = (tries.last - healed for tries in waiting.values())  # a lower bound
         return max((*served.values(), *never), default=None)
 

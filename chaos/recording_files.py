@@ -67,6 +67,7 @@ def recording_from(lines: Iterable[str]) -> Recording:
     faults: list[FaultInterval] = []
     results: list[CheckResult] = []
     history: list[Operation] = []
+
     for number, line in enumerate(lines, start=1):
         try:
             fields = json.loads(line)
@@ -80,6 +81,7 @@ def recording_from(lines: Iterable[str]) -> Recording:
                 history.append(operation_from(fields))
         except (ValueError, TypeError, KeyError, RecursionError) as error:
             raise MalformedHistory(number, f"not a line of a recording: {error}") from error
+
     if not facts:
         raise MalformedHistory(1, "the file is empty")
     return Recording(**facts, history=tuple(history), faults=tuple(faults), check_results=tuple(results))

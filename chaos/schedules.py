@@ -113,6 +113,7 @@ def parse(text: str, file: str = "schedule") -> Schedule:
         tables = tomllib.loads(text)
     except (ValueError, RecursionError) as error:
         raise ConfigError(f"{file}: not TOML: {error}") from error
+
     tables.pop("simulator", None)  # only `chaos/shrinking/case.py` uses this table
     seconds = tables.pop("seconds", 0.0)
     rows = tables.pop("fault", [])
@@ -122,6 +123,8 @@ def parse(text: str, file: str = "schedule") -> Schedule:
         raise ConfigError(f"{file}: seconds: expected a number from 0 on, got {seconds!r}")
     if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
         raise ConfigError(f"{file}: fault: expected tables [[fault]], each with at and do")
+
+    # The TOML parser gives no positions, so the lines for messages are found in the text.
     lines = [text.count("\n", 0, found.end()) + 1 for found in _TABLE.finditer(text)]
     faults: list[ScheduledFault] = []
     for number, row in enumerate(rows):
@@ -159,6 +162,7 @@ def _fault(row: Mapping[str, Any]) -> Fault:
     fault_type = FAULT_TYPES.get(str(row.get("do")))
     if fault_type is None:
         raise ConfigError(f"do: {_suggest(str(row.get('do')), sorted(FAULT_TYPES))}")
+
     known = [part.name for part in fields(fault_type)]
     for name in row:
         if name not in (*known, *_COMMON_FIELDS):
@@ -166,6 +170,8 @@ def _fault(row: Mapping[str, Any]) -> Fault:
     for part in fields(fault_type):
         if part.name not in row and part.default is MISSING and part.default_factory is MISSING:
             raise ConfigError(f"{part.name}: required by {fault_type.__name__} ({', '.join(known)})")
+
+    # TOML has no bytes, so such fields are written as text.
     forms = get_type_hints(fault_type)
     table = {
         name: value.encode("latin-1") if forms.get(name) is bytes and isinstance(value, str) else value

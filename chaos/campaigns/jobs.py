@@ -120,17 +120,21 @@ class Live:
             options["previous"] = self.previous
         arguments = [word for name, value in options.items() for word in (f"--{name}", str(value))]
         command = " ".join(("kvstore chaos live", *arguments, f"--seed {self.seed}"))
+
         began = time.monotonic()
         with tempfile.TemporaryDirectory(prefix="kvstore-campaign-") as folder:
             file = Path(folder, "recording.jsonl")
             arguments += ["--seed", str(self.seed), "--save-history", str(file)]
             status, last = _run([sys.executable, "-P", "-m", "chaos", "live", *arguments])
             recording = _recording(file)
+
+            # Only the recording of a failed run is kept.
             if status and recording is not None:
                 self.folder.mkdir(parents=True, exist_ok=True)
                 saved = self.folder / f"live-{self.mode}-{self.workload}-{self.seed}.jsonl"
                 saved.write_bytes(file.read_bytes())
                 last = f"{last}; its recording: {saved}"
+
         figures = CampaignTotals(live_runs={self.mode: 1}, live_seconds=time.monotonic() - began)
         if recording is not None:
             figures.live_client_seconds = {self.mode: recording.seconds}

@@ -136,12 +136,15 @@ def check(model_name: str | None, initial: str | None, level_name: str, time_lim
         if initial is not None:
             raise click.BadParameter(f"{model_name} always starts empty", param_hint="--initial")
         _exit_with_verdict(_check_configurations(name, file))
+
     gc.disable()  # there is no garbage before the end, and the collector would take half of the time
     click.get_current_context().call_on_close(gc.enable)
+
     reading = _read(name, file)
     start = _parse_initial(initial)
     if start is not _NOT_GIVEN and model_name not in (*MODELS, "bank"):
         raise click.BadParameter(f"{model_name} always starts empty", param_hint="--initial")
+
     if model_name in MODELS:
         verdict = _check_objects(name, reading, MODELS[model_name](start, reading.initial_value), time_limit)
     elif model_name in WORKLOAD_CHECKERS:
@@ -152,6 +155,7 @@ def check(model_name: str | None, initial: str | None, level_name: str, time_lim
         verdict = _run_checker(
             name, reading, lambda operations: checker(operations, level, complete=reading.is_complete)
         )
+
     _exit_with_verdict(_as_far_as_known(reading, verdict))
 
 

@@ -21,12 +21,15 @@ def check(
     lost_writes = 0
     judged_keys = set()
     excused: set[Excused] = set()
+
     for history in histories:
         judged_keys.add(history.key)
         versions = final.get(history.key, ())
         history.learn_stamps(versions)
         findings += (f"{finding}, in the final state" for finding in sibling_errors(history, versions, None, lww))
         findings += _returned_versions(history, versions, lww)
+
+        # A set of writes is a number with one bit for each.
         acknowledged = sum(1 << index for index, write in enumerate(history.writes) if write.is_acknowledged)
         missing = history.find_missing(acknowledged, versions, lww)
         if missing:
@@ -34,6 +37,7 @@ def check(
             left = ", ".join(repr(name) for name, _, _ in versions) or "nothing"
             findings.append(f"key {history.key!r}: lost: {history.describe(missing)}; left: {left}")
         excused |= history.excused
+
     findings += (
         f"key {key!r}: {versions} were never written" for key, versions in final.items() if key not in judged_keys
     )

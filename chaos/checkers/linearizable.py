@@ -69,16 +69,19 @@ def _build(key: Hashable, model: Model, timeline: Timeline, stuck_at: int) -> Co
     if not ending.run(_is_budget_spent, every_end=True):
         ending = _search_prefix(model, timeline, stuck_at)
         ending.run(_is_budget_spent)
+
     stuck = timeline.moments[stuck_at].returning
     placed = ending.order()
     placed_ids = {id(operation) for operation in placed}
-    concurrent = [
-        call.operation
-        for index, call in enumerate(timeline.calls)
-        if index != stuck
-        and timeline.first_moment[index] <= stuck_at <= timeline.last_moment.get(index, stuck_at)
-        and not (not call.must and (index not in timeline.pool_of or id(call.operation) in placed_ids))
-    ]
+
+    # The other calls that were open at that moment. An optional one counts only if it could still have been placed.
+    concurrent = []
+    for index, call in enumerate(timeline.calls):
+        if index != stuck and timeline.first_moment[index] <= stuck_at <= timeline.last_moment.get(index, stuck_at):
+            is_unused = index in timeline.pool_of and id(call.operation) not in placed_ids
+            if call.must or is_unused:
+                concurrent.append(call.operation)
+
     return Counterexample(
         key=key,
         placed=tuple(placed),

@@ -154,6 +154,8 @@ class SearchPruner:
     def _find_dependencies(self) -> None:
         timeline = self._timeline
         assert timeline.reachable_states is not None, "calls are bound only with a lineage"
+
+        # For each state, the calls that lead to it, as (moment of the invocation, call) and in that order.
         overwrites: dict[Hashable, list[tuple[int, int]]] = {}
         producers: dict[Hashable, list[tuple[int, int]]] = {}
         for first, index in sorted((first, index) for index, first in timeline.first_moment.items()):
@@ -162,12 +164,15 @@ class SearchPruner:
                 producers.setdefault(call.produces, []).append((first, index))
                 if call.effect is Effect.OVERWRITE:
                     overwrites.setdefault(call.produces, []).append((first, index))
+
+        # For each demanded state, the overwrites from which updates can reach it, unless there are too many origins.
         origins = {wanted: timeline.reachable_states.origins(wanted) for wanted in timeline.wanted}
         lines = {
             wanted: sorted(source for origin in some for source in overwrites.get(origin, ()))
             for wanted, some in origins.items()
             if some is not None and len(some) <= _SOURCES_MAX
         }
+
         start = timeline.states[timeline.initial]
         for index, last in timeline.last_moment.items():
             demands = timeline.calls[index].demands

@@ -133,21 +133,27 @@ class Search:
                 debt ^= answered
                 path = (path, at, -1, answered)
                 bare = False
+
+            # The returning call must be placed by now: a change has its bit in `done`, and a read-only call none in
+            # `debt`.
             if moment.changes:
                 if not done & moment.bit:
                     break
                 done ^= moment.bit
             elif debt & moment.bit:
                 break
+
             at += 1
             if at < self._end:
                 debt |= moments[at].new_debt
+
         self.deepest = max(self.deepest, at)
         if at == self._end:
             if not self._final_states:
                 self._path = path
             self._final_states[state] = None
             return
+
         state = self._pruner.canonical_state(state, at)
         if not self._pruner.is_impossible(at, state, done, debt) and self._remember(at, state, done, debt, bare):
             self.steps += 1

@@ -35,6 +35,7 @@ def sibling_errors(history: KeyHistory, versions: tuple[Version, ...], at: Insta
         yield f"{where} one write is several siblings"
     if lww and len(versions) > 1:
         yield f"{where} {len(versions)} siblings although the last writer wins"
+
     for name, _, is_tombstone in versions:  # a retry has its own stamp
         number = history.indexes.get(name)
         if number is None:
@@ -45,7 +46,9 @@ def sibling_errors(history: KeyHistory, versions: tuple[Version, ...], at: Insta
             yield f"{where} {name!r} is read before it is written"
         if write.is_refused:
             yield f"{where} a refused write is present: {write.operation}"
+        # An expired value is read as a tombstone.
         if write.is_delete is not is_tombstone and not (is_tombstone and write.ttl_ms):
             yield f"{where} {name!r} has become {'a tombstone' if is_tombstone else 'a value'}"
+
     for by, replaced in history.find_returned(versions, history.set_of(versions), lww=False).items():
         yield f"{where} {history.describe(replaced)} is present beside its replacement: {history.describe(1 << by)}"

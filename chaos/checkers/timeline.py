@@ -226,6 +226,7 @@ class Timeline:
         pool_entries = {pool.low_bit: pool.low_bit for pool in self.pools}
         available = fresh_debt = 0
         required: dict[int, bool] = {}  # open calls that must happen -> whether the bit is in `done`
+
         for _, returns, index in self._events():
             call = self.calls[index]
             if returns:
@@ -234,6 +235,7 @@ class Timeline:
                 (changers if required.pop(index) else debtors).release(self.bit_of[index])
                 fresh_debt = 0
                 continue
+
             self.first_moment[index] = len(self.moments)
             if index in self.pool_of:
                 pool = self.pool_of[index]
@@ -249,6 +251,7 @@ class Timeline:
         readers: list[tuple[int, int]] = []
         earlier_twins: dict[int, int] = {}  # by action
         idle = 0
+
         for other, changes in sorted(required.items(), key=self._return_of):
             call = self.calls[other]
             bit = self.bit_of[other]
@@ -262,6 +265,7 @@ class Timeline:
                 idle |= bit
             elif not changes:
                 readers.append((bit, action))
+
         choices.sort(key=lambda choice: choice.call == index)
         return Moment(
             returning=index,

@@ -44,27 +44,37 @@ def find_contradiction(timeline: Timeline) -> int | None:
 
 
 def _contradictions(timeline: Timeline) -> Iterator[int]:
+    """Yield a moment for each violation of the rules above."""
     clusters = _clusters(timeline)
     last = timeline.last_moment
+
+    # Only one update can replace a state.
     for cluster in clusters:
         if len(cluster.updates) > 1:
             yield sorted(last[call] for call in cluster.updates)[1]
+
+    # Zones do not overlap.
     zones = sorted((cluster for cluster in clusters if cluster.has_zone), key=lambda cluster: cluster.first_return)
     for earlier, later in pairwise(zones):
         if later.first_return < earlier.last_invocation:
             yield max(_bounded_at(earlier, timeline), _bounded_at(later, timeline))
             return  # the checks below need zones that do not overlap
+
+    # No whole cluster lies within the zone of another.
     starts = [zone.first_return for zone in zones]
     for cluster in clusters:
         zone = _zone_around(zones, starts, cluster.last_invocation, cluster.first_return)
         if zone is not None and zone is not cluster:
             yield max(_bounded_at(zone, timeline), _bounded_at(cluster, timeline))
+
+    # Nor does a call that changes the state, or that excludes it.
     for index, moment in last.items():
         call = timeline.calls[index]
         zone = _zone_around(zones, starts, timeline.first_moment[index], moment)
-        if zone is not None and (
-            call.effect is not Effect.NOTHING or call.refuses == zone.state or call.demands not in (ANY, zone.state)
-        ):
+        if zone is None:
+            continue
+        excludes_state = call.refuses == zone.state or call.demands not in (ANY, zone.state)
+        if call.effect is not Effect.NOTHING or excludes_state:
             yield max(_bounded_at(zone, timeline), moment)
 
 
@@ -90,7 +100,8 @@ def _clusters(timeline: Timeline) -> list[_Cluster]:
         if call.effect is not Effect.NOTHING:
             producers.setdefault(call.produces, []).append(index)
     if ANY in producers:
-        return []
+        return []  # a call may produce any state, so none has a single producer
+
     clusters = {
         state: _new_cluster(state, calls[0], timeline)
         for state, calls in producers.items()

@@ -292,15 +292,20 @@ class KeyHistory:
         missing = required & ~self.covered_by(there)
         if not missing:
             return 0  # nearly always
+
+        # Tombstones that may be collected count as present. Expired values are not owed.
         forgotten, covered = self._forgotten.over_at(at)
         there |= forgotten
         missing &= ~covered
         if missing:
             missing &= ~self._expired_by(max((stamp for _, stamp, _ in versions), default=0))
+
         if missing and missed:
             for index in members(there):
                 for quorum, writes in self.maybe_covered[index].items():
-                    missing &= ~writes if quorum <= missed else -1
+                    if quorum <= missed:
+                        missing &= ~writes
+
         excusable = self.swept
         if lww and missing:
             tries = [self._possible_stamps(self.writes[index]) for index in members(forgotten & self.repeated)]
@@ -309,6 +314,7 @@ class KeyHistory:
             winners += [min(stamps, default=0) for stamps in tries]
             missing &= ~self._not_newer(missing, winners)
             excusable |= self._not_newer(missing, [stamp for stamps in tries for stamp in stamps])
+
         self.excused.update(Excused(Reason.RETRIED_DELETE, self.describe(1 << n)) for n in members(missing & excusable))
         return missing & ~excusable
 

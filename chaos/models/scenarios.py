@@ -94,18 +94,22 @@ class AnomalyCondition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return all(self._conditions(results))
 
     def _conditions(self, results: ScenarioResults) -> Iterator[bool]:
+        """Yield whether each condition holds that the scenario names."""
         reads = results.reads
         scans = results.scans
         final = results.final
+
         yield results.committed >= {*self.committed}
         yield _agree(self.all_reads_equal, reads)
         yield all(name in scans and len(scans[name]) == length for name, length in self.scan_lengths.items())
+
         if self.any_read_equals:
             yield any(_agree({each.read: each.value}, reads) for each in self.any_read_equals)
         if self.any_of_read_tuples:
             yield any(_agree(each, reads) for each in self.any_of_read_tuples)
         if self.read_not_equal:
             yield any(reads.get(name, value) != value for name, value in self.read_not_equal.items())
+
         if self.scan_keys_differ:
             yield len({frozenset(scans[name]) for name in self.scan_keys_differ if name in scans}) > 1
         if self.scan_contains_value is not None:
@@ -113,6 +117,7 @@ class AnomalyCondition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.scan_sum_not_equal is not None:
             expected_sum = self.scan_sum_not_equal
             yield expected_sum.scan in scans and sum(scans[expected_sum.scan].values()) != expected_sum.sum
+
         if self.final_any_of:
             yield any(_agree(each, final) for each in self.final_any_of)
         if self.final_not_equal:

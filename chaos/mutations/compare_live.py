@@ -82,6 +82,7 @@ def agree(names: tuple[str, ...]) -> None:
     if unknown := [name for name in names if name not in runs]:
         raise click.BadParameter(f"not in the table: {', '.join(unknown)}; there are: {', '.join(runs)}")
     chosen = [runs[name] for name in names] or RUNS
+
     click.echo(f"{'rule':24} {'run':36} broken: sim, live  intact: sim, live")
     wrong_rules = 0
     for run in chosen:
@@ -91,11 +92,13 @@ def agree(names: tuple[str, ...]) -> None:
             plan = run.plan(environment, broken=broken)
             found = run_verdict(plan)
             click.echo(f" {found.value:9}", nl=False)
-            wrong += [plan.command_line] if found is not wanted else []
+            if found is not wanted:
+                wrong.append(plan.command_line)
         click.echo()
         for command in wrong:
             click.echo(f"    unexpected verdict: {command}")
         wrong_rules += bool(wrong)
+
     if wrong_rules:
         click.echo(f"invalid: wrong verdicts on {wrong_rules} of {len(chosen)} broken rules")
     else:

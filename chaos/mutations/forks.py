@@ -24,6 +24,7 @@ def map_in_forks(
     waiting = deque(items)
     running: dict[Connection, tuple[Item, BaseProcess]] = {}
     process: BaseProcess
+
     try:
         while waiting or running:
             while waiting and len(running) < processes:
@@ -31,8 +32,9 @@ def map_in_forks(
                 receiver, sender = context.Pipe(duplex=False)
                 process = context.Process(target=_serve, args=(work, item, sender))
                 process.start()
-                sender.close()
+                sender.close()  # so that the pipe ends if the process dies
                 running[receiver] = item, process
+
             ready = wait(list(running))[0]
             assert isinstance(ready, Connection)
             try:

@@ -56,15 +56,20 @@ def describe(fault: Fault) -> str:
         case Partition(shape=shape, links=links):
             (band,) = intervals_of([ScheduledFault(0.0, fault)])
             shown = _sides(links) or " ".join((shape, *band.nodes))
-            return f"the network is cut: {shown}" + ", and one node is connected to both" * (shape == "bridge")
+            bridge = ", and one node is connected to both" if shape == "bridge" else ""
+            return f"the network is cut: {shown}{bridge}"
         case Mend():
             return "the network is healed"
+
         case LeaderTransfer(group=group, to=to):
-            return f"the leader of group {group} transfers its leadership" + f" to {to}" * bool(to)
+            successor = f" to {to}" if to else ""
+            return f"the leader of group {group} transfers its leadership{successor}"
         case SplitKeyspace(keyspace=keyspace, partitions=partitions, hash_tags=hash_tags):
-            return f"keyspace alter {keyspace} --partitions {partitions}" + " --hash-tags" * hash_tags
+            option = " --hash-tags" if hash_tags else ""
+            return f"keyspace alter {keyspace} --partitions {partitions}{option}"
         case CancelSplit(keyspace=keyspace):
             return f"the split of {keyspace} is cancelled"
+
         case Heal():
             return "all healed"
         case Crash(nodes=nodes):
@@ -97,6 +102,7 @@ def _describe_node_fault(
     | FailingDisk | CrashAt | StallAt | ClockJump | ClockDrift | WipeDisk
     | CopyDisk | RestoreDisk | BitRot,
 ) -> str:  # fmt: skip
+    # In each text, {} stands for the node.
     match fault:
         case Stop():
             text = "kill {}"
@@ -106,6 +112,7 @@ def _describe_node_fault(
             text = "{} is suspended"
         case Resume():
             text = "kill -CONT {}"
+
         case SlowDisk(fsync_us_max=longest):
             text = f"each fsync of {{}} takes up to {longest / 1000:g} ms"
         case FullDisk():
@@ -114,6 +121,7 @@ def _describe_node_fault(
             text = "the disk of {} has free space again"
         case FailingDisk():
             text = "the next fsync of {} fails, and it ends"
+
         case CrashAt(point=point):
             text = f"{{}} crashes at failpoint {point}"
         case StallAt(point=point, ms=ms):
@@ -122,6 +130,7 @@ def _describe_node_fault(
             text = f"the clock of {{}} jumps by {by_ms / 1000:+g} s"
         case ClockDrift(rate=rate):
             text = f"the clock of {{}} runs at {100 * rate / TRUE_RATE:g} %"
+
         case WipeDisk():
             text = "{} loses its disk"
         case CopyDisk():

@@ -103,15 +103,20 @@ def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
         return True
     if machine.node is None or not machine.node.identity.founded or ring is None:
         return False
+
+    # The machine's own metadata may be behind, so that of the most advanced node counts.
     groups = machine.node.replicas
     known = (other.node.replicas.metadata for other in cluster.machines.values() if other.node is not None)
     newest = max(known, key=lambda metadata: metadata.epoch)
     here = [group.id for group in newest.groups if machine.name in group.replicas]
     here += [change.group for change in newest.changes if machine.name in change.before + change.after]
+
+    # A sealed partition is safe on this disk only after its new group has adopted it here.
     if newest.hand_over is not None and newest.hand_over.seal is not None and machine.name in newest.hand_over.replicas:
         adopter = groups.by_id(newest.hand_over.target)
         if not isinstance(adopter, SharedGroup) or not adopter.has_row(newest.hand_over.partition):
             return False
+
     for group in (METADATA_GROUP, *ring.groups_on(machine.name), *here):
         causal = groups.causal_partition(group)
         if causal is not None:

@@ -35,7 +35,7 @@ def draw_move(
     """Return a change of a group that has these replicas; None if the mode has none that is possible."""
     spare = [node for node in nodes if node not in replicas]
     spare = rng.sample(spare, len(spare))
-    after = list(replicas)
+
     is_possible = {
         "replace": bool(spare),
         "replace several": len(spare) > 1 and len(replicas) > 1,
@@ -46,6 +46,8 @@ def draw_move(
     shapes = [shape for shape in SHAPES[mode] if is_possible[shape]]
     if not shapes:
         return None
+
+    after = list(replicas)
     match shape := rng.choice(shapes):
         case "replace" | "replace several":
             for place in rng.sample(range(len(after)), 1 if shape == "replace" else 2):

@@ -157,6 +157,7 @@ class Nemesis:
         timing = self._timing or SequentialFaults()
         if not self.choices:
             await asyncio.sleep(seconds)
+
         while self.choices:
             await asyncio.sleep(min(timing.draw_gap_s(self.rng), seconds / 4))
             left = until - testbed.now()
@@ -164,6 +165,7 @@ class Nemesis:
                 return
             if self._active >= timing.at_once or not self.may_inject():
                 continue
+
             count = timing.at_once if timing.takes_turns else 1
             names = sorted({self.rng.choice(self._draw_choice(timing)) for _ in range(count)})
             faults = [self.start(self._run_fault(name, min(timing.draw_duration_s(self.rng), left))) for name in names]

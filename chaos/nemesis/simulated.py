@@ -113,6 +113,7 @@ class SimNemesis(Nemesis):
         self._placement = invariants.placement
         self._limits = FaultLimits(self._cluster)
         self.recorder = FaultRecorder(self._cluster, traffic, invariants.events)
+
         kinds = [kind for kind in config.fault_kinds if kind not in SIMULATED_FAULTS]
         choices = (*parse_choices(kinds), *((kind,) for kind in config.fault_kinds if kind in SIMULATED_FAULTS))
         super().__init__(
@@ -122,12 +123,14 @@ class SimNemesis(Nemesis):
             self._find_leaders,
             Overlapping(config),
         )
+
         self._scenario_runner = ScenarioRunner(
             self._cluster, config, invariants.events, self._limits, traffic, self.recorder
         )
         self._splits = SplitNemesis(self, traffic, invariants, self._limits)
         self.is_held = False
         """Whether drawn faults and changes pause, so that a split can begin or end."""
+
         self._tasks: set[asyncio.Task[None]] = set()
         self._trigger_ends_at: Micros = 0
         self._trigger_subscription = 0
@@ -193,6 +196,8 @@ class SimNemesis(Nemesis):
             case "wipe":
                 node = self._limits.node_with_bit_rot or state.victim()
                 return self._inject(WipeDisk(node), state) if self._limits.may_wipe(node) else None
+
+            # These leave nothing for the caller to undo.
             case "rollback":
                 self._roll_back(state)
             case "bitflip":
@@ -311,12 +316,15 @@ class SimNemesis(Nemesis):
         others = [each.group for keyspace in ring.keyspaces for each in keyspace.partitions] if ring else []
         if ring is None or not self._traffic.groups or not others:
             return None
+
+        # Most moves concern the partitions that the clients use.
         number = rng.choice(rng.choices((self._traffic.groups, others, [METADATA_GROUP]), (7, 1, 2))[0])
         place = ring.place_of(number)
         group = ring.keyspaces.carrier_of(number) or number
         replicas = ring.replica_set(group)
         if replicas is None:
             return None
+
         mode = "leader" if place is None else place.keyspace.settings.mode
         config = self._config
         nodes = [node.id for node in ring.nodes.values() if node.may_hold_replicas]
@@ -370,6 +378,7 @@ class SimNemesis(Nemesis):
         rng = self.rng
         names = self._cluster.names
         self._cluster.injected["Triggered fault"] += 1
+
         match rng.choice(("crash", "crash", "power cut", "isolate", "pause", "slow crash")):
             case "crash":
                 inject(Crash((node,), torn=rng.random() < 0.7, in_step=True))
@@ -388,6 +397,7 @@ class SimNemesis(Nemesis):
             case _:
                 self.start(self._crash_before_fsync(node))
                 return
+
         self.start(self._undo_later(lambda: self.undo(undo)))
 
     async def _crash_before_fsync(self, node: NodeId) -> None:

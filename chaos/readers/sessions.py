@@ -107,6 +107,7 @@ def _parse_cobra(log: bytes) -> Iterator[list[_Part]]:
     offset = 0
     kind = b"C"
     parts: list[_Part] = []
+
     while offset < len(log):
         kind = log[offset : offset + 1]
         offset += 1
@@ -125,5 +126,6 @@ def _parse_cobra(log: bytes) -> Iterator[list[_Part]]:
             offset += 32
         else:
             raise MalformedHistory(1, f"a log of Cobra has S, W, R and C, not {kind!r} at byte {offset - 1}")
+
     if kind != b"C" or offset > len(log):
         raise MalformedHistory(1, "a log of Cobra that ends in the middle of a transaction")

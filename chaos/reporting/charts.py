@@ -114,9 +114,12 @@ def timeline(recording: Recording, figures: Figures, width: int) -> Markup:
     """Draw the chart, `width` pixels wide."""
     axis = TimeAxis(recording.seconds, _LEFT, width - _RIGHT)
     lanes = lanes_of(recording, axis)
+
+    # From the top: the lanes of faults, the panel of throughput from `first`, and that of latency from `second`.
     first = _TITLE + sum(lane.height for lane in lanes)
     second = first + _TITLE + _PANEL
     bottom = second + _TITLE + _PANEL
+
     content = join(
         _patterns(width),
         *_fault_backgrounds(recording.faults, axis, first, bottom),
@@ -129,6 +132,7 @@ def timeline(recording: Recording, figures: Figures, width: int) -> Markup:
         *_latency(figures, axis, second + _TITLE),
         *_tooltips(figures, axis, first + _TITLE, bottom),
     )
+
     height = bottom + _AXIS
     label = (
         f"{counted(len(recording.faults), 'fault')}, {counted(figures.total.all, 'operation')} and their latencies, "

@@ -31,6 +31,7 @@ def page(recording: Recording) -> str:
     """Return the complete page."""
     figures = statistics_of(recording)
     title = verdict_line(recording, figures)
+
     head = element(
         "head",
         element("meta", charset="utf-8"),
@@ -39,6 +40,7 @@ def page(recording: Recording) -> str:
         element("title", title),
         element("style", _resource("page.css")),
     )
+
     main = element(
         "main",
         _verdict(recording, figures, title),
@@ -49,6 +51,7 @@ def page(recording: Recording) -> str:
         operations(figures),
         _notes(recording),
     )
+
     body = element("body", main, element("script", _resource("page.js")))
     return f"<!doctype html>\n{element('html', head, body, lang='en')}\n"
 
@@ -60,6 +63,7 @@ def _resource(name: str) -> Markup:
 
 def _verdict(recording: Recording, figures: Figures, title: str) -> Markup:
     answer = recording.answer if recording.check_results else Answer.UNKNOWN  # a run without checks is not valid
+
     counts = (
         ("operations", f"{figures.total.all:,}"),
         ("acknowledged writes", f"{figures.acknowledged_writes:,}"),
@@ -76,6 +80,7 @@ def _verdict(recording: Recording, figures: Figures, title: str) -> Markup:
         ("world", {"live": "real processes", "sim": "simulated"}.get(recording.world, recording.world)),
         ("began", f"{datetime.fromtimestamp(recording.began_at, UTC):%Y-%m-%d %H:%M:%S} UTC"),
     )
+
     return element(
         "header",
         element("h1", element("span", SIGNS[answer], class_="sign", aria_hidden="true"), title[0].upper() + title[1:]),

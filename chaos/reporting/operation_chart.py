@@ -41,22 +41,26 @@ class _Placed:
 def draw_operations(violation: ViolationContext) -> Markup:
     """Draw two charts side by side, so that the clients' names stay visible while the operations scroll."""
     placed, breaks = _place_operations(violation)
-    rows: list[Markup] = []
-    names: list[Markup] = []
     width = max(one.right for one in placed) + 8
     longest = max(len(shorten(str(one.operation.process), _NAME_LENGTH)) for one in placed)
     name_width = longest * _CHARACTER + 12
+
     top = _TOP
+    rows: list[Markup] = []
+    names: list[Markup] = []
     for name in _clients(placed, violation):
+        # A client gets as many rows as it has operations that overlap.
         own_operations = [one for one in placed if one.operation.process == name]
         places = pack_rows([(one.left, one.right) for one in own_operations], 2.0)
         rows += [
             _bar(one, violation, top + place * _ROW + 4) for one, place in zip(own_operations, places, strict=True)
         ]
         names.append(element("text", shorten(str(name), _NAME_LENGTH), x=name_width - 10, y=top + 20, class_="name"))
+
         top += (max(places) + 1) * _ROW
         rows.append(element("path", d=f"M0 {top:.1f}H{width:.1f}", class_="rule"))
         names.append(element("path", d=f"M0 {top:.1f}H{name_width:.1f}", class_="rule"))
+
     behind = [element("path", d=f"M{x:.1f} {_TOP}V{top:.1f}", class_="break") for x in breaks]
     behind += _time_labels(placed, top, violation)
     label = f"{len(placed)} operations by client, in their order. The timeline above has the same information."
@@ -90,8 +94,10 @@ def _place_operations(violation: ViolationContext) -> tuple[list[_Placed], list[
     operations = violation.operations
     labels = [_label(operation, violation) for operation in operations]
     widths = [len(label) * _CHARACTER + 14 for label in labels]
+
     events = [(one.invoked_at, 0, place) for place, one in enumerate(operations)]
     events += [(one.returned_at, 1, place) for place, one in enumerate(operations) if one.returned_at is not None]
+
     x = 0.0
     begins = dict[int, float]()
     ends = dict[int, float]()
@@ -105,6 +111,8 @@ def _place_operations(violation: ViolationContext) -> tuple[list[_Placed], list[
             breaks.append(x + _BREAK / 2 - _STEP / 2)
             x += _BREAK
         begins[place] = x
+
+    # An operation that never returned reaches the right edge.
     edge = max(x + _STEP, *(begins[place] + width for place, width in enumerate(widths)))
     placed = [
         _Placed(operation, labels[place], begins[place], ends.get(place, edge))

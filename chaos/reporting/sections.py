@@ -143,21 +143,21 @@ def faults(figures: Figures) -> Markup:
     recoveries = figures.recoveries
     if not recoveries:
         return section("Faults", element("p", "None."))
+
     head = ("", "fault", "nodes", "when", "lasted", "answered", "longest wait for a write", "served again after")
     rows = [_row(_fault(number, each), names=3, labels=head) for number, each in enumerate(recoveries[:_FAULTS_MAX], 1)]
     table = _table(head, rows, names=3, kind="cards")
+
+    has_overlaps = not all(recovery.has_no_overlap for recovery in recoveries)
+    ending = "; in brackets where other faults overlapped." if has_overlaps else "."
     note = element(
         "p",
         "Answered: share of the requests made during the fault. Longest wait: until a partition to which clients tried "
-        "to write accepted a write. Served again: from the end of the fault until all did"
-        + (
-            "."
-            if all(recovery.has_no_overlap for recovery in recoveries)
-            else "; in brackets where other faults overlapped."
-        ),
+        f"to write accepted a write. Served again: from the end of the fault until all did{ending}",
         class_="small",
     )
     quiet = element("p", fault_free_sentence(figures.fault_free), class_="calm")
+
     if len(recoveries) <= _FAULTS_OPEN_MAX:
         return section("Faults, one by one", table, quiet, note)
     return section(

@@ -47,22 +47,26 @@ def print_report(recording: Recording, console: "Console") -> None:
     _print(console, _headline(recording), "bold")
     _print(console, _counts(figures))
     _print_timeline(console, recording, figures)
+
     for result in recording.check_results:
         _print(console, _format_check(result), STYLES[result.verdict.answer])
     _print(console, excused_line(recording.excused))
     for violation in violations_of(recording):
         _print_violation(console, violation, recording.nodes)
+
     if figures.recoveries:
         _print(console)
         _print_faults(console, figures.recoveries)
         for sentence in filter(None, (recovery_sentence(figures.recoveries), fault_free_sentence(figures.fault_free))):
             _print(console, sentence)
+
     if recording.notes:
         _print(console)
     for note in recording.notes[:_NOTES_MAX]:
         _print(console, f"note: {note}")
     if len(recording.notes) > _NOTES_MAX:
         _print(console, f"… and {counted(len(recording.notes) - _NOTES_MAX, 'more note')}, on the page")
+
     _print(console)
     _print(console, f"again: {recording.again}")
     _print(console, verdict_line(recording, figures), STYLES[recording.answer])

@@ -50,6 +50,7 @@ class PlannedOperations:
         self._rng = Random(f"{run.seed} planned")
         self._keyspace = run.workload.keyspace
         self._mode = run.workload.config.mode
+
         self._operations: dict[str, Callable[[], Awaitable[bool]]] = {
             "restart": self._restart_all,
             "join": self._join,
@@ -62,6 +63,7 @@ class PlannedOperations:
         }
         """Each returns whether the cluster allowed it."""
         self.done = Counter(dict.fromkeys(self._operations, 0))
+
         self._present = "the start"
         self._rush = asyncio.Event()
         self._first_errors: dict[str, str] = {}

@@ -198,6 +198,7 @@ class RunPlan:
         """Inject faults, scheduled or drawn, for the duration of the run."""
         run.calls.repeats_requests = self.schedule is not None or self.repeats_requests
         run.injector.repeats_requests = run.workload.tolerates_repeats(self.mode)
+
         if self.schedule is not None:
             await follow_schedule(run.injector, self.schedule)
             return
@@ -205,6 +206,7 @@ class RunPlan:
             run.planned = PlannedOperations(run)
             await run.planned.run(self.seconds)
             return
+
         nemesis = Nemesis(
             run.injector,
             self.choices,
@@ -213,6 +215,8 @@ class RunPlan:
             SequentialFaults(at_once=2 if self.injects_pairs else 1),
             pause_clients=run.pause_clients,
         )
+
+        # Changes of the cluster run beside the drawn faults.
         async with asyncio.TaskGroup() as tasks:
             if self.hands_over:
                 tasks.create_task(run.hand_over_partitions(self.seconds))

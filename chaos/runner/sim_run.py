@@ -43,11 +43,13 @@ def run_simulated(plan: RunPlan, previous: Package | None = None) -> tuple[Recor
     if previous is not None:
         version_counts = mixed_nodes(previous)
     broken = rule_for_nodes(plan.broken).broken() if plan.broken else nullcontext()
+
     with broken, version_counts as versions:
         default = SimSettings(seed=str(plan.seed), nodes=plan.nodes)
         sections = {name: replace(getattr(default, name), **table) for name, table in plan.settings.items()}
         cluster = Simulator(replace(default, **sections))
         cluster.start()
+
         testbed = SimTestbed(cluster)
         run = Run(testbed, plan.workload_on(testbed), plan.seed)
         seconds = plan.seconds if plan.schedule is None else plan.schedule.seconds
@@ -57,6 +59,7 @@ def run_simulated(plan: RunPlan, previous: Package | None = None) -> tuple[Recor
             result = run.aborted(str(broke))
         finally:
             testbed.close()
+
     if previous is not None:
         counts = f"{versions['other']} times in revision {plan.previous}, {versions['ours']} times in the current one"
         result = replace(result, notes=(*result.notes, f"nodes started {counts}"))

@@ -95,19 +95,24 @@ def missed_delete(context: KeyScenarioContext) -> ScenarioSteps:
     away, *others = context.shuffled_replicas()
     context.perform("write", others[0], count)
     yield context.after_request()
+
     recover = rng.choice((context.isolate, context.crash, context.pause))(away)
     yield context.after_request()
     context.delete(others[0], count - 1)
     yield context.after_rounds(0, 3)
+
+    # The replica returns with the old value. In half of the runs the others get time to collect the tombstone.
     recover()
     if rng.random() < 0.5:
         yield from context.until_collected()
     else:
         yield context.after_rounds(0, 2)
+
     restart = context.wipe(rng.choice(others))
     yield context.after_request()
     if restart is not None:
         restart()
+
     context.read_everywhere()
     yield context.after_rounds(0, 3)
     context.read_everywhere()
@@ -148,11 +153,14 @@ def late_repair(context: KeyScenarioContext) -> ScenarioSteps:
     count = len(context.voters)
     keys = [context.key, *context.neighbours]
     writer, *_, away = sorted(context.voters)  # the replica with the smaller name begins an exchange
+
+    # One replica misses the values, so that anti-entropy has to send them.
     recover = context.one_way([(node, away) for node in context.others(away)], holds=False)
     for key in keys:
         context.perform("write", writer, count - 1, key)
     yield Trigger(3 * SECOND // 2)  # until the coordinator stops sending them
     recover()
+
     repair = yield Trigger(REPAIR_TIMEOUT, lambda event: event.name == "repair sent" and event.group == context.group)
     if repair is None:
         return
@@ -161,6 +169,8 @@ def late_repair(context: KeyScenarioContext) -> ScenarioSteps:
     yield Trigger(context.round_trip_max + MILLI)
     if not is_delayed:
         mend()
+
+    # The values are deleted and their tombstones collected, before the repair arrives.
     for key in keys:
         context.perform("sweep", writer, rng.randint(1, count), key)
     yield from context.until_collected()

@@ -34,19 +34,24 @@ def vote_lost_in_power_cut(context: ScenarioContext) -> ScenarioSteps:
     leader = context.leader
     if leader is None:
         return
+
     # these nodes receive nothing of the next term
     isolated = [leader, *context.others(leader)[: (len(context.voters) - 3) // 2]]
     recover = [rng.choice((context.isolate, context.crash))(node) for node in isolated]
     event = yield context.when(rng.choice(("election started", "vote granted")), 4, not_by=leader)
     if event is None or event.node in isolated:
         return
+
+    # The election ends while this node's vote cannot reach its disk.
     restore_disk = context.hang_disk(event.node)
     yield context.when("leader elected", 1.5)
     yield Trigger(rng.choice((0, 0, 500, 5_000)))
+
     crashed = [node for node in context.others(event.node, *isolated) if rng.random() < 0.9]
     context.crash(event.node, *crashed)
     restore_disk()
     yield context.after(0, rng.choice((0.1, 1)))
+
     for each in recover:
         each()
     context.inject(Restart((event.node,)))
@@ -210,12 +215,16 @@ def disk_lost_after_commit(context: ScenarioContext) -> ScenarioSteps:
     leader = context.leader
     if leader is None or len(context.voters) < 3:
         return
+
+    # Some runs take one of two variants instead.
     if len(context.voters) == 5 and rng.random() < 0.6:
         yield from readmitted_voter(context, leader)
         return
     if rng.random() < 0.5:
         yield from recovery_without_entries(context, leader)
         return
+
+    # A new leader commits an entry, which the isolated minority misses.
     lost, *others = context.others(leader)
     behind = others[: (len(context.voters) - 1) // 2]
     recover_all = [context.isolate(node) for node in behind]
@@ -223,6 +232,8 @@ def disk_lost_after_commit(context: ScenarioContext) -> ScenarioSteps:
     context.inject(LeaderTransfer(context.group, lost))
     yield context.when("entry committed", 2)
     yield Trigger(context.round_trip_max + rng.randint(0, 10) * MILLI)
+
+    # Then that leader loses its disk, and can reach only the minority.
     restart = context.wipe(lost)
     if restart is None:
         return
@@ -242,12 +253,14 @@ def recovery_without_entries(context: ScenarioContext, leader: NodeId) -> Scenar
     lost, *others = context.others(leader)
     behind = others[: (len(context.voters) - 1) // 2]
     current = context.others(lost, *behind)
+
     context.cut(Partition("halves", between(behind, current)))
     reconnect = context.cut(Partition("halves", between(behind, [lost])))
     for successor in (lost, leader):  # each new leader commits an entry
         context.inject(LeaderTransfer(context.group, successor))
         yield context.when("leader elected", 1, by=successor)
         yield context.when("entry committed", 1)
+
     restart = context.wipe(lost)
     if restart is None:
         return
@@ -255,6 +268,7 @@ def recovery_without_entries(context: ScenarioContext, leader: NodeId) -> Scenar
     restart()
     yield context.when("recovery started", 1, by=lost)
     yield Trigger(context.round_trip_max // 2 + 1)  # its queries have arrived
+
     context.one_way([(lost, node) for node in current], holds=False)
     yield Trigger(context.round_trip_max + 2 * context.heartbeat_interval)
     context.one_way([(node, lost) for node in current], holds=False)
@@ -268,6 +282,8 @@ def readmitted_voter(context: ScenarioContext, leader: NodeId) -> ScenarioSteps:
     the vote in its inbox. The leader has not seen that term, and could readmit the voter.
     """
     first, lost, second, other = context.others(leader)
+
+    # The first candidate gets one vote, and is paused before it has counted it.
     deliver = context.one_way([(first, node) for node in (leader, second, other)], holds=True)
     context.inject(LeaderTransfer(context.group, first))
     yield context.when("election started", 1, by=first)
@@ -275,11 +291,14 @@ def readmitted_voter(context: ScenarioContext, leader: NodeId) -> ScenarioSteps:
     yield context.when("vote granted", 1, by=lost)
     wake = context.pause(first)
     yield Trigger(context.round_trip_max + 20 * MILLI)
+
     restart = context.wipe(lost)
     if restart is None:
         return
     restart()
     yield context.after(1.2, 2)
+
+    # The second candidate stands in the same term. Afterwards the first one continues its election.
     context.one_way([(second, other)], holds=False)
     context.inject(LeaderTransfer(context.group, second))
     yield context.when("leader elected", 1.5, by=second)

@@ -112,13 +112,16 @@ def read(path: Path) -> Case:
     table = tomllib.loads(path.read_text("utf-8-sig")).get("simulator")
     if table is None:
         raise ConfigError(f"{path}: expected a table [simulator] with the mode and the seed of a run")
+
     try:
         facts = msgspec.convert(table, Simulated)
         load = asdict(config_of(facts.seed, facts.mode).load) | facts.load
+
         requests = [
             RecordedFault(round(at * SECOND), msgspec.convert(what, ScenarioRequest)) for at, what in facts.errand
         ]
         faults = [RecordedFault(round(planned.at * SECOND), planned.fault) for planned in schedule.faults]
+
         return Case(
             mode=facts.mode,
             seed=facts.seed,

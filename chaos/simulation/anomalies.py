@@ -114,6 +114,7 @@ class AnomalyTransaction:
         key = self._run.prefix + step.key
         if step.key:
             self._first_key = self._first_key or key
+
         match step.op:
             case "begin":
                 return  # the first request begins the transaction
@@ -127,6 +128,7 @@ class AnomalyTransaction:
                 await transaction.delete(key)
             case "scan" | "add_matching" | "delete_matching":
                 await self._scan(step)
+
             case "commit" | "commit_and_crash_coordinator":
                 if step.op != "commit":
                     self._run.runner.crash_leader_soon(self._first_key)
@@ -190,16 +192,19 @@ class AnomalyRun:
                         await each.idle.wait()
                 if any(each.happened is None for each in transactions):
                     return False  # it is unknown whether this transaction begins after that commit
+
             transaction = self.transactions[step.txn]
             wait_ms = self._wait_ms(step)
             transaction.add_step(step)
             if wait_ms is None:
                 await transaction.idle.wait()
                 wait_ms = self._rng.choice((0, 0, 1, 5))
+
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_ms / 1000):
                     await transaction.idle.wait()
                     await asyncio.sleep(self._rng.choice((0, 0, 1, 5)) / 1000)
+
         for each in transactions:
             await each.idle.wait()
         return True
@@ -297,14 +302,14 @@ def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks
     rng = Random(f"{seed}/scenarios")
     config = draw_transaction_config(seed)
     settings = structs.replace(config.keyspace, partitions=rng.choice((1, 4)), history_versions=16)
-    kinds = tuple(
-        kind for kind in config.fault_kinds if kind != "bitflip"
-    )  # only `final_checks.py` replaces damaged disks
+    # Only `final_checks.py` replaces damaged disks, and it does not run here.
+    kinds = tuple(kind for kind in config.fault_kinds if kind != "bitflip")
     load = replace(config.load, behavior=replace(config.load.behavior, timeout_ms=TIMEOUT_MS))
     config = replace(
         config, keyspace=settings, transactions=level, fault_kinds=kinds, load=load, faults_from_start=False
     )
     config = replace(config, fault_gap_ms=max(config.fault_gap_ms, GAP_MS_MIN))
+
     invariants = Invariants()
     cluster = Simulator(config.cluster, invariants)
     invariants.set_cluster(cluster)
@@ -312,16 +317,19 @@ def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks
     order = list(scenarios)
     runner = AnomalyRunner(testbed, config, invariants, rng.sample(order, len(order)), locks=locks)
     nemesis = SimNemesis(testbed, config, invariants, runner)
+
     try:
         cluster.start()
         runner.begin()
         _expect(runner, lambda: runner.is_set_up, "the keyspace could not be created")
+
         nemesis.begin()
         testbed.run_for(FAULTS_SECONDS * SECOND, lambda: runner.is_over)
         nemesis.stop()
         cluster.inject(Heal())
         _expect(runner, lambda: runner.is_over, "some transactions never end")
         testbed.run_for(4 * SECOND)  # delayed requests arrive or expire
+
         results: list[AnomalyResult] = []
         runner.start(_finish(runner, results))
         _expect(runner, lambda: runner.is_over, "the outcomes of transactions cannot be looked up")

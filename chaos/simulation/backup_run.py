@@ -189,8 +189,10 @@ class BackupSimulation:
                 chain.mode, mode=cast(ReplicationMode, chain.mode), partitions=PARTITIONS, **chain.settings
             )
         await db.drop_keyspace("default")
+
         for node in cluster.nodes if self.skew_s else ():
             cluster.inject(ClockJump(NodeId(node), rng.randint(-SKEW_MS, SKEW_MS)))
+
         works = [self._transfer(cluster.async_client(keyspace=BANKS[0], timeout=3)) for _ in range(2)]
         for chain in self.chains:
             space = cluster.async_client(timeout=PATIENCE_S).keyspace(chain.mode)
@@ -198,6 +200,7 @@ class BackupSimulation:
         split_rng = Random(f"backup splits {self.report.seed}")
         if split_rng.random() < SPLIT_SHARE:
             works.append(self._split(db, split_rng))
+
         await asyncio.gather(self._back_up(db), self._inject_faults(db), *works)
         self.report.writes += sum(len(chain.operations) for chain in self.chains)
 
@@ -247,6 +250,7 @@ class BackupSimulation:
         cluster = self._cluster
         rng = Random(self._rng.getrandbits(64))
         kinds = rng.sample(FAULTS, rng.randint(1, 3))
+
         while self._is_running:
             await asyncio.sleep(rng.uniform(0.3, 2))
             kind = rng.choice(kinds)
@@ -255,6 +259,7 @@ class BackupSimulation:
             self.report.faults += 1
             if kind == "kill all" and self.report.faults > OUTAGE_FAULTS_MAX:
                 kind = "kill"
+
             if kind.startswith("kill"):
                 nodes = cluster.nodes if kind == "kill all" else [node]
                 cluster.kill(*nodes)
@@ -280,7 +285,8 @@ class BackupSimulation:
             else:
                 with suppress(KvError):
                     group = rng.choice(await db.keyspace(rng.choice((*BANKS, "leader"))).partitions()).group
-                    await (db.transfer_leader if kind == "leader" else db.hand_over)(group, node, timeout=3)
+                    change_leader = db.transfer_leader if kind == "leader" else db.hand_over
+                    await change_leader(group, node, timeout=3)
 
     def check(self, info: BackupInfo, instant_ms: int, state: State) -> None:
         """Check the state of a backup as of an instant."""

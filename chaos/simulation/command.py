@@ -224,6 +224,7 @@ class Total:
             f"in {wall:.1f} s{speed}; {self.elections} elections, {self.installs} snapshots installed"
             + (f", {self.hand_overs} hand-overs" if self.hand_overs else "")
         )
+
         click.echo(f"faults: {_counted(self.faults)}")
         if self.changes:
             click.echo(f"changes: {_counted(self.changes)}")
@@ -232,9 +233,11 @@ class Total:
             click.echo(f"splits under load: {counts}; {self.seeds_with_switch} of {self.seeds} seeds had a switch")
         click.echo(f"frames: {_counted(self.frames)}")
         click.echo(f"calls: {_counted(self.outcomes)}")
+
         click.echo(excused_line(self.excused))
         if self.unchecked:
             click.echo(f"the histories of {self.unchecked} keys were too hard to check")
+
         if not self.broken:
             click.echo(f"valid: all checks passed on {self.seeds} seeds")
             return

@@ -120,17 +120,22 @@ async def slow_down_coordinator(testbed: SimTestbed) -> None:
     at = _pinned_to_replicas(testbed)
     for node in testbed.nodes:  # an attempt expires by the clock of its node
         cluster.inject(ClockDrift(node, TRUE_RATE))
+
     for delay_ms in (600, 2_500):
         db = testbed.client().keyspace(KEYSPACE).with_options(write=1)
         for _ in range(30):  # the client learns the usual latency
             first = await _retry("progress", partial(db.write, KEY, b"first", context=await _read(db)))
+
         slow = NodeId(first.receipt.node)
         network = NetworkFaults(delay_us_min=delay_ms * MILLI, delay_us_max=delay_ms * MILLI)
         cluster.inject(Weather(network, between([slow], [node for node in testbed.nodes if node != slow])))
         cluster.inject(ClientWeather(network, (slow,)))
+
         written = await _retry("progress", partial(db.write, KEY, b"deleted", context=first.version))
         other = next(at[node] for node in (NodeId(written.receipt.node), *at) if node != slow)
         await _retry("progress", partial(other.erase, KEY, context=written.version, write=1))
+
+        # The late copy needs one delay to reach the slow node, and one more to reach the others.
         await asyncio.sleep(2 * delay_ms / 1000)
         cluster.inject(Heal())
         if b"deleted" in await _agreed_values(list(at.values())):

@@ -100,13 +100,14 @@ class SimulationRun:
         on_line: Callable[[str], None] | None = None,
         faults: Iterable[RecordedFault] | None = None,
     ) -> None:
-        """Replay the recorded `actions`, if given; otherwise the nemesis injects the faults of the configuration."""
+        """Replay the recorded `faults`, if given; otherwise the nemesis injects the faults of the configuration."""
         self.config = config
         make_invariants, make_final_checks = MODES[config.keyspace.mode]
         if config.keyspace.merges or config.keyspace.function:
             make_final_checks = MergedValueFinalChecks
         elif config.transactions:
             make_final_checks = TransactionFinalChecks
+
         self.invariants: Invariants = make_invariants()
         if isinstance(self.invariants, LeaderlessInvariants):
             self.invariants.alters_quorums = config.alters_quorums
@@ -116,6 +117,7 @@ class SimulationRun:
         self.invariants.without_fast_paths = {
             name for name in self.cluster.machines if rng.random() < GENERAL_PATH_SHARE
         }
+
         self.cluster.client_network.set_conditions(ClientWeather(config.load.behavior.network))
         self.testbed = SimTestbed(self.cluster)
         self.traffic = Traffic(self.testbed, config, self.invariants.placement)
@@ -162,6 +164,8 @@ class SimulationRun:
             raise Violation("progress", "the cluster did not form, or the keyspace could not be created")
         else:
             nemesis.begin()
+
+        # Some runs begin at an older format level, which rises in the middle of the faults.
         before_upgrade = min(self.config.upgrade_ms * MILLI, round(seconds * SECOND))
         if before_upgrade:
             self.testbed.run_for(before_upgrade)
@@ -170,6 +174,7 @@ class SimulationRun:
         self.testbed.run_for(round(seconds * SECOND) - before_upgrade, ends_early)
         nemesis.stop()
         self.report.splits = +self.report.splits  # later ones have no load
+
         if not ending:
             return
         self.final_checks.run()

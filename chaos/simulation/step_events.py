@@ -28,6 +28,7 @@ def events_in(effects: Effects, node: NodeId) -> Iterator[StepEvent]:
         yield StepEvent("role changed", node, NODE_LEVEL)
     if effects.replies:
         yield StepEvent("response sent", node, NODE_LEVEL)
+
     for messages in effects.send.values():
         for group, message in messages:
             if type(message) is Heartbeat:
@@ -40,6 +41,7 @@ def events_in(effects: Effects, node: NodeId) -> Iterator[StepEvent]:
                 yield StepEvent("recovery started", node, group)
             elif type(message) is Repair:
                 yield StepEvent("repair sent", node, group)
+
     if effects.rows is not None:
         yield StepEvent("rows written", node, NODE_LEVEL)
     if effects.batch is not None:

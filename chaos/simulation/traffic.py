@@ -110,6 +110,7 @@ class Traffic:
         self._rushed_at: Micros = 0
         self._churned = self._working = 0
         self._scenario_clients: dict[NodeId, RecordingClient] = {}
+
         workload_config = WorkloadConfig(
             config.keyspace.mode,
             config.keyspace.replicas,
@@ -127,6 +128,7 @@ class Traffic:
         self._pairs = AtomicPairs(workload_config)
         self._watches = Watches(workload_config)
         self.watcher: asyncio.Task[None] | None = None
+
         self._calls = {
             workload: Calls(
                 testbed.now, HistoryRecorder(), repeats_requests=self.repeats_requests, on_error=self._check_refusal
@@ -135,6 +137,7 @@ class Traffic:
         }
         self._resolved: dict[Workload, tuple[Operation, ...]] = {}
         self._retries: dict[AsyncClient, RetryLog] = {}
+
         self.cross_keyspace = CrossKeyspaceCommits(
             self.cluster.streams.stream("cross keyspace"), config.keyspace.replicas, lambda: self.closed
         )
@@ -222,12 +225,14 @@ class Traffic:
     def _start_clients(self) -> None:
         load = self.config.load
         nodes = self.cluster.names
+
         for number in range(1, load.clients + 1):
             is_pinned = self._rng.random() * 1000 < load.behavior.pinned_per_mille
             client = self._client(f"c{number}", self._any_node(), is_pinned=is_pinned)
             for lane in range(load.lanes):
                 workload = self.workloads[(number + lane) % len(self.workloads)]
                 self._start_work(workload, f"c{number}.{lane}", client, load.pause_ms)
+
         for number, node in enumerate(nodes if load.reader_pause_ms else ()):
             # it reads from its own node only, so that stale reads from a former leader are noticed
             client = self._client(f"reader at {node}", node, is_pinned=True, timeout_s=READER_TIMEOUT_S)
@@ -235,6 +240,7 @@ class Traffic:
             self._start_work(
                 workload, f"{workload.name} reader at {node}", client, load.reader_pause_ms, is_read_only=True
             )
+
         for number in range(load.sessions):
             home = nodes[number % len(nodes)]
             client = self._client(f"s{number}", home, is_pinned=self.config.is_causal)
@@ -245,6 +251,7 @@ class Traffic:
         for number in range(load.lockers):
             client = self._client(f"l{number}", nodes[number % len(nodes)])
             self._start_work(self._locks, f"l{number}", client, load.pause_ms)
+
         if self.config.has_offline_leader and isinstance(self.workloads[0], CausalRegisters):
             self.start(OfflineLeaderDriver(self).run())
         if self.config.spans_keyspaces:
@@ -253,6 +260,7 @@ class Traffic:
             self.start(self._hand_over())
         if self.config.alter_pause_ms:
             self.start(keep_altering(self))
+
         for number in range(load.watchers):
             client = self._client(f"w{number}", nodes[number % len(nodes)])
             prefixes = ("", "k{t0}", "r{t0}") if load.tags else ("", "", "k", "r1")
@@ -302,6 +310,7 @@ class Traffic:
         cursor = ""
         db = client.keyspace(KEYSPACE)
         paused_until = 0.0
+
         while not self.closed:
             try:
                 watch = db.watch(prefix=prefix, since=cursor or None)

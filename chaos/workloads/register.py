@@ -109,10 +109,12 @@ class Registers(Workload):
         self._turns += 1
         if self._turns % ((self.config.profile.keys or KEYS) * TURNS_MAX) == 0:
             self._draw_new_keys()
+
         kind = self.draw_kind(me)
         key = me.rng.choice(self.keys)
         if me.is_read_only:
             kind = "pair read" if self.pairs and me.rng.random() < 0.25 else "get"
+
         match kind:
             case "get":
                 await self._get(me, key)
@@ -126,7 +128,10 @@ class Registers(Workload):
                 await self._write_pair(me)
             case "many":
                 keys = me.rng.sample(self.keys, min(len(self.keys), BATCH_MAX))  # their calls may span partitions
-                await (self._write_many(me, keys) if me.rng.random() < 0.7 else self._get_many(me, keys))
+                if me.rng.random() < 0.7:
+                    await self._write_many(me, keys)
+                else:
+                    await self._get_many(me, keys)
             case _:
                 change = self._change(me, kind, key)
                 await me.call(*change.request, self._send(me, change))
@@ -235,16 +240,19 @@ class Registers(Workload):
         self, me: RecordingClient, changes: Sequence[RegisterWrite], *, atomic: bool
     ) -> Sequence[CallResult | KvError]:
         batch = me.db.batch(atomic=atomic, acks=self._acks(me))
-        failure = None
         for change in changes:
             if change.value is None:
                 batch.delete(change.key)
             else:
                 batch.put(change.key, self.encoded(change.value), **change.options)
+
+        failure = None
         try:
             await batch.send()
         except KvError as error:
             failure = error
+
+        # A write without a result of its own ends with the error of the whole batch.
         ends: list[CallResult | KvError] = []
         for change in changes:
             refusal = batch.failed.get(change.key, failure)

@@ -151,10 +151,12 @@ def check(history: Sequence[Operation], *, once: bool) -> Verdict:
     findings: list[str] = []
     orders: dict[Hashable, list[list[Hashable]]] = {}
     excused: list[Excused] = []
+
     acknowledged = [put for put in puts.values() if put.outcome is Outcome.OK]
     streams = list(_streams(history))
     if acknowledged and not streams:
         findings.append("no watcher has started")
+
     events = {(each.process, each.output) for each in history if each.kind == "seen"}
     for watcher, received, since, gap_at in streams:
         values = [each.output for each in received]
@@ -165,6 +167,8 @@ def check(history: Sequence[Operation], *, once: bool) -> Verdict:
         if once:
             twice = [value for value, count in Counter(values).items() if count > 1]
             findings += (f"{watcher} received {value!r} more than once" for value in twice)
+
+        # A missing write is a violation if there was no gap, or if a later write of its key has arrived.
         last_begun = {each.key: puts[each.output].invoked_at for each in received if each.output in puts}
         for put in (put for put in acknowledged if since < put.invoked_at <= gap_at and put.input not in known):
             is_skipped = put.returned_at is not None and put.returned_at < last_begun.get(put.key, -inf)
@@ -172,12 +176,14 @@ def check(history: Sequence[Operation], *, once: bool) -> Verdict:
                 findings.append(f"{watcher} never received: {put}")
             elif (watcher, put.input) not in events:
                 excused.append(Excused(Reason.WATCH_GAP, f"{watcher}: {put}"))
+
         by_key: dict[Hashable, list[Hashable]] = {}
         for each in received:
             by_key.setdefault(each.key, []).append(each.output)
         for key, order in by_key.items():
             findings += _find_out_of_order(watcher, [puts[value] for value in order if value in puts])
             orders.setdefault(key, []).append(order)
+
     findings += (
         f"watchers disagree on the order of {key!r}"
         for key, received in orders.items()

@@ -60,14 +60,13 @@ def export(name: str, output: Path | None, wanted: str | None, history: TextIO) 
         operations = reading.operations
         if wanted is not None:
             operations = tuple(one for one in operations if key_text(one.key) == wanted)
+
         lines, ending, is_single = format_of(name, operations)
         keys = by_key(operations) if is_single else {None: operations}
         if output is not None and output.is_dir():
             for key, its_operations in keys.items():
-                _write(
-                    output / f"{quote(key_text(key), safe='') or 'history'}{ending}",
-                    lines(its_operations, reading.initial_value),
-                )
+                stem = quote(key_text(key), safe="") or "history"
+                _write(output / f"{stem}{ending}", lines(its_operations, reading.initial_value))
         elif len(keys) > 1:
             raise NotExpressible(f"{len(keys)} keys, and {name} checks one: choose it with --key, or -o DIRECTORY")
         else:

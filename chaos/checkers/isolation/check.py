@@ -66,21 +66,26 @@ def _check(records: Records, found: Observations, level: Level) -> IsolationVerd
         link_processes(graph, records.operations)
     if REALTIME in level.order_edges:
         link_timeline(graph, records.operations)
+
     snapshots = level.largest_forbidden is G_NONADJACENT
     orders = OrderGraph(graph, _sessions(records, level), found.chains, level.kinds, snapshots)
     anomalies = tuple(found.anomalies)
     answer = orders.infer()
     if answer is Answer.INVALID:
         if REALTIME in level.order_edges:
+            # The search had moments of time as nodes. A cycle is explained with direct edges between transactions.
             graph.drop_edges(REALTIME)
             link_real_time(graph, records.operations)
         anomalies += tuple(cycles.anomalies(graph, records, found.chains, level))
+
+    # A forbidden anomaly decides the verdict, whatever else is unknown.
     broken = tuple(str(anomaly) for anomaly in anomalies if _is_forbidden(anomaly, level))
     if broken:
         return IsolationVerdict(Answer.INVALID, broken, anomalies=anomalies)
-    reasons_unknown = tuple(dict.fromkeys(found.reasons_unknown)) or (
-        (_NO_ORDER_FOUND,) if answer is Answer.UNKNOWN else ()
-    )
+
+    reasons_unknown = tuple(dict.fromkeys(found.reasons_unknown))
+    if not reasons_unknown and answer is Answer.UNKNOWN:
+        reasons_unknown = (_NO_ORDER_FOUND,)
     return IsolationVerdict(Answer.UNKNOWN if reasons_unknown else Answer.VALID, reasons_unknown, anomalies=anomalies)
 
 

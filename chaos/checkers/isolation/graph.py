@@ -155,17 +155,21 @@ def strongly_connected_components(points: Points) -> list[list[int]]:
     """Return the strongly connected components of two or more points (Tarjan, 1972), without recursion."""
     found: list[list[int]] = []
     number_of = [0] * len(points)  # in order of discovery from 1; 0: not visited yet
-    lowest = [0] * len(points)
-    open_points: list[int] = []
+    lowest = [0] * len(points)  # the smallest number of an open point that each is known to reach
+    open_points: list[int] = []  # visited, and in no component yet
     is_open = bytearray(len(points))
     numbered = 0
+
     for root in range(len(points)):
-        path = [] if number_of[root] else [(root, iter(points[root]))]
-        if path:
-            numbered += 1
-            number_of[root] = lowest[root] = numbered
-            open_points.append(root)
-            is_open[root] = True
+        if number_of[root]:
+            continue
+        numbered += 1
+        number_of[root] = lowest[root] = numbered
+        open_points.append(root)
+        is_open[root] = True
+
+        # The path stands for the call stack. Each iterator remembers where its point continues.
+        path = [(root, iter(points[root]))]
         while path:
             point, successors = path[-1]
             for successor in successors:
@@ -179,11 +183,13 @@ def strongly_connected_components(points: Points) -> list[list[int]]:
                 if is_open[successor]:
                     lowest[point] = min(lowest[point], number_of[successor])
             else:
+                # All successors are done. A point that reaches no earlier one is the first of its component.
                 path.pop()
                 if path:
                     lowest[path[-1][0]] = min(lowest[path[-1][0]], lowest[point])
                 if lowest[point] == number_of[point]:
                     found.append(_pop_component(point, open_points, is_open))
+
     return [component for component in found if len(component) > 1]
 
 
@@ -231,6 +237,7 @@ class CycleSearch:
         waiting = deque([start])
         end = start
         length = shorter_than
+
         while waiting and depth[waiting[0]] < length:
             point = waiting.popleft()
             for successor in self.points[point]:
@@ -243,6 +250,7 @@ class CycleSearch:
                     came_from[successor] = point
                     depth[successor] = further
                     (waiting.append if further > depth[point] else waiting.appendleft)(successor)
+
         cycle = [end] if length < shorter_than else []
         while cycle and cycle[-1] != start:
             cycle.append(came_from[cycle[-1]])

@@ -110,49 +110,51 @@ def _is_consistent(lists: _Lists, key: Hashable, operations: _List) -> bool:
 def _anomalies(lists: _Lists, key: Hashable, operations: _List) -> Iterator[Anomaly]:
     """Yield anomalies: elements that must not be read, and missing ones."""
     records = lists.records
-    unknown = [index for index, element in enumerate(operations.longest_read) if element not in operations.appended]
-    aborted = [index for index in unknown if operations.longest_read[index] in operations.aborted]
+    longest = operations.longest_read
+    unknown = [index for index, element in enumerate(longest) if element not in operations.appended]
+    aborted = [index for index in unknown if longest[index] in operations.aborted]
+
+    # Only a complete history shows that an element was never appended.
     if lists.complete and len(aborted) < len(unknown):
-        index = next(index for index in unknown if operations.longest_read[index] not in operations.aborted)
-        yield Anomaly("phantom-value", (f"{key!r} had {operations.longest_read[index]!r}, which was never appended",))
+        index = next(index for index in unknown if longest[index] not in operations.aborted)
+        yield Anomaly("phantom-value", (f"{key!r} had {longest[index]!r}, which was never appended",))
+
+    # Of the elements of aborted transactions, only the first is reported.
     for index in aborted[:1]:
-        element = operations.longest_read[index]
-        if index + 1 < len(operations.longest_read) and operations.longest_read[index + 1] in operations.appended:
-            following = operations.longest_read[index + 1]
-            text = f"{key!r}: {following!r} was appended after {element!r}, which was never committed"
-            yield Anomaly("dirty-update", (text, f"written by {operations.aborted[element]}"))
+        element = longest[index]
+        written_by = f"written by {operations.aborted[element]}"
+        if index + 1 < len(longest) and longest[index + 1] in operations.appended:
+            text = f"{key!r}: {longest[index + 1]!r} was appended after {element!r}, which was never committed"
+            yield Anomaly("dirty-update", (text, written_by))
         for number, elements in operations.reads:
             if len(elements) > index:
                 text = f"{key!r} had {element!r}, which was never committed"
-                yield Anomaly(
-                    "G1a", (text, f"read by    {records.describe(number)}", f"written by {operations.aborted[element]}")
-                )
+                yield Anomaly("G1a", (text, f"read by    {records.describe(number)}", written_by))
+
     yield from _lost_appends(key, operations)
-    index_of = (
-        {element: index for index, element in enumerate(operations.longest_read)} if operations.elements_of else {}
-    )
+
+    index_of = {element: index for index, element in enumerate(longest)} if operations.elements_of else {}
     for number, elements in operations.reads:
-        first = min(
-            (index_of.get(element, len(elements)) for element in _appended_by(lists, number, key)), default=None
-        )
-        if first is not None and first < len(elements):
-            yield Anomaly(
-                "future-read", (f"{key!r} had an element before it was appended: {records.describe(number)}",)
-            )
+        # A read must not contain what its own transaction appends later.
+        own_indexes = (index_of.get(element, len(elements)) for element in _appended_by(lists, number, key))
+        if any(index < len(elements) for index in own_indexes):
+            text = f"{key!r} had an element before it was appended: {records.describe(number)}"
+            yield Anomaly("future-read", (text,))
             continue
+
+        # Nor may it end in the middle of the appends of another transaction.
         writer = operations.appended.get(elements[-1], UNKNOWN_WRITER) if elements else UNKNOWN_WRITER
         if writer not in (UNKNOWN_WRITER, number) and operations.elements_of[writer][-1] != elements[-1]:
             text = f"{key!r} ended with {elements[-1]!r}, after which its writer appended more"
-            yield Anomaly(
-                "G1b", (text, f"read by    {records.describe(number)}", f"written by {records.describe(writer)}")
-            )
+            read_by = f"read by    {records.describe(number)}"
+            yield Anomaly("G1b", (text, read_by, f"written by {records.describe(writer)}"))
 
 
 def _lost_appends(key: Hashable, operations: _List) -> Iterator[Anomaly]:
     """Yield an anomaly if elements of a transaction are missing among its others, or misplaced. The end of the list
     may be cut off.
     """
-    seen_of: dict[int, int] = {}
+    seen_of: dict[int, int] = {}  # how many elements of each writer the list has so far
     lost: Hashable = None
     for element in operations.longest_read:
         writer = operations.appended.get(element, UNKNOWN_WRITER)
@@ -162,13 +164,13 @@ def _lost_appends(key: Hashable, operations: _List) -> Iterator[Anomaly]:
                 lost = operations.elements_of[writer][position - 1]
                 break
     else:
-        last = (
-            operations.appended.get(operations.longest_read[-1], UNKNOWN_WRITER)
-            if operations.longest_read
-            else UNKNOWN_WRITER
-        )
+        # The elements are in order. Only the writer of the last one may have further ones that the list lacks.
+        last = UNKNOWN_WRITER
+        if operations.longest_read:
+            last = operations.appended.get(operations.longest_read[-1], UNKNOWN_WRITER)
         cut = (operations.elements_of[writer][count:] for writer, count in seen_of.items() if writer != last)
         lost = next((missing[0] for missing in cut if missing), None)
+
     if lost is not None:
         text = f"{key!r} had no {lost!r} where its transaction had appended it: {_format_end(operations.longest_read)}"
         yield Anomaly("lost-append", (text,))
@@ -184,16 +186,18 @@ def _chains(key: Hashable, operations: _List, updates_kept: bool) -> list[Chain]
     Elements without a known writer count as part of the version before them.
     """
     first = Chain(key, [KeyVersion((), UNKNOWN_WRITER)])
-    by_length = [first.last_version]
+    by_length = [first.last_version]  # the version that a read of each length has seen
     for element in operations.longest_read:
         writer = operations.appended.get(element, UNKNOWN_WRITER)
         if writer not in (UNKNOWN_WRITER, first.last_version.writer):
             first.versions.append(KeyVersion(element, writer))
         first.last_version.value = element
         by_length.append(first.last_version)
+
     for number, elements in operations.reads:
         if by_length[len(elements)].writer != number:  # it cannot have come before itself
             by_length[len(elements)].readers.append(number)
+
     writers = {version.writer for version in first.versions}
     unseen = [
         KeyVersion(elements[-1], writer) for writer, elements in operations.elements_of.items() if writer not in writers
@@ -204,6 +208,7 @@ def _chains(key: Hashable, operations: _List, updates_kept: bool) -> list[Chain]
         if following is not None:  # it had read everything before its own append, so nothing came between
             first.versions.append(following)
             unseen.remove(following)
+
     return [first, *(Chain(key, [version], {first}) for version in unseen)]
 
 

@@ -68,7 +68,7 @@ def _collect_writes(registers: _Registers, number: int, parts: tuple[Part, ...])
 def _collect_reads(registers: _Registers, number: int, parts: tuple[Part, ...]) -> None:
     """Compare each read with the earlier parts of its transaction, or else with the writes of others."""
     current: dict[Hashable, Hashable] = {}
-    outside: list[_Slot] = []
+    outside: list[_Slot] = []  # the reads of keys that the transaction had not used before
     for kind, key, value in parts:
         if kind == READ and key not in current:
             if (key, value) not in registers.ambiguous:
@@ -77,9 +77,11 @@ def _collect_reads(registers: _Registers, number: int, parts: tuple[Part, ...]) 
             text = f"{key!r} was {current[key]!r}, then {value!r}, in {registers.records.describe(number)}"
             registers.found.anomalies.append(Anomaly("internal", (text,)))
         current[key] = value
+
     final = last_writes(parts) if outside else {}
     for key, value in outside:
         registers.found.anomalies += _anomalies(registers, number, key, value)
+
         versions = registers.versions.setdefault(key, {None: KeyVersion(None, UNKNOWN_WRITER)})
         version = versions.get(value)
         if version is None:
@@ -87,6 +89,8 @@ def _collect_reads(registers: _Registers, number: int, parts: tuple[Part, ...]) 
         if version.writer == number:
             continue  # it cannot have come before itself
         version.readers.append(number)
+
+        # If the transaction also wrote the key, its last write has replaced the version that it read.
         left = versions.get(final[key]) if key in final else None
         if left is not None and left.writer == number:
             registers.replaced_by.setdefault((key, value), []).append(final[key])
@@ -119,10 +123,12 @@ def _chains(
     followers = {value for start in versions for value in replaced_by.get((key, start), ())}
     chains: list[Chain] = []
     done: set[Hashable] = set()
+
     # The initial state first, then versions without a known predecessor, and finally those that form a cycle.
     starts: deque[tuple[Hashable, Chain | None]] = deque([(None, None)])
     starts.extend((value, None) for value in versions if value not in followers)
     starts.extend((value, None) for value in followers)
+
     while starts:
         value, before = starts.popleft()
         if value in done:
@@ -131,6 +137,7 @@ def _chains(
         if before is not None:
             chain.predecessors.add(before)
         chains.append(chain)
+
         following: list[Hashable] = [value]
         while following:
             done.add(following[0])

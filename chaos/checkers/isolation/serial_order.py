@@ -73,8 +73,12 @@ class _Run:
 
     def _try_to_run(self, point: int, can_defer: bool) -> bool:
         """Run a point if nothing blocks it. Otherwise it is retried when the blocking key changes."""
+        # Under snapshot isolation a transaction begins at an even point, and commits at the next. Otherwise one point
+        # does both.
         node, commits = divmod(point, 2) if self.snapshots else (point, 1)
         begins = not (self.snapshots and commits)
+
+        # A write has to wait for the other readers of the version that it replaces.
         writes = self.writes.get(node, ())
         for key, version in writes:
             own = begins and any(read is key and seen is key.current for read, seen in self.reads.get(node, ()))
@@ -86,6 +90,7 @@ class _Run:
             if not is_free:
                 key.blocked_points.append(point)
                 return False
+
         if begins:
             self._begin(node)
         if commits:

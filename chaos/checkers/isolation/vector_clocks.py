@@ -31,13 +31,16 @@ class Lanes:
         length: list[int] = []
         lane_of: dict[Hashable, int] = {}  # by session
         followed: dict[int, list[int]] = {}  # transaction without a session -> its direct predecessors
+
         for point in order:
             node, is_last = divmod(point, 2) if snapshots else (point, 1)
             if node >= len(sessions) or not is_last:
                 continue
+
             if sessions[node] is not None:
                 lane = lane_of.setdefault(sessions[node], len(length))
             else:
+                # A transaction without a session continues a lane that ends with a direct predecessor, or begins one.
                 before = next((before for before in followed.pop(node, ()) if before in ends), None)
                 lane = len(length) if before is None else ends.pop(before)
                 if lane >= _LANES_MAX:
@@ -45,10 +48,12 @@ class Lanes:
                 ends[node] = lane
                 for successor in points[point]:
                     followed.setdefault(successor // 2 if snapshots else successor, []).append(node)
+
             if lane == len(length):
                 length.append(0)
             length[lane] += 1
             self.position_of[node] = lane, length[lane]
+
         self.count = len(length)
 
 
@@ -149,6 +154,8 @@ class KeyClocks:
             latest -= 1
         if latest < 0:
             return []
+
+        # Each lane may add the last predecessor there that the one found first does not cover.
         found = [self._heads[latest][3]]
         covered = self.clock_at_end(found[0])
         further: list[_Head] = []
@@ -156,9 +163,11 @@ class KeyClocks:
             if reached_there > already and lane in self._by_lane:
                 positions, heads = self._by_lane[lane]
                 position = bisect_right(positions, reached_there) - 1
-                position -= position >= 0 and heads[position][3] is chain
+                if position >= 0 and heads[position][3] is chain:
+                    position -= 1
                 if position >= 0 and positions[position] > already:
                     further.append(heads[position])
+
         for _, lane, doubled, before in sorted(further, key=itemgetter(0), reverse=True):
             if all(self.clock_at_end(other)[lane] < doubled for other in found):
                 found.append(before)

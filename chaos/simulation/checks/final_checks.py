@@ -62,25 +62,30 @@ class FinalChecks:
         """
 
     def run(self) -> None:
+        """Heal the cluster and run all checks. Raises Violation."""
         cluster = self._cluster
         self._traffic.closed = True
         self._replace_bad_disks()
         self._check_with_minority_down()
+
         cluster.inject(Heal())
         if self._config.is_causal and any(machine.is_retired for machine in cluster.machines.values()):
             self._await_changes()  # quorums may need every replica
         self._check_progress("after the last fault")
         self._await_changes()
         self._split_if_none_switched()
+
         if self._config.is_causal:  # the history names a tombstone only when the call of its delete has ended
             self._await_clients()
         self._check_convergence("after the last fault")
         if self._traffic.watcher is not None:
             self._complete(self._traffic.end_watch(), "the watch")
         self._await_pending()
+
         self._check_sessions()
         if self._config.load.pair_writers:
             self._complete(self._traffic.read_pairs(), "the last read of pairs")
+
         self._check_disks()
         self._check_power_cut()
 
@@ -327,33 +332,29 @@ class FinalChecks:
         """Return the state of all nodes and replicas in one line."""
         parts: list[str] = []
         for machine in self._cluster.machines.values():
-            if machine.node is None:
-                parts.append(
-                    f"{machine.name} is {'down' if machine in self._cluster.in_service() else 'gone'} {machine.failure}"
-                )
+            node = machine.node
+            if node is None:
+                state = "down" if machine in self._cluster.in_service() else "gone"
+                parts.append(f"{machine.name} is {state} {machine.failure}")
                 continue
-            if not machine.node.identity.founded:
+
+            if not node.identity.founded:
                 parts.append(f"{machine.name} is not founded")
-            if machine.node.replicas.hand_over is not None:
-                parts.append(f"{machine.name} hands over {machine.node.replicas.hand_over}")
-            metadata = machine.node.replicas.metadata
-            for change in metadata.changes if machine.name == self._cluster.leader_of(METADATA_GROUP) else ():
-                parts.insert(
-                    0, f"{change} waits for {machine.node.metadata_leader.changes.waits_for(metadata, change)}"
-                )
-            parts += [
-                f"[{host.group}] {host.raft}"
-                + (f" applied={host.state.applied}" if host.state is not None else " no state")
-                for host in machine.node.replicas.raft_groups()
-            ]
-            parts += [
-                f"[{host.group}] {machine.name} log={host.replica.last}{' recovering' * host.replica.is_recovering}"
-                for host in machine.node.replicas.leaderless_partitions()
-            ]
-            parts += [
-                f"[{host.group}] {machine.name} {host.replica}"
-                for host in machine.node.replicas.multileader_partitions()
-            ]
+            if node.replicas.hand_over is not None:
+                parts.append(f"{machine.name} hands over {node.replicas.hand_over}")
+            if machine.name == self._cluster.leader_of(METADATA_GROUP):
+                metadata = node.replicas.metadata
+                for change in metadata.changes:
+                    parts.insert(0, f"{change} waits for {node.metadata_leader.changes.waits_for(metadata, change)}")
+
+            for group in node.replicas.raft_groups():
+                applied = f"applied={group.state.applied}" if group.state is not None else "no state"
+                parts.append(f"[{group.group}] {group.raft} {applied}")
+            for partition in node.replicas.leaderless_partitions():
+                recovering = " recovering" if partition.replica.is_recovering else ""
+                parts.append(f"[{partition.group}] {machine.name} log={partition.replica.last}{recovering}")
+            for leader in node.replicas.multileader_partitions():
+                parts.append(f"[{leader.group}] {machine.name} {leader.replica}")
         return "; ".join(parts)
 
 

@@ -115,6 +115,7 @@ class Invariants:
         self.machines: dict[NodeId, Machine] = {}
         self.losses: DiskLosses
         self.excused: set[Excused] = set()
+
         self.acknowledged: dict[GroupId, list[tuple[Micros, int]]] = {}
         """By group: (time, largest index acknowledged by then)."""
         self.snapshot_reads = SnapshotReadInvariants(self.oracle)
@@ -123,12 +124,15 @@ class Invariants:
         """Steps of all nodes, including their starts. Only a step changes the state of a node."""
         self.without_fast_paths: set[NodeId] = set()
         """These nodes apply all puts in the general way, so that both ways are compared with the same oracle."""
+
         self.elections = 0
         self.installs = 0
         self.replies = 0
+
         self.events = EventBus()
         """Publishes the events of a step before its effects are carried out, so that a fault can interrupt the step."""
         self._step_events: list[StepEvent] = []
+
         self._observed: dict[tuple[NodeId, GroupId], ObservedReplica] = {}
         self._leaders: dict[tuple[GroupId, int], tuple[str, str]] = {}
         """By group and term: the leader's replica, and its process unless that was the only voter."""
@@ -169,6 +173,7 @@ class Invariants:
         self.steps += 1
         self.placement.observe(machine)
         self.losses.observe(machine)
+
         if machine.node.damage and not machine.flipped_rows:
             raise Violation("no damage on an intact disk", f"{machine.name}: {machine.node.damage[0]}")
         for _, answer in effects.replies:
@@ -176,6 +181,7 @@ class Invariants:
                 raise Violation("no request meets an unexpected exception", f"{machine.name}: {answer.message}")
         if effects.set_aside:
             raise Violation("no committed write is lost", f"{machine.name} sets {effects.set_aside[0].path} aside")
+
         if stepped := machine.node.replicas.stepped:
             self._check_applied(machine, stepped)
         if effects.ring_changed:
@@ -185,6 +191,7 @@ class Invariants:
         if stage := self.placement.splits.event_of(machine):
             check_sealed_copies(machine)
             self._step_events.append(StepEvent(stage, machine.name, METADATA_GROUP))
+
         if self.events.subscriptions:
             for event in (*self._step_events, *events_in(effects, machine.name)):
                 self.events.publish(event)
@@ -212,11 +219,13 @@ class Invariants:
             if last is not None and last.joined != host.group_metadata.joined:  # it has left the group, and returned
                 last = None
                 del seen[name, host.group]
+
             if state is None:
                 # A step can apply entries, respond, and then find damage: what it applied is committed all the same.
                 if last is not None and host.raft.log.start.index <= last.applied < host.raft.commit:
                     self._check_entries(machine, host, last, host.raft.commit)
                 continue
+
             if last is None or last.state is not state:
                 last = self._observe_new_state(machine, host, last)
             applied = state.applied.index
@@ -231,6 +240,7 @@ class Invariants:
             state.partitions.switch_off_fast_paths()
         if last is not None:
             self.installs += 1
+
         oracle = self.oracle.log(host.group)
         begun = state.flushed.index if last is None or last.data != host.group_metadata.data_id else last.applied
         if begun > oracle.length:
@@ -240,6 +250,7 @@ class Invariants:
             )
         if last is not None and not machine.has_bit_rot:
             _check_snapshot_on_disk(machine, oracle, min(begun, host.raft.log_start.index))
+
         seen = ObservedReplica(host.group_metadata, state, begun)
         seen.consistent_from = begun
         if isinstance(state, PartitionState) and not machine.has_bit_rot:
@@ -253,6 +264,7 @@ class Invariants:
             ]
             redone = [position - offset for position, offset in until if position]
             seen.consistent_from = max([begun, *redone])
+
         if seen.consistent_from == begun == state.applied.index:
             self._check_state(machine, host, RESTORED_STATE)
         seen.term = last.term if last is not None else 0
@@ -278,6 +290,8 @@ class Invariants:
             raise Violation(
                 "only the log is applied", f"group {host.group}: {machine.name} applied {applied}, log {log.last}"
             )
+
+        # The oracle compares the entries that it has, and takes the others as committed from now on.
         known = oracle.length
         prepared = oracle.prepared
         partition = machine.node.replicas.partition(host.group) if machine.node is not None else None
@@ -286,11 +300,13 @@ class Invariants:
         for entry in entries:
             oracle.add_entry(machine.name, entry, host.raft.term)
         self._check_configurations(host.raft, entries[len(entries) - (oracle.length - known) :], Index(applied))
+
         if oracle.length > known:
             self._step_events.append(StepEvent("entry committed", machine.name, host.group))
             if oracle.prepared > prepared:
                 self._step_events.append(StepEvent("transaction prepared", machine.name, host.group))
             self._check_later_leaders(host.raft)
+
         if last.applied < last.consistent_from <= applied:
             self._check_state(machine, host, RESTORED_STATE)
         last.applied = applied
@@ -315,6 +331,7 @@ class Invariants:
         raft = host.raft
         group = host.group
         name = machine.name
+
         # The only voter of a group leads before its vote is on disk, so after a crash it may lead the same term again.
         # This is safe: committing needs its disk, so nothing is committed in between, and no other node has seen the
         # term.
@@ -323,12 +340,15 @@ class Invariants:
         first, other = self._leaders.setdefault((group, raft.term), (replica, replica if len(raft.voters) == 1 else me))
         if first != replica or other not in (replica, me):
             raise Violation("one leader per term", f"group {group}: {other} and {me} both lead term {raft.term}")
+
+        # The rest is checked once for each term of this leader.
         seen = self._observed.get((name, group))
         if seen is None or seen.term == raft.term:
             return
         seen.term = raft.term
         self.elections += 1
         self._step_events.append(StepEvent("leader elected", name, group))
+
         oracle = self.oracle.log(group)
         required = sum(1 for term in oracle.committed_in if term < raft.term)
         if not has_entry(raft, oracle, required):
@@ -389,6 +409,7 @@ class Invariants:
     def _check_written(self, machine: Machine, request: WriteRequest, answer: Written, asked_at: Micros) -> None:
         if request.acks == Acks.LEADER:
             return
+
         receipt = answer.receipt
         oracle = self.oracle.group(request.group)
         batch = decode_any(request.commands)
@@ -396,6 +417,7 @@ class Invariants:
             for part, its_answer in by_transaction(self.oracle, request, answer):
                 self._check_written(machine, part, its_answer, asked_at)
             return
+
         results = decode_results(answer.results)
         if isinstance(batch, Release) or (isinstance(batch, CommitRequest) and results[0].status != Status.WRITTEN):
             return  # locks are not logged, and a refused commit is in the log of a participant
@@ -404,8 +426,11 @@ class Invariants:
         assert not isinstance(batch, Decision | DecisionQuery | DecisionForgotten | Publication), (
             "only nodes send these"
         )
-        is_one = isinstance(batch, PrepareRequest | CommitRequest)
-        sequences = [batch.sequence] if is_one else [command.sequence for command in batch.commands]  # type: ignore[union-attr]
+
+        if isinstance(batch, PrepareRequest | CommitRequest):
+            sequences = [batch.sequence]
+        else:
+            sequences = [command.sequence for command in batch.commands]
         for sequence, result in zip(sequences, results, strict=True):
             expected = oracle.answers.get((batch.client, sequence))
             if expected is None and self._has_dropped_state(NodeId(receipt.node), request.group):
@@ -416,6 +441,7 @@ class Invariants:
                     f"group {request.group}: {machine.name} returns {result} for operation "
                     f"{batch.client}-{sequence}, the log has {expected}",
                 )
+
         self._check_durable(machine, request, receipt, asked_at)
         acknowledged = self.acknowledged.setdefault(request.group, [])
         if not acknowledged or receipt.index > acknowledged[-1][1]:
@@ -471,6 +497,8 @@ class Invariants:
         oracle = self.oracle.group(request.group)
         if request.level == ReadLevel.SNAPSHOT and not request.as_of:
             self._check_new_snapshot(request, receipt, asked_at)
+
+        # Each value is that of the log at the position which the receipt names.
         for key, version in zip(request.keys, _VERSIONS.decode(answer.versions), strict=True):
             if request.level == ReadLevel.SNAPSHOT:
                 self.snapshot_reads.add(request.group, key, receipt.stamp, version)
@@ -482,6 +510,8 @@ class Invariants:
                     f"group {request.group}: {machine.name} returns {version} for {key!r} at {receipt.index}, "
                     f"the log has {expected}",
                 )
+
+        # That position is as recent as the level promises.
         if request.level == ReadLevel.FOLLOWER:
             served_at = machine.stepped_at if receipt.node == machine.name else asked_at
             self._check_fresh(machine, request, receipt, served_at)

@@ -69,18 +69,18 @@ class LeaderlessConvergence(FinalChecks):
         while cluster.now < deadline:
             if machine not in cluster.in_service():
                 return  # it has left the cluster
+
             responses: list[Answer | None] = []
             request = ScrubRequest(machine.name)
             machine.request(cluster.new_handle(), request, self.timeout // MILLI, responses.append)
             self._run_for(self.timeout, lambda responses=responses: bool(responses))  # type: ignore[misc]
-            if (
-                responses
-                and isinstance(responses[0], AdminResult)
-                and not json.decode(responses[0].json, type=Scrubbed).damaged
-            ):
+
+            report = responses[0] if responses else None
+            if isinstance(report, AdminResult) and not json.decode(report.json, type=Scrubbed).damaged:
                 machine.has_bit_rot = False
                 return
             self._run_for(100 * MILLI)
+
         raise Violation(
             "damaged rows are repaired",
             f"{machine.name} still has damaged rows: {responses}; {self._describe_cluster()}",

@@ -77,6 +77,7 @@ class LeaderlessInvariants(Invariants):
         if not is_leaderless(self.cluster, request.group):
             super().replied(machine, request, answer, asked_at)
             return
+
         self.replies += 1
         check_refused_key(self.machines.values(), answer)
         if isinstance(answer, Written) and isinstance(request, WriteRequest):
@@ -91,9 +92,8 @@ class LeaderlessInvariants(Invariants):
                 raise Violation("responses match requests", f"{machine.name} answers {request} with {answer}")
             if answer.receipt.node == machine.name:
                 for key, record in zip(request.keys, found, strict=True):
-                    self._check_expiry(
-                        machine, request.group, key, decode(record) if record else EMPTY_VERSIONS, answer.receipt
-                    )
+                    versions = decode(record) if record else EMPTY_VERSIONS
+                    self._check_expiry(machine, request.group, key, versions, answer.receipt)
 
     def _record_executions(self, request: WriteRequest, answer: Written) -> None:
         first = self._first_answers.setdefault(request.commands, answer)
@@ -187,6 +187,7 @@ class LeaderlessInvariants(Invariants):
             known = host.state.known(key) if host is not None else EMPTY_VERSIONS
         except Corruption:
             return  # only the coordinator's row tells the dot of the write
+
         dots = [each.dot for each in known.siblings if (*each.operation, each.stamp) == operation]
         # Two tries may have the same stamp by chance: then the acknowledgement refers to one of them.
         found = [
@@ -198,6 +199,8 @@ class LeaderlessInvariants(Invariants):
             have += [name for name in replicas if name not in have and self._has_collected(name, group, key, rounds)]
         if len(have) >= needed:
             return
+
+        # Too few copies are excused only if faults of disks can explain the missing ones.
         others = (self.machines[name] for name in replicas if name not in have)
         if len(have) + sum(self.losses.overlaps(each, asked_at) or was_flipped(each, key) for each in others) < needed:
             raise Violation(

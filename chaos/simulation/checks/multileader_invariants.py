@@ -203,6 +203,8 @@ class MultileaderInvariants(Invariants):
         replica = host.replica
         vector = replica.log.at(replica.persisted).vector
         actor = replica.actor
+
+        # Its own commits that the disk lacks were lost in a crash. No other leader may have applied them.
         for origin, last in [key for key in commits.commits if key[0] == actor and vector.get(actor, 0) < key[1]]:
             lost = commits.commits[origin, last]
             applied_by = [
@@ -219,6 +221,7 @@ class MultileaderInvariants(Invariants):
                     f"group {group}: {applied_by[0]} has commit {origin:x}:{last}, "
                     f"which {machine.name} lost in a crash",
                 )
+
         leader = self._open_leaders[machine.name, group] = Leader(host, group, commits.covered(vector))
         if not replica.is_recovering and replica.persisted == replica.log.last and not machine.has_bit_rot:
             self._check_rows(machine, leader)
@@ -250,9 +253,11 @@ class MultileaderInvariants(Invariants):
         if step.whole_from == index:  # it received the state of another leader, and then these commits
             mine = (commits.commits.get((logged.origin, logged.last)) for logged in step.commits)
             leader.applied |= commits.covered(step.vector) & ~sum(known.bit for known in mine if known is not None)
+
         for logged in step.commits:
             known = commits.commits.get((logged.origin, logged.last))
             if known is None and logged.origin == step.actor:
+                # The commit is new, so its causes are all that its leader has applied.
                 known = commits.add(logged, leader.applied)
                 self._record_execution(machine, group, known)
                 if any(not includes(step.vector, change.context) for change in known.changes):
@@ -265,11 +270,13 @@ class MultileaderInvariants(Invariants):
                     "only what was written is applied",
                     f"group {group}: {machine.name} applies {logged.origin:x}:{logged.last}",
                 )
+
             what = f"group {group}: {machine.name} applies {logged.origin:x}:{logged.last} in entry {index}"
             if known.bit & leader.applied:
                 raise Violation("exactly once", f"{what}, which it has applied already")
             if known.causes & ~leader.applied and not host.replica.is_recovering:
                 raise Violation("causal order", f"{what} before its causes")
+
             leader.applied |= known.bit
             self._just_applied.append((group, known))
             if host.replica.settings.policy is LAST_WRITER_WINS and not host.replica.is_recovering:
@@ -326,10 +333,13 @@ class MultileaderInvariants(Invariants):
         results = decode_results(answer.results)
         if all(result.status != Status.WRITTEN for result in results):
             return
+
         sets = self.placement.sets_since(group, asked_at)
         needed = min(needed, *(len(each.replicas) for each in sets))
         if receipt.on_disk < needed:
             raise Violation("responses have a quorum", f"{receipt} has fewer than {needed} acknowledgements")
+
+        # A disk that was lost since the request began may have had the write.
         lost = {name for each in sets for name in each.nodes if self.losses.overlaps(self.machines[name], asked_at)}
         vectors = {name: self._applied_on_disk(self.machines[name], group) for name in sets[-1].nodes}
         promised = min(receipt.on_disk, len(sets[-1].replicas))

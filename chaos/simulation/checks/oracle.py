@@ -90,12 +90,14 @@ class GroupOracle:
         self.closed_timestamp = 0
         self.retains_feed = True
         """False from the opening in a shared group until `RetainFeeds`."""
+
         self.adopted = 0
         """The number of the last hand-over to this group."""
         self.carried: dict[GroupId, GroupOracle] = {}
         """The partitions that the group carries, if it may carry many."""
         self.opened = 0
         """The largest number of a partition that was opened."""
+
         self.entries: list[tuple[int, bytes]] = []
         """(term, payload) by index - 1."""
         self.committed_in: list[int] = []
@@ -105,6 +107,7 @@ class GroupOracle:
         """By operation: the index of the entry that decided it."""
         self.writes: list[AppliedWrite] = []
         """In the order of the log."""
+
         self._first_stamp = 0
         """First stamp of the entry that is being applied."""
         self.stamp = 0
@@ -120,6 +123,7 @@ class GroupOracle:
         """Time of the log after each entry."""
         self.stamps: list[int] = []
         """Largest stamp after each entry."""
+
         self._indexes: dict[bytes, list[int]] = {}
         self._versions: dict[bytes, list[Version]] = {}
         self._effective_stamps: dict[int, int] = {}
@@ -167,12 +171,14 @@ class GroupOracle:
                     f"others one of term {expected[0]}",
                 )
             return
+
         if entry.index != known + 1:
             raise Violation(
                 "log matching", f"group {self.group}: {node} applied {entry.index}, but no node has applied {known + 1}"
             )
         if self.entries and entry.term < self.entries[-1][0]:
             raise Violation("log matching", f"group {self.group}: term {entry.term} after {self.entries[-1][0]}")
+
         self.entries.append((entry.term, entry.payload))
         self.committed_in.append(term)
         if has_commands(entry.payload) and self.group != 0:
@@ -225,6 +231,7 @@ class GroupOracle:
         self._check_stamp(entry, content.first_stamp)
         for change in content.changes:
             self._apply_change(entry.index, content.first_stamp, change)
+
         stamp = content.first_stamp
         for joint, shares in groupby(_by_partition(content.shares), key=lambda share: share.joint):
             together: list[tuple[GroupOracle, int, PrepareRequest, int]] = []
@@ -236,6 +243,8 @@ class GroupOracle:
                     raise Violation("partitions are open", f"group {self.group}: a write for {share.partition}")
                 if not partition._is_open_in(self):
                     raise Violation(ONE_GROUP, f"group {self.group}: a write for {share.partition} after its seal")
+
+                # The shares of a joint transaction are collected, and applied together. Others are applied at once.
                 partition._first_stamp = content.first_stamp
                 position = entry.index + partition._spans[-1][2]
                 if not joint:
@@ -247,6 +256,7 @@ class GroupOracle:
                 stamp += len(batch)
             if together:
                 apply_together(together)
+
         if stamp != content.next_stamp:
             raise Violation("stamps rise", f"group {self.group}: entry {entry.index} ends at {content.next_stamp}")
         self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)
@@ -256,6 +266,7 @@ class GroupOracle:
     def _apply_change(self, index: int, stamp: int, change: PartitionChange) -> None:
         match change:
             case OpenPartitions(first=first, count=count, settings=settings):
+                # Numbers up to the last opened one have no effect.
                 for number in map(GroupId, range(max(first, self.opened + 1), first + count)):
                     if number in self._partitions and self._partitions[number]._spans[-1][1].entries:
                         raise Violation(ONE_GROUP, f"group {self.group} opens {number}, which existed before")
@@ -267,10 +278,12 @@ class GroupOracle:
             case DropPartitions(first=first, count=count):
                 for number in map(GroupId, range(first, first + count)):
                     self.carried.pop(number, None)
+
             case SealPartition() | UnsealPartition():
                 self._apply_seal(index, stamp, change)
             case AdoptPartition() if change.seal.hand_over > self.adopted:
                 self._adopt(index, stamp, change)
+
             case AlterPartition():
                 self._alter(stamp, change)
             case RetainFeeds(first=first, count=count):

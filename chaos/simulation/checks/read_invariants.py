@@ -25,9 +25,11 @@ def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: Fee
         raise Violation("cursors are retained", f"group {oracle.group}: {node} returns a cursor before RetainFeeds")
     if not request.after:
         return
+
     begin = _command_before(request.after)
     end = _command_before(answer.position)
-    first, last = (bisect_right(oracle.writes, place, key=_command_of) for place in (begin, end))
+    first = bisect_right(oracle.writes, begin, key=_command_of)
+    last = bisect_right(oracle.writes, end, key=_command_of)
     expected = [
         (wrote.key, wrote.stamp, wrote.value, wrote.expires)
         for wrote in oracle.writes[first:last]
@@ -39,6 +41,7 @@ def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: Fee
         for change in together
         if change.value is not None or oracle.has_deleted(change.key, change.stamp)
     ]
+
     if received != expected or end < begin:
         missing = [one for one in expected if one not in received]
         more = [one for one in received if one not in expected]

@@ -21,6 +21,7 @@ def by_partition(
     """Yield a request and an answer for each partition; nothing if the keyspace was dropped meanwhile."""
     if place is None:
         return
+
     if isinstance(request, WriteRequest):
         batch = decode_batch(request.commands)
         keys = batch.keys
@@ -28,6 +29,8 @@ def by_partition(
     else:
         keys = request.keys
     results: list[Any] = decode_results(answer.results) if isinstance(answer, Written) else decode(answer.versions)
+
+    # The places in the request of each partition's keys. With locks, a result is a pair whose second part is the row.
     positions: defaultdict[GroupId, list[int]] = defaultdict(list)
     has_locks = isinstance(request, ReadRequest) and bool(request.lock)
     for position, key in enumerate(keys):
@@ -36,6 +39,8 @@ def by_partition(
                 continue  # the client sends it again
             _, results[position] = results[position]
         positions[place.keyspace.partitions[place.keyspace.partition_of(key)].group].append(position)
+
+    # Each partition counts the same log entry under a position of its own.
     log, index = oracle.group(request.group).locate(answer.receipt.index)
     for partition, some in positions.items():
         receipt = replace(answer.receipt, group=partition, index=oracle.group(partition).position_of(log, index))

@@ -43,6 +43,7 @@ def _broken_rules(
 ) -> Iterator[str]:
     remembered = [writer.table.outcome(request.client, each.command.sequence) is not None for each in proposals]
     is_one_write = request.atomic and writer.settings.lww
+
     counter = writer.counter
     for proposal, decision, is_remembered in zip(proposals, decisions, remembered, strict=True):
         if is_remembered and not decision.is_accepted:
@@ -51,15 +52,18 @@ def _broken_rules(
             if decision.is_accepted and not is_remembered:
                 yield "a command is acknowledged and not written"
             continue
+
         sibling = decision.write.sibling
         if sibling.dot != (writer.actor, counter + 1) or covers(proposal.known.context, sibling.dot):
             yield "a write does not take the next unused dot"
         counter = decision.write.counter
+
         if all(remembered) or (is_remembered and not is_one_write):
             yield "a remembered operation is written again"
         is_first_attempt = not request.attempt.is_retry and not any(remembered)
         if writer.settings.lww and is_first_attempt and decision.after.siblings != (sibling,):
             yield "a new write loses against a value of its own replica"
+
     stamps = [each.write.sibling.stamp for each in decisions if each.write is not None]
     if request.atomic and len({each.is_accepted for each in decisions}) > 1:
         yield "a part of an atomic batch is refused"

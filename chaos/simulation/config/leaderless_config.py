@@ -91,15 +91,18 @@ def _with_late_repairs(config: RunConfig, rng: Random) -> RunConfig:
 
 
 def draw_causal_config(seed: int) -> RunConfig:
-    """Draw what the modes without a leader have in common."""
+    """Draw what the leaderless and multi-leader modes have in common."""
     rng = Random(f"{seed}/leaderless day")
     nodes = rng.choice((1, 3, 3, 3, 3, 3, 3, 5, 5, 5))
     raft = draw_raft(rng)
     kinds = _kinds(rng, nodes)
     leaderless = _leaderless(rng)
+
+    # A quarter of the runs with several nodes concentrate on scenarios, with few other faults and frequent exchanges.
     if nodes > 1 and rng.random() < 0.25:
         kinds = tuple(dict.fromkeys(("scenario", *rng.sample(kinds, min(len(kinds), rng.choice((0, 0, 1, 2)))))))
         leaderless = replace(leaderless, exchange_interval_ms=rng.choice((100, 100, 500)))
+
     return RunConfig(
         seed=seed,
         cluster=SimSettings(

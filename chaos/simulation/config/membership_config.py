@@ -21,17 +21,17 @@ NEED_TOLERANT_GROUPS: Final = {"wipe", "bitflip", "rollback", "scenario"}
 def with_moves(config: RunConfig) -> RunConfig:
     """Let replicas move, in most runs, from a separate random stream. Most of these get spare nodes."""
     rng = Random(f"{config.seed}/{MOVES_STREAM}")
-    if (
-        not Feature.MEMBER_CHANGES.is_at(config.newest_level)
-        or not SHAPES[config.keyspace.mode]
-        or rng.random() >= MOVING_SHARE
-    ):
+    can_move = Feature.MEMBER_CHANGES.is_at(config.newest_level) and SHAPES[config.keyspace.mode]
+    if not can_move or rng.random() >= MOVING_SHARE:
         return config
+
     nodes = config.cluster.nodes
     replicas = config.keyspace.replicas
     spare = rng.choice((1, 1, 2)) if nodes == replicas < 5 else int(nodes == replicas and config.is_causal)
     is_tolerant = not NEED_TOLERANT_GROUPS.isdisjoint(config.fault_kinds) or rng.random() < 0.5
     move_pause_ms = rng.choice((100, 500, 500, 2_000))
+
+    # In some of these runs nodes also join and leave, which moves replicas by itself.
     member_pause_ms = 0
     members = Random(f"{config.seed}/members")
     if members.random() < MEMBERS_SHARE:
@@ -39,6 +39,7 @@ def with_moves(config: RunConfig) -> RunConfig:
         member_pause_ms = members.choice((200, 500, 1_500))
         spare = members.choice((0, spare))
         is_tolerant = True
+
     return replace(
         config,
         cluster=replace(config.cluster, nodes=nodes + spare),

@@ -22,6 +22,7 @@ def draw_multileader_config(seed: int) -> RunConfig:
     rng = Random(f"{seed}/multileader day")
     config = draw_causal_config(seed)
     replicas = config.keyspace.replicas
+
     partitions = rng.choice((1, 1, 2, 4))
     write_quorum = rng.choice((0, 0, 0, 1, replicas // 2 + 1, replicas))
     conflicts = rng.choice(("siblings", "siblings", "siblings", "lww", "crdt"))
@@ -30,9 +31,11 @@ def draw_multileader_config(seed: int) -> RunConfig:
         stuck_ms=rng.choice((100, 300, 1_000)),
         log_bytes_max=rng.choice((KIB, 4 * KIB, 16 * MIB)),
     )
+
     kinds = tuple(kind for kind in config.fault_kinds if kind not in EXCLUDED_FAULT_KINDS)
     cluster = replace(config.cluster, seed=f"{seed}/multileader", multileader=multileader)
     lasting_ms = rng.choice((20, 100, 300, 1_000, 3_000, 10_000))
+
     topology = rng.choice(TOPOLOGIES)
     keyspace = Settings(
         KEYSPACE,
@@ -44,6 +47,7 @@ def draw_multileader_config(seed: int) -> RunConfig:
         topology=topology,
         hub=rng.choice(("", "n1", f"n{config.cluster.nodes}")) if topology == STAR else "",
     )
+
     has_offline_leader = replicas >= LEADERS_MIN and Random(f"{seed}/laptop").random() < 0.4
     return replace(
         config,

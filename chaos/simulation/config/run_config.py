@@ -215,39 +215,48 @@ class RunConfig:
         raft = self.cluster.raft
         load = self.load
         keyspace = self.keyspace
+
         sloppy = " sloppy" if keyspace.sloppy else ""
         quorums = f" R {keyspace.r} W {keyspace.w}{sloppy} {keyspace.conflicts}" if self.is_causal else ""
         if self.is_causal:
             quorums += f", {cluster.leaderless if keyspace.mode == 'leaderless' else cluster.multileader}"
         if keyspace.mode == "multileader":
             quorums += f", {keyspace.topology} {keyspace.hub}".rstrip()
+
+        features = [
+            ("an offline leader, ", self.has_offline_leader),
+            (f"{load.sessions} sessions, {load.watchers} watchers, ", True),
+            (f"{load.pair_writers} write pairs, ", load.pair_writers),
+            (f"{load.lockers} want a lock, ", load.lockers),
+            (f"{self.transactions} transactions, ", self.transactions),
+            ("some across keyspaces, ", self.spans_keyspaces),
+        ]
+        changes = [
+            (f"moves every {self.move_pause_ms} ms, to {self.replicas_min} or more; ", self.move_pause_ms),
+            (f"members change every {self.member_pause_ms} ms; ", self.member_pause_ms),
+            (f"settings change every {self.alter_pause_ms} ms; ", self.alter_pause_ms),
+            (f"splits up to {self.partitions_max} partitions; ", self.partitions_max),
+            (f"{load.tags} hash tags; ", load.tags),
+        ]
         scenarios = f"({', '.join(self.scenarios)}) " if "scenario" in self.fault_kinds else ""
+        short_timeouts = "half of that except at n1, " if cluster.short_timeout_nodes else ""
+
         return (
             f"seed {self.seed}: {cluster.nodes} nodes, level {self.newest_level}, "
             f"{keyspace.partitions} partitions x {keyspace.replicas}{quorums}, "
             f"beat {raft.heartbeat_ms} election {raft.election_timeout_ms_min}-{raft.election_timeout_ms_max} ms, "
-            f"{'half of that except at n1, ' * bool(cluster.short_timeout_nodes)}"
-            f"{'lease' if raft.lease_reads else 'no lease'}, drift {raft.clock_drift_percent} %, "
+            f"{short_timeouts}{'lease' if raft.lease_reads else 'no lease'}, drift {raft.clock_drift_percent} %, "
             f"log {raft.log_entries_max} chunk {raft.snapshot_chunk_bytes}, quiesce {raft.quiesce_after_ms}, "
             f"flush {cluster.storage.flush_rows_max} rows {cluster.storage.flush_interval_ms} ms "
             f"slices {cluster.storage.flush_slice_rows}, "
             f"{'codec, ' if cluster.codec else ''}{load.clients}x{load.lanes} clients every {load.pause_ms} ms, "
-            f"readers every {load.reader_pause_ms} ms, on "
-            f"{load.keys}+{load.pairs}x2 keys, "
-            f"{'an offline leader, ' * self.has_offline_leader}{load.sessions} sessions, {load.watchers} watchers, "
-            f"{f'{load.pair_writers} write pairs, ' * bool(load.pair_writers)}"
-            f"{f'{load.lockers} want a lock, ' * bool(load.lockers)}"
-            f"{self.transactions and f'{self.transactions} transactions, '}"
-            f"{'some across keyspaces, ' * self.spans_keyspaces}"
+            f"readers every {load.reader_pause_ms} ms, on {load.keys}+{load.pairs}x2 keys, "
+            f"{''.join(text for text, applies in features if applies)}"
             f"{load.expiring_per_mille // 10} % for {'|'.join(map(str, load.ttls_ms))} ms; "
             f"faults: {', '.join(self.fault_kinds) or 'none'} "
             f"{scenarios}every {self.fault_gap_ms} ms for {self.fault_duration_ms} ms, "
             f"{self.concurrent_faults} at once; "
-            f"{f'moves every {self.move_pause_ms} ms, to {self.replicas_min} or more; ' * bool(self.move_pause_ms)}"
-            f"{f'members change every {self.member_pause_ms} ms; ' * bool(self.member_pause_ms)}"
-            f"{f'settings change every {self.alter_pause_ms} ms; ' * bool(self.alter_pause_ms)}"
-            f"{f'splits up to {self.partitions_max} partitions; ' * bool(self.partitions_max)}"
-            f"{f'{load.tags} hash tags; ' * bool(load.tags)}"
+            f"{''.join(text for text, applies in changes if applies)}"
             f"{cluster.network}"
         )
 
@@ -260,6 +269,8 @@ def draw_config(seed: int) -> RunConfig:
     network = draw_network(rng)
     kinds = _kinds(rng, nodes)
     scenarios = tuple(rng.sample(SCENARIOS, rng.randint(1, 4)))
+
+    # Of the runs with several nodes, 15 % concentrate on elections, and 20 % on leases.
     theme = rng.random() if nodes > 1 else 1.0
     short_timeout_nodes: tuple[str, ...] = ()
     if theme < 0.15:
@@ -272,6 +283,7 @@ def draw_config(seed: int) -> RunConfig:
         if Random(f"{seed}/timeouts").random() < 0.3:
             short_timeout_nodes = tuple(f"n{number}" for number in range(2, nodes + 1))
     gaps = (30, 100, 300) if kinds[:1] in (("triggered",), ("scenario",)) else (100, 400, 1_000, 3_000)
+
     cluster = SimSettings(
         seed=str(seed),
         nodes=nodes,
@@ -286,6 +298,7 @@ def draw_config(seed: int) -> RunConfig:
         wall_offsets_ms=draw_clock_offsets(rng, nodes),
         short_timeout_nodes=short_timeout_nodes,
     )
+
     return RunConfig(
         seed=seed,
         cluster=cluster,
@@ -400,6 +413,7 @@ def _load(rng: Random) -> Load:
     ]
     if rng.random() < 0.2:
         mix = [(kind, weight) for kind, weight in mix if weight and rng.random() < 0.5] or [("put", 1), ("get", 1)]
+
     return Load(
         clients=rng.choice((1, 2, 3, 5)),
         lanes=rng.choice((1, 1, 2, 4)),

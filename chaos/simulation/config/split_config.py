@@ -44,6 +44,7 @@ def with_splits(config: RunConfig) -> RunConfig:
         alter_pause_ms=_seldom(config.alter_pause_ms),
         replicas_min=config.replicas_min or min(config.keyspace.replicas, TOLERANT_REPLICAS),
     )
+
     if rng.random() >= TAGGED_SHARE:
         return config
     tagged = with_hash_tags(config)
@@ -66,29 +67,22 @@ def with_hash_tags(config: RunConfig) -> RunConfig:
 
 def _cluster_during_splits(cluster: SimSettings) -> SimSettings:
     """Slow down periodic work. Let connections break only during faults, because that ends an attempt of a split."""
-    raft = cluster.raft
-    leaderless = cluster.leaderless
-    return replace(
-        cluster,
-        raft=replace(
-            raft,
-            heartbeat_ms=HEARTBEAT_MS,
-            election_timeout_ms_min=max(raft.election_timeout_ms_min, 3 * HEARTBEAT_MS),
-            election_timeout_ms_max=max(raft.election_timeout_ms_max, 5 * HEARTBEAT_MS),
-        ),
-        leaderless=replace(
-            leaderless,
-            exchange_keys_per_s=max(leaderless.exchange_keys_per_s, EXCHANGE_KEYS_PER_S_MIN),
-            exchange_bytes_per_s=LeaderlessConfig().exchange_bytes_per_s,
-            exchange_interval_ms=max(leaderless.exchange_interval_ms, EXCHANGE_INTERVAL_MS_MIN),
-        ),
-        network=replace(
-            cluster.network,
-            reset_per_mille=0,
-            corrupt_per_mille=0,
-            loss_per_mille=min(cluster.network.loss_per_mille, 5),
-        ),
+    raft = replace(
+        cluster.raft,
+        heartbeat_ms=HEARTBEAT_MS,
+        election_timeout_ms_min=max(cluster.raft.election_timeout_ms_min, 3 * HEARTBEAT_MS),
+        election_timeout_ms_max=max(cluster.raft.election_timeout_ms_max, 5 * HEARTBEAT_MS),
     )
+    leaderless = replace(
+        cluster.leaderless,
+        exchange_keys_per_s=max(cluster.leaderless.exchange_keys_per_s, EXCHANGE_KEYS_PER_S_MIN),
+        exchange_bytes_per_s=LeaderlessConfig().exchange_bytes_per_s,
+        exchange_interval_ms=max(cluster.leaderless.exchange_interval_ms, EXCHANGE_INTERVAL_MS_MIN),
+    )
+
+    loss_per_mille = min(cluster.network.loss_per_mille, 5)
+    network = replace(cluster.network, reset_per_mille=0, corrupt_per_mille=0, loss_per_mille=loss_per_mille)
+    return replace(cluster, raft=raft, leaderless=leaderless, network=network)
 
 
 def _load_during_splits(load: Load, rng: Random) -> Load:

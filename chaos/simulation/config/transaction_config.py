@@ -17,6 +17,7 @@ def draw_transaction_config(seed: int) -> RunConfig:
     rng = Random(f"{seed}/transactions")
     partitions = rng.choice((1, 2, 4, 4))
     versions = rng.choice((0, 3, 16, 16))
+
     if config.cluster.nodes > 1 and rng.random() < 0.4:
         others = tuple(kind for kind in config.fault_kinds if kind != "scenario")
         config = replace(
@@ -25,9 +26,11 @@ def draw_transaction_config(seed: int) -> RunConfig:
             scenarios=TRANSACTION_SCENARIOS if partitions > 1 else TRANSACTION_SCENARIOS[2:],
             fault_gap_ms=rng.choice((30, 100, 300)),
         )
+
     spread = rng.choice((0, 50, 500, 3_000))
     offsets = tuple(rng.randint(-spread, spread) for _ in range(config.cluster.nodes))
     lockers = Random(f"{seed}/locks").choice((0, 2, 3, 5))
+
     return replace(
         config,
         cluster=replace(config.cluster, wall_offsets_ms=offsets),
