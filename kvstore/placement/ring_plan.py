@@ -23,7 +23,7 @@ from itertools import zip_longest
 import msgspec
 
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
+from kvstore.core.ids import GroupId, NodeId, PartitionId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT
 from kvstore.placement.balancing import (
     AssignmentTable,
@@ -156,25 +156,6 @@ def _replicas_by_zone(nodes: Sequence[NodeInfo], replicas: int, home: str | None
     return None if counts is None else dict(zip(sizes, counts, strict=True))
 
 
-def replan(keyspaces: Sequence[Keyspace], nodes: Iterable[NodeInfo]) -> dict[KeyspaceId, RingPlan]:
-    """Return new plans for all keyspaces after nodes joined, left or changed weight, balanced over all of them
-    together.
-
-    Raises InvalidRequest if a keyspace has more replicas than there are nodes left; then nothing should be changed.
-    """
-    nodes = tuple(nodes)
-    other_load = NodeLoad([row for keyspace in keyspaces for row in keyspace.rows()])
-    plans: dict[KeyspaceId, RingPlan] = {}
-    for keyspace in keyspaces:
-        before = keyspace.rows()
-        other_load.remove(before)
-        count, replicas = len(before), keyspace.settings.replicas
-        plan = plan_rows(nodes, partitions=count, replicas=replicas, before=before, other_load=other_load)
-        other_load.add(plan.rows)
-        plans[keyspace.id] = plan
-    return plans
-
-
 def _domains(nodes: Sequence[NodeInfo], replicas: int) -> list[tuple[str, str]]:
     """Return what the replicas of a row are spread over: zones, or machines if zones would put two on one machine."""
     machines = [machine_of(node) for node in nodes]
@@ -189,7 +170,9 @@ class _Planner:
     def __init__(
         self, nodes: list[NodeInfo], partitions: int, replicas: int, before: Rows, other_load: NodeLoad
     ) -> None:
-        self.nodes, self.replicas, self.other_load = nodes, replicas, other_load
+        self.nodes = nodes
+        self.replicas = replicas
+        self.other_load = other_load
         self.numbers = range(len(nodes))
         number = {node.id: i for i, node in enumerate(nodes)}
         domains = _domains(nodes, replicas)
@@ -267,7 +250,8 @@ class _Planner:
         leaders = spread_leaders(self.table, weights, self.old_leaders, self._lead_tie)
         rows = []
         for partition, (leader, row) in enumerate(zip(leaders, self.table.rows, strict=True)):
-            kept, others = self.before[partition], [node for node in row if node != leader]
+            kept = self.before[partition]
+            others = [node for node in row if node != leader]
             ordered = [leader, *sorted(others, key=lambda node: kept.index(node) if node in kept else len(kept))]
             rows.append(tuple(self.nodes[node].id for node in ordered))
         return rows
