@@ -73,6 +73,24 @@ def _read_one_replica(original: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
+def _share_first_quorum(original: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: Any, replica: Any, now: Any, requests: Any, out: Effects) -> None:
+        original(self, replica, now, [request._replace(needed=requests[0].needed) for request in requests], out)
+
+    return broken
+
+
+def _share_while_recovering(original: Callable[..., bool]) -> Callable[..., bool]:
+    def broken(self: Any, replica: Any, now: Any, requests: Any, out: Effects) -> bool:
+        lacks_records = replica.lacks_records
+        replica.lacks_records = False
+        is_shared = original(self, replica, now, requests, out)
+        replica.lacks_records = lacks_records
+        return is_shared
+
+    return broken
+
+
 def _compact_too_early(self: LeaderlessPartition, out: StepOutput) -> None:
     """Compact the log as if all its entries had been flushed to the rows."""
     if self.state.is_flushing and self.state.end_slice():
@@ -157,6 +175,16 @@ RULES = (
         "reads-ask-r",
         "A read waits for as many replicas as its quorum requires.",
         wrap_with(QuorumReads, "on_read_requested", _read_one_replica),
+    ),
+    Leaderless(
+        "shared-reads-keep-their-quorums",
+        "Reads that begin together each wait for their own quorum.",
+        wrap_with(QuorumReads, "on_reads_requested", _share_first_quorum),
+    ),
+    Leaderless(
+        "recovering-shares-no-read",
+        "A coordinator that lost its disk does not count for reads that begin together.",
+        wrap_with(QuorumReads, "_begin_shared", _share_while_recovering),
     ),
     Leaderless(
         "read-repair",

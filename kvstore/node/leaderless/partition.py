@@ -1,8 +1,9 @@
 """One replica of a leaderless partition inside a node: serves the requests of clients, and stores what changes.
 
 The request router calls `write`, `read`, `compare` and `why_not_gc`. Each checks its request and passes it as an event
-to `replica`, the protocol; writes are collected first. This replica then *coordinates* the request: it asks the others
-and waits for a quorum. Its log entries come back through `_persist`, and its answers through `_convert_answer`.
+to `replica`, the protocol; writes and quorum reads are collected first. This replica then *coordinates* the request: it
+asks the others and waits for a quorum. Its log entries come back through `_persist`, and its answers through
+`_convert_answer`.
 
 The *ring* is the cluster's map of partitions to nodes. When it moves this partition, the change goes through several
 steps: `follow_ring` passes each to the protocol, and `change_progress` reports when this replica has done its part.
@@ -18,7 +19,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import PutBatch, WriteBatch
-from kvstore.core.errors import NotReady
+from kvstore.core.errors import KvError, NotReady
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.vector_clocks import draw_node_actor
@@ -63,6 +64,7 @@ from kvstore.replication.leaderless.effects import (
     PublicationRequested,
     ReadDone,
     ReadRequested,
+    ReadsRequested,
     Reconfigured,
     Refused,
     RepairRequested,
@@ -83,6 +85,9 @@ from kvstore.storage.group_metadata import GroupMetadata, load_metadata
 
 RESPONSE_TIME_MS = 250
 """Time reserved for the answer to a repair request to reach its client."""
+SHARED_KEYS_MAX = 8
+SHARED_READS_MAX = 32
+"""Up to this many reads share their messages. One with more keys than `SHARED_KEYS_MAX` would gain little."""
 
 
 class TrafficLimits(NamedTuple):
@@ -153,6 +158,8 @@ class LeaderlessPartition(CausalPartition):
             last=self.state.applied.index,
             bytes_max=log_bytes_max,
         )
+        self._collected_reads: list[ReadRequested] = []
+        """The quorum reads of the present step. They begin together at its end, and so share their messages."""
         self._on_opened(now, summary)
 
     def _postpone_tombstone_scan(self, summary: StopSummary) -> None:
@@ -302,14 +309,49 @@ class LeaderlessPartition(CausalPartition):
         self._check_coordinates()
         needed = quorums.read_quorum(request, self.keyspace.settings, len(self.voters))
         self._check_disk_is_confirmed(needed)
-        if isinstance(request, ReadRequest):
-            self.step_replica(out, ReadRequested(handle, request.keys, needed, deadline))
-        else:
+
+        if not isinstance(request, ReadRequest):
             limit, bytes_max = page_limits(request)
             page = PageRequested(
                 handle, request.start, request.end, limit, bytes_max, needed, deadline, self._engine.is_full()
             )
             self.step_replica(out, page)
+            return
+
+        read = ReadRequested(handle, request.keys, needed, deadline)
+        if needed == 1 or len(request.keys) > SHARED_KEYS_MAX:
+            self.step_replica(out, read)
+            return
+
+        self._collected_reads.append(read)
+        if len(self._collected_reads) == SHARED_READS_MAX:
+            self._begin_reads(out)
+
+    def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
+        """At the end of a step: begin the collected reads, too. They never wait for a later step."""
+        if self._collected_reads:
+            self._begin_reads(out)
+        return super().finish(out, may_propose=may_propose)
+
+    def _begin_reads(self, out: StepOutput) -> None:
+        try:
+            self.check_not_fenced()  # a split may have begun later in the step
+        except NotReady as error:
+            self._refuse_collected_reads(out, error)
+            return
+
+        reads = self._collected_reads
+        self._collected_reads = []
+        self.step_replica(out, ReadsRequested(reads))
+
+    def _refuse_collected_reads(self, out: StepOutput, error: KvError) -> None:
+        for read in self._collected_reads:
+            out.reply(read.handle, Failure.of(error))
+        self._collected_reads = []
+
+    def fail_open_requests(self, out: StepOutput, error: KvError) -> None:
+        self._refuse_collected_reads(out, error)
+        super().fail_open_requests(out, error)
 
     def _answer_outcome(self, out: StepOutput, handle: int, request: OutcomeRequest) -> None:
         """Answer with what this replica has recorded of an operation. Raises OperationExpired."""

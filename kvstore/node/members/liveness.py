@@ -310,7 +310,11 @@ class Liveness:
 
     def slowness(self, peer: NodeId, now: Millis) -> float:
         """Return how likely a peer has failed if that is enough to prefer others, else 0."""
-        level = self.suspicion(peer, now)
+        known = self.peers.get(peer)
+        if known is None or known.last_frame_at is None or now - known.last_frame_at <= self._heartbeat_ms:
+            return 0.0  # a silence within the usual interval is no reason for suspicion
+
+        level = known.failure_detector.phi(now)
         return level if level >= SLOW_PHI else 0.0
 
     def longest_round_trip_ms(self, nodes: Iterable[NodeId]) -> int:

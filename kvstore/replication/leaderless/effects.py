@@ -65,6 +65,12 @@ class ReadRequested(NamedTuple):
     deadline: Millis
 
 
+class ReadsRequested(NamedTuple):
+    """Several read requests that share their messages. Each is answered or refused separately."""
+
+    reads: list[ReadRequested]
+
+
 class PageRequested(NamedTuple):
     """Read the keys of a range; answered when `needed` replicas have responded."""
 
@@ -120,6 +126,7 @@ class Reconfigured(NamedTuple):
 Request = WriteRequested | WritesRequested | ReadRequested | PageRequested | RepairRequested | WhyNotGcRequested
 Event = (
     Request
+    | ReadsRequested
     | PublicationRequested
     | Received[Message]
     | Persisted

@@ -129,9 +129,9 @@ class Hedging:
 
     # ── budget ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def begin(self) -> None:
-        """Count a read that queries other replicas, and add its share to the budget."""
-        self.counts.reads += 1
+    def begin(self, reads: int = 1) -> None:
+        """Count reads that query other replicas with one message, and add the share of that message to the budget."""
+        self.counts.reads += reads
         if self._budget < RESERVE:
             self._budget += self._share
 

@@ -9,10 +9,16 @@ their disks. A read of one replica returns what that replica has at the moment, 
 While the replicas change, a quorum of the second set stores the result as well (`configuration.py`).
 
 If a replica is late and another one is available, the coordinator queries that one, too: see `hedging.py`.
+
+Requests that begin together form one *shared read*, with one message for all their keys. It only compares digests. If
+they differ or do not arrive, each request continues as a read of its own. So a key that needs a repair, or has a
+damaged row, does not affect the requests for other keys.
 """
 
 from collections.abc import Collection
 from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, encode, merged, most_siblings
 from kvstore.core.errors import Corruption, KvError, QuorumNotMet, RequestFailed, RequestTooLarge
@@ -30,8 +36,6 @@ from kvstore.replication.leaderless.write_acks import ReplicatedRecords
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
-REPAIR_HANDLE = 0
-"""The handle of a read that a replica makes for itself, to repair a damaged row."""
 TOO_LARGE = "the values exceed 16 MiB: request fewer keys at once"
 
 
@@ -44,7 +48,6 @@ class Read:
         "deadline",
         "digests",
         "full_records",
-        "handle",
         "hedge_at",
         "hedge_peer",
         "hedge_sent_at",
@@ -56,21 +59,22 @@ class Read:
         "number",
         "records",
         "repaired",
-        "request",
         "requested",
+        "requests",
         "second_quorum",
         "sent_at",
     )
     is_write = False
 
-    def __init__(self, number: int, handle: int, keys: list[bytes], needed: int, deadline: Millis) -> None:
+    def __init__(
+        self, number: int, requests: list[ReadRequested], keys: list[bytes], needed: int, deadline: Millis
+    ) -> None:
         self.number = number
-        self.handle = handle
+        self.requests = requests
+        """The requests of clients, in the order of `keys`: several in a shared read, none in the repair of a row."""
         self.keys = keys
         self.needed = needed
         self.deadline = deadline
-        self.request: ReadRequested | None = None
-        """The request of a client; None for the repair of a row."""
         self.counts_self = True
         """Whether the coordinator's own records count."""
 
@@ -118,7 +122,7 @@ class Read:
 
     def handles(self) -> list[int]:
         """See `write_acks.Waiter`."""
-        return [self.handle]
+        return [request.handle for request in self.requests]
 
     def on_progress(
         self, replica: "LeaderlessReplica", now: Instant, replicated: ReplicatedRecords, out: Effects
@@ -163,6 +167,8 @@ class QuorumReads:
         self._open: dict[int, Read] = {}
         self._awaiting_disk: list[tuple[Index, Read]] = []
         """Reads whose result is not on the coordinator's own disk yet, with the log entry that they wait for."""
+        self._separated: dict[int, list[Read]] = {}
+        """The reads that have replaced a shared one whose responses were late, by the number of that one."""
         self.wake_at = NEVER
         """When to call `hedge`: the earliest time at which a response is late."""
         self.repairs = 0
@@ -174,7 +180,7 @@ class QuorumReads:
 
     def handles(self) -> list[int]:
         """Return the handles of the reads that clients wait for."""
-        return [read.handle for read in self._open.values() if read.handle != REPAIR_HANDLE]
+        return [handle for read in self._open.values() for handle in read.handles()]
 
     def is_open(self, read: Read) -> bool:
         return read.number in self._open
@@ -183,7 +189,7 @@ class QuorumReads:
         """End all reads without an answer, and return the requests of clients. Repairs of rows begin again later."""
         reads = self._open.values()
         self._open = {}
-        return [read.request for read in reads if read.request is not None]
+        return [request for read in reads for request in read.requests]
 
     # ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -198,7 +204,7 @@ class QuorumReads:
         if needed == 1 and not stores_twice and _answer_locally(replica, request, out):
             return
 
-        read = Read(replica.next_number(), request.handle, request.keys, needed, request.deadline)
+        read = Read(replica.next_number(), [request], request.keys, needed, request.deadline)
         try:
             replica.check_reachable(needed, counts_self=not replica.is_recovering)
             with before_any_change:
@@ -209,7 +215,6 @@ class QuorumReads:
             out.replies.append((request.handle, Refused(error)))
             return
 
-        read.request = request
         read.counts_self = ours is not None
         self._open[read.number] = read
         replica.hedging.begin()
@@ -220,17 +225,69 @@ class QuorumReads:
             # If the coordinator alone is the quorum, no response will arrive to continue the read.
             self._finish_if_complete(replica, now, read, out)
 
+    def on_reads_requested(
+        self, replica: "LeaderlessReplica", now: Instant, requests: list[ReadRequested], out: Effects
+    ) -> None:
+        """Begin one shared read for the requests with the same quorum, if possible."""
+        by_quorum: dict[int, list[ReadRequested]] = {}
+        for request in requests:
+            by_quorum.setdefault(request.needed, []).append(request)
+
+        for alike in by_quorum.values():
+            is_shared = len(alike) > 1 and self._begin_shared(replica, now, alike, out)
+            if not is_shared:
+                for request in alike:
+                    self.on_read_requested(replica, now, request, out)
+
+    def _begin_shared(
+        self, replica: "LeaderlessReplica", now: Instant, requests: list[ReadRequested], out: Effects
+    ) -> bool:
+        """Begin a shared read. Return False if equal digests could not answer all of these requests."""
+        needed = replica.quorum(requests[0].needed)
+        if needed == 1 or replica.is_recovering or replica.second_set:
+            return False
+
+        keys = [key for request in requests for key in request.keys]
+        try:
+            replica.check_reachable(needed)
+            with before_any_change:
+                replica.table.records(keys)
+        except KvError:
+            return False  # each request finds out whether the error concerns its own keys
+
+        deadline = max([request.deadline for request in requests])
+        read = Read(replica.next_number(), requests, keys, needed, deadline)
+        self._open[read.number] = read
+        replica.hedging.begin(len(requests))
+        self._send_requests(replica, now, read, out)
+        return True
+
+    def _separate(self, replica: "LeaderlessReplica", shared: Read) -> list[Read]:
+        """Replace a shared read by one for each request, with its part of the digests that have arrived."""
+        del self._open[shared.number]
+        reads = []
+        start = 0
+        for request in shared.requests:
+            end = start + len(request.keys)
+            read = Read(replica.next_number(), [request], request.keys, shared.needed, request.deadline)
+            read.requested = dict(shared.requested)
+            read.digests = {peer: digests[start:end] for peer, digests in shared.digests.items()}
+            self._open[read.number] = read
+            reads.append(read)
+            start = end
+        return reads
+
     def repair_row(self, replica: "LeaderlessReplica", now: Instant, key: bytes, needed: int, out: Effects) -> None:
         """Request the record of a key whose row is damaged from `needed` other replicas."""
         deadline = Millis(now.monotonic + replica.settings.store_timeout_ms)
-        read = Read(replica.next_number(), REPAIR_HANDLE, [key], needed, deadline)
+        read = Read(replica.next_number(), [], [key], needed, deadline)
         read.counts_self = False
         self._open[read.number] = read
         self._send_requests(replica, now, read, out)
 
     def is_repairing(self, key: bytes) -> bool:
         """Return whether a repair of the key's row is in progress."""
-        return any(read.handle == REPAIR_HANDLE and key in read.keys for read in self._open.values())
+        return any(not read.requests and key in read.keys for read in self._open.values())
 
     @staticmethod
     def _own_records(replica: "LeaderlessReplica", keys: list[bytes]) -> list[bytes] | None:
@@ -276,7 +333,7 @@ class QuorumReads:
     @staticmethod
     def _fetch(read: Read, peer: NodeId, digests: bool, out: Effects) -> None:
         read.requested[peer] = digests
-        out.send.append((peer, Fetch(read.number, read.keys, digests, is_repair=read.handle == REPAIR_HANDLE)))
+        out.send.append((peer, Fetch(read.number, read.keys, digests, is_repair=not read.requests)))
 
     @staticmethod
     def limit_to_message_size(answers: list[bytes]) -> list[bytes]:
@@ -296,6 +353,9 @@ class QuorumReads:
         self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, reply: Fetched, out: Effects
     ) -> None:
         """Handle the response of a replica."""
+        if reply.id in self._separated:
+            self._divide_response(replica, now, peer, reply, out)
+            return
         read = self._open.get(reply.id)
         if read is None or peer not in read.requested or read.answered_by:
             return
@@ -320,6 +380,20 @@ class QuorumReads:
         responses[peer] = reply.answers
         self._finish_if_complete(replica, now, read, out)
 
+    def _divide_response(
+        self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, reply: Fetched, out: Effects
+    ) -> None:
+        """Pass the late response to a shared read to those that have replaced it, unless they need more by now."""
+        start = 0
+        for read in self._separated[reply.id]:
+            end = start + len(read.keys)
+            awaits_digests = read.requested.get(peer, False)
+            if awaits_digests:
+                self.on_fetched(
+                    replica, now, peer, replace(reply, id=read.number, answers=reply.answers[start:end]), out
+                )
+            start = end
+
     def _request_from_another(
         self, replica: "LeaderlessReplica", now: Instant, read: Read, instead_of: NodeId, out: Effects
     ) -> None:
@@ -331,16 +405,23 @@ class QuorumReads:
 
     def _finish_if_complete(self, replica: "LeaderlessReplica", now: Instant, read: Read, out: Effects) -> None:
         """Compare the responses when there are enough."""
-        if read.counts_self + len(read.responders) < read.needed:
+        responses = read.counts_self + len(read.responders)
+        if responses < read.needed:
             return
 
         try:
-            ours = [replica.table.digest(key) for key in read.keys] if read.counts_self else []
+            ours = list(map(replica.table.digest, read.keys)) if read.counts_self else []
         except Corruption:
+            ours = None
+        differing = [peer for peer, digests in read.digests.items() if digests != ours]
+
+        if differing and len(read.requests) > 1:
+            self._compare_separately(replica, now, read, out)
+            return
+        if ours is None:
             return  # damaged in the meantime; this read ends at its deadline, and the next one queries other replicas
 
         # A digest that differs does not show which side is newer, so the read waits for those records.
-        differing = [peer for peer, digests in read.digests.items() if digests != ours]
         for peer in differing:
             del read.digests[peer]
             self._fetch(read, peer, False, out)
@@ -351,11 +432,11 @@ class QuorumReads:
             return
 
         # From here on, further responses are ignored.
-        read.answered_by = read.counts_self + len(read.responders)
+        read.answered_by = responses
         read.hedge_at = NEVER
         if read.hedge_peer is not None:
             self._record_latencies(replica, now, read)
-        if read.answered_by > 1 and read.handle != REPAIR_HANDLE:
+        if read.answered_by > 1 and read.requests:
             self.staleness.read(now.monotonic, len(read.keys))
 
         if read.full_records or read.second_quorum:
@@ -363,11 +444,21 @@ class QuorumReads:
             return
 
         # All digests match. A crash could still undo the coordinator's copy, so the answer waits for its disk.
-        read.records = [replica.table.record(key) for key in read.keys]
+        read.records = replica.table.records(read.keys)
         if replica.persisted < replica.last.index:
             self._awaiting_disk.append((replica.last.index, read))
         else:
             self.finish(read, out)
+
+    def _compare_separately(self, replica: "LeaderlessReplica", now: Instant, shared: Read, out: Effects) -> None:
+        """Answer the requests of a shared read whose digests match, and fetch the records for the others."""
+        if shared.hedge_peer is not None:
+            self._record_latencies(replica, now, shared)
+        for peer in shared.unresponsive:
+            del shared.requested[peer]  # its response would name the shared read
+
+        for read in self._separate(replica, shared):
+            self._finish_if_complete(replica, now, read, out)
 
     def on_persisted(self, index: Index, out: Effects) -> None:
         """Finish the reads that waited for the log to be on disk up to this entry."""
@@ -394,7 +485,7 @@ class QuorumReads:
         The coordinator stores it too, unless its own records did not count: a result from R replicas is not enough to
         replace a damaged row. `repair_row` queries enough.
         """
-        is_row_repair = read.handle == REPAIR_HANDLE
+        is_row_repair = not read.requests
         lacking: dict[NodeId, list[Record]] = {}
         ours: list[Record] = []
         for position, key in enumerate(read.keys):
@@ -482,11 +573,18 @@ class QuorumReads:
     # ── completion ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def finish(self, read: Read, out: Effects) -> None:
-        """Answer the client."""
-        if self._open.pop(read.number, None) is None or read.handle == REPAIR_HANDLE:
+        """Answer each request with the records of its keys."""
+        if self._open.pop(read.number, None) is None:
             return
-        siblings = most_siblings(read.records)
-        out.replies.append((read.handle, ReadDone(read.records, read.answered_by, siblings, read.repaired)))
+
+        start = 0
+        for request in read.requests:
+            end = start + len(request.keys)
+            records = read.records[start:end]
+            out.replies.append(
+                (request.handle, ReadDone(records, read.answered_by, most_siblings(records), read.repaired))
+            )
+            start = end
 
     def fail(self, read: Read, got: int, names: list[NodeId], out: Effects) -> None:
         """Refuse the read because too few replicas responded."""
@@ -497,8 +595,8 @@ class QuorumReads:
         self.fail(read, len(answered), answered, out)
 
     def _refuse(self, read: Read, error: KvError, out: Effects) -> None:
-        if self._open.pop(read.number, None) is not None and read.handle != REPAIR_HANDLE:
-            out.replies.append((read.handle, Refused(error)))
+        if self._open.pop(read.number, None) is not None:
+            out.replies += [(request.handle, Refused(error)) for request in read.requests]
 
     def drop(self, read: Read) -> None:
         """Drop a read without an answer."""
@@ -513,6 +611,8 @@ class QuorumReads:
 
     def tick(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Drop reads after their deadline; repeat requests that were not answered `retry_ms` after their round trip."""
+        self._separated = {number: reads for number, reads in self._separated.items() if any(map(self.is_open, reads))}
+
         for read in list(self._open.values()):
             if now.monotonic >= read.deadline:
                 self.drop(read)
@@ -523,6 +623,12 @@ class QuorumReads:
 
     def _retry(self, replica: "LeaderlessReplica", now: Instant, read: Read, out: Effects) -> None:
         """Repeat requests that may be lost, to other replicas if there are any."""
+        if len(read.requests) > 1:  # a replica does not respond if its row of any of the keys is damaged
+            self._separated[read.number] = self._separate(replica, read)
+            for each in self._separated[read.number]:
+                self._retry(replica, now, each, out)
+            return
+
         read.sent_at = now.monotonic
         read.is_retried = True
 

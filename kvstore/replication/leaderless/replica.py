@@ -25,6 +25,7 @@ from kvstore.replication.leaderless.effects import (
     PageRequested,
     PublicationRequested,
     ReadRequested,
+    ReadsRequested,
     ReconciliationRequested,
     Reconfigured,
     RepairRequested,
@@ -65,6 +66,10 @@ FALLBACK_NODE_MESSAGES = (Store, Stored, NotStored, Voted)
 """Messages that are accepted from nodes without a replica: hints that they return, and replies about hints and GC
 votes.
 """
+READS_AND_WRITES = frozenset(
+    {WriteRequested, WritesRequested, ReadRequested, ReadsRequested, Store, Stored, Fetch, Fetched, Persisted}
+)
+"""The events and messages on the path of a read or write by key."""
 
 
 def no_slowness(peer: NodeId, now: Millis) -> float:
@@ -255,10 +260,14 @@ class LeaderlessReplica:
                     isinstance(message, FALLBACK_NODE_MESSAGES) and sender not in self.configuration.dead
                 ):
                     self._on_message(now, sender, message, out)
-            case WriteRequested():
-                on_writes_requested(self, now, [event], out)
+            case Persisted(end=end):
+                self._on_persisted(now, end, out)
             case WritesRequested(writes=writes):
                 on_writes_requested(self, now, writes, out)
+            case ReadsRequested(reads=reads):
+                self.reads.on_reads_requested(self, now, reads, out)
+            case WriteRequested():
+                on_writes_requested(self, now, [event], out)
             case ReadRequested():
                 self.reads.on_read_requested(self, now, event, out)
             case PageRequested():
@@ -270,8 +279,6 @@ class LeaderlessReplica:
                     self.anti_entropy.reconcile(self, now, out)
             case WhyNotGcRequested():
                 self.tombstone_collector.on_why_not_gc_requested(self, now, event, out)
-            case Persisted(end=end):
-                self._on_persisted(now, end, out)
             case PeerUp(peer=peer):
                 self._on_up(now, peer, out)
             case PeerDown(peer=peer):
@@ -302,8 +309,13 @@ class LeaderlessReplica:
             self.catch_up = None
             self.lacks_records = self.rebuild is not None
 
+        # The work that reads and writes cause can wait for `retry_ms`, so a busy replica keeps its alarm.
+        kind = type(event.message) if type(event) is Received else type(event)
+        has_alarm = self.wake_at is not None and self.wake_at <= now.monotonic + self.settings.retry_ms
+        if not (has_alarm and kind in READS_AND_WRITES and self.catch_up is None):
+            self._set_alarm(now)
+
         # A hedge stays out of `wake_at`, so that it wakes the replica without moving the regular alarm.
-        self._set_alarm(now)
         out.wake_at = self.wake_at
         hedge_at = self.reads.wake_at
         if hedge_at != NEVER and (self.wake_at is None or hedge_at < self.wake_at):
@@ -398,46 +410,34 @@ class LeaderlessReplica:
         if self.anti_entropy is not None and self.senders:
             self.anti_entropy.tick(self, now, out)
 
+    def _follow_expired_values(self, now: Instant) -> None:
+        """Begin or end to free expired values, which is needed while their records cannot be removed."""
+        is_delayed = bool(self.down) or self.settings.has_intents
+        # An empty CRDT counts as expired, but its value is needed. A split needs replicas that are equal.
+        is_blocked = is_delayed and not self.settings.merges and not self.is_splitting
+        self._expired_values.follow(now, is_blocked=is_blocked)
+
     def _reduce_expired_values(self, now: Instant) -> None:
+        self._follow_expired_values(now)
         for key, versions in self._expired_values.pop_reduced(now):
             record = encode(versions)
             self.table.put(key, record)
             self.step_log.log([(key, record)])
 
     def _set_alarm(self, now: Instant) -> None:
-        """Set the next wake-up: every `retry_ms` while any work is open."""
-        busy = (
-            len(self.write_replicator)
-            or len(self.early_writes)
-            or len(self.reads)
-            or len(self.pages)
-            or self.row_repair
-            or self.rebuild is not None
-        )
-        retry_at = Millis(now.monotonic + self.pages.tick_ms(self.settings.retry_ms))
-        if (busy or not self.hints.is_empty) and (self.wake_at is None or self.wake_at > retry_at):
-            self.wake_at = retry_at
+        """Advance the wake-up to the next background work, and to `retry_ms` from now while any request is open."""
+        self._follow_expired_values(now)
+        times = [self.wake_at, self.tombstone_collector.wake_at(self, now), self._expired_values.wake_at(now)]
+        if self.catch_up is not None:
+            times.append(self.catch_up.wake_at(self))
+        if self.anti_entropy is not None and self.senders:
+            times.append(self.anti_entropy.wake_at(now.monotonic))
 
-        copy_at = self.catch_up.wake_at(self) if self.catch_up is not None else None
-        if copy_at is not None and (self.wake_at is None or copy_at < self.wake_at):
-            self.wake_at = copy_at
+        has_requests = self.write_replicator or self.reads or self.early_writes or self.pages
+        if has_requests or self.row_repair or self.rebuild is not None or not self.hints.is_empty:
+            times.append(Millis(now.monotonic + self.pages.tick_ms(self.settings.retry_ms)))
 
-        compares = self.anti_entropy if self.senders else None
-        exchange_at = compares.wake_at(now.monotonic) if compares is not None else None
-        if exchange_at is not None and (self.wake_at is None or exchange_at < self.wake_at):
-            self.wake_at = exchange_at
-
-        collect_at = self.tombstone_collector.wake_at(self, now)
-        if collect_at is not None and (self.wake_at is None or collect_at < self.wake_at):
-            self.wake_at = collect_at
-
-        # An empty CRDT counts as expired, but its value is needed. A split needs replicas that are equal.
-        is_delayed = bool(self.down) or self.settings.has_intents
-        is_blocked = is_delayed and not self.settings.merges and not self.is_splitting
-        self._expired_values.follow(now, is_blocked=is_blocked)
-        reduce_at = self._expired_values.wake_at(now)
-        if reduce_at is not None and (self.wake_at is None or reduce_at < self.wake_at):
-            self.wake_at = reduce_at
+        self.wake_at = min([time for time in times if time is not None], default=None)
 
     # ── messages from other replicas ──────────────────────────────────────────────────────────────────────────────────
 

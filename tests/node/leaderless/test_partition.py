@@ -14,6 +14,7 @@ from kvstore.node.requests.messages import (
     ComparedPeer,
     DropKeyspaceRequest,
     Failure,
+    Found,
     OutcomeFound,
     OutcomeRequest,
     PageFound,
@@ -26,6 +27,8 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.split import SplitStage
+from kvstore.replication.leaderless.messages import Fetch
 from kvstore.storage import entry_log
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import log_range
@@ -397,6 +400,39 @@ def test_collected_writes_of_a_dropped_keyspace_are_not_applied() -> None:
     ((handle, answer),) = out.effects.replies
     assert handle == 1_000 and isinstance(answer, Failure) and answer.definite
     assert not host.has_collected_writes
+
+
+def test_the_reads_of_one_step_share_their_messages() -> None:
+    carts = Carts()
+    carts.write(N1, b"k", b"v")
+    deadline = Millis(carts.now + 1_000)
+    requests = [ClientRequest(1_000 + number, ReadRequest(carts.group(), [b"k"]), deadline) for number in range(40)]
+
+    carts.step(N1, requests)
+    messages = [message for _, frame in carts.inbox for _, message in frame.messages]
+    assert [len(message.keys) for message in messages if isinstance(message, Fetch)] == [32, 8]
+
+    carts.settle()
+    assert all(isinstance(carts.answers[request.handle], Found) for request in requests)
+
+
+@pytest.mark.parametrize("end", ["dropped", "fenced"])
+def test_a_collected_read_is_refused_if_its_partition_ends_in_the_same_step(end: str) -> None:
+    carts = Carts()
+    host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
+    assert host is not None
+    out = StepOutput(carts.instant())
+    host.read(out, 1_000, ReadRequest(carts.group(), [b"k"]), Millis(1 << 40))
+
+    if end == "dropped":
+        host.fail_open_requests(out, UnknownKeyspace("the keyspace was dropped"))
+    else:
+        host.follow_split(SplitStage.FENCED, is_sealed=False)
+    host.finish(out, may_propose=False)
+
+    ((handle, answer),) = out.effects.replies
+    assert handle == 1_000 and isinstance(answer, Failure) and answer.definite
+    assert not out.effects.send
 
 
 @pytest.mark.parametrize("peers_run", [True, False])
