@@ -7,6 +7,7 @@ expected an integer from 5 to 30000, got "often"` are made from the types, so th
 from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, dataclass, fields
 from difflib import get_close_matches
+from functools import cache
 from typing import Annotated, Any, ClassVar, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -107,7 +108,8 @@ def check_known(where: str, table: Mapping[str, Any], known: Sequence[str]) -> N
             raise ConfigError(f"{where + '.' if where else ''}{key}: there is no such key; {hint}")
 
 
-def field_types(kind: type[Section]) -> dict[str, Any]:
+@cache
+def field_types(kind: type[Section]) -> Mapping[str, Any]:
     """Return the type, with limits, of each plain field of a section. Nested sections check themselves."""
     hints = get_type_hints(kind, include_extras=True)
     return {name: hints[name] for name in (part.name for part in fields(kind)) if get_origin(hints[name]) is not tuple}
