@@ -1,6 +1,5 @@
 """Every dependency that pyproject.toml installs for users is imported, and released extras still exist."""
 
-import ast
 import tomllib
 from importlib.metadata import packages_distributions
 from pathlib import Path
@@ -8,21 +7,11 @@ from re import findall, match
 
 from packaging.requirements import Requirement
 
+from tests.support.repository import imports_of
+
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 EXTRAS = PROJECT["optional-dependencies"]
-
-
-def imported() -> set[str]:
-    """Return the modules of all absolute imports in kvstore/."""
-    found: set[str] = set()
-    for file in (ROOT / "kvstore").rglob("*.py"):
-        for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
-            if isinstance(node, ast.Import):
-                found.update(name.name for name in node.names)
-            elif isinstance(node, ast.ImportFrom) and node.module:
-                found.add(node.module)
-    return found
 
 
 def name_in(requirement: str) -> str:
@@ -37,7 +26,7 @@ def test_every_dependency_is_imported() -> None:
     installed = {name.lower().replace("_", "-") for names in distributions.values() for name in names}
     names = set(map(name_in, PROJECT["dependencies"]))
     names |= {name for line in optional if (name := name_in(line)) in installed}
-    roots = {module.partition(".")[0] for module in imported()}
+    roots = {name.partition(".")[0] for file in (ROOT / "kvstore").rglob("*.py") for name in imports_of(file)}
     used = {distribution.lower().replace("_", "-") for root in roots for distribution in distributions.get(root, ())}
     assert len(names) > 10 and names - used == set()
 

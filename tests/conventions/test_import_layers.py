@@ -4,7 +4,6 @@ LAYERS is the drawing in kvstore/__init__.py. A module belongs to the innermost 
 `kvstore` itself contains only `__init__` and `__main__`.
 """
 
-import ast
 import os
 import subprocess
 import sys
@@ -12,6 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from tests.support.repository import imports_of
 
 ROOT = Path(__file__).parents[2]
 
@@ -84,18 +85,6 @@ def package_of(module: str) -> str | None:
 def is_pure(module: str) -> bool:
     """Return whether the module must not do I/O."""
     return is_in(module, PURE) and not is_in(module, IO_INTERFACES)
-
-
-def imports_of(path: Path) -> Iterator[str]:
-    """Yield every name that a file imports, at module level or in functions. `from a import b` yields `a.b`."""
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"), str(path))):
-        if isinstance(node, ast.Import):
-            yield from (alias.name for alias in node.names)
-        elif isinstance(node, ast.ImportFrom):
-            if node.level:
-                yield "." * node.level  # reported below: the target of a relative import depends on the file's location
-            else:
-                yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
 
 def violations_of(here: str, there: str) -> Iterator[str]:

@@ -163,8 +163,19 @@ def check_config(layout, python, folder, **variables):
     return []
 
 
+@pytest.fixture(scope="module")
+def initialized(tmp_path_factory):
+    """A folder after `cluster init`. Tests get copies, because its certificates take longer than most of them."""
+    folder = tmp_path_factory.mktemp("initialized")
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.chdir(folder)
+        monkeypatch.setenv("XDG_CONFIG_HOME", str(folder))
+        CommandLine(unreachable=True)("cluster", "init", "shop", *HOSTS, "--nodes", "2")
+    return folder / "shop"
+
+
 @pytest.fixture
-def world(tmp_path, monkeypatch):
+def world(initialized, tmp_path, monkeypatch):
     """Three running hosts, whose environments are folders and not yet links."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
@@ -179,7 +190,7 @@ def world(tmp_path, monkeypatch):
     monkeypatch.setattr(rollout, "POLL_S", 0.001)
     for name in HOSTS:
         world.run_tool(["python", "-m", "venv", f"{name}/venv"])
-    world.run("init shop db1 db2 db3 --nodes 2")
+    shutil.copytree(initialized, "shop")
     assert world.run("install shop").code == 0
     world.code = "new"
     return world

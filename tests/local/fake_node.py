@@ -11,11 +11,10 @@ import tomllib
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
-from kvstore.node.config import parse_config
-
 FILE = Path(sys.argv[1])
-CONFIG = parse_config(FILE.read_text(), str(FILE))
-DATA = FILE.parent / CONFIG.node.data
+CONFIG = tomllib.loads(FILE.read_text())  # importing kvstore would take most of the time of the tests
+NAME = CONFIG["node"]["id"]
+DATA = FILE.parent / CONFIG["node"]["data"]
 DATA.mkdir(exist_ok=True)
 ORDER = (DATA / "order").read_text().strip() if (DATA / "order").exists() else ""
 
@@ -23,7 +22,7 @@ ORDER = (DATA / "order").read_text().strip() if (DATA / "order").exists() else "
 class HealthHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         ready = self.path != "/readyz" or ORDER != "mute"
-        facts = {"node": CONFIG.node.id, "runs": len((DATA / "runs").read_text()), "leads": 1, "replicas": 8}
+        facts = {"node": NAME, "runs": len((DATA / "runs").read_text()), "leads": 1, "replicas": 8}
         facts["problems"] = ["the clock is off"] if ORDER == "complain" else []
         body = json.dumps(facts).encode() if ready else b"not ready: mute by order"
         self.send_response(200 if ready else 503)
@@ -43,13 +42,13 @@ def on_sigterm(*_: object) -> None:
 
 def main() -> None:
     signal.signal(signal.SIGTERM, on_sigterm)
-    print("node", CONFIG.node.id, "begins", tomllib.loads(FILE.read_text())["cluster"]["id"])
+    print("node", NAME, "begins", CONFIG["cluster"]["id"])
     if ORDER == "die":
         raise SystemExit("nothing goes without a reason")
     with (DATA / "runs").open("a") as runs:
         runs.write(".")
-    assert CONFIG.listen is not None
-    host, _, port = CONFIG.listen.http.partition(":")
+    (member,) = (each for each in CONFIG["cluster"]["nodes"] if each["id"] == NAME)
+    host, _, port = member["http"].partition(":")
     HTTPServer((host, int(port)), HealthHandler).serve_forever()
 
 
