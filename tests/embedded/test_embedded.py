@@ -340,6 +340,7 @@ def test_a_batch_deletes_a_damaged_key_with_the_others(tmp_path, monkeypatch, mo
         assert not list(db.keyspace("other").scan())
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
 @pytest.mark.parametrize("was_read", [False, True])
 def test_a_backup_names_a_damaged_row_at_once_and_works_after_its_delete(tmp_path, monkeypatch, mode, was_read):

@@ -86,6 +86,7 @@ class Run:
         return await parameters.iterations(), await parameters.pull()
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("delay", [0, 2, None])
 @pytest.mark.detects("restarts-complete-the-push", "delays-are-bounded", "sequential-pushes-wait")

@@ -23,15 +23,18 @@ WITHOUT_DATA = {"space", "with_options", "info", "begin_transaction"}
 OF_MEGABYTES = re.compile(r"\d_mb|largest_value")
 """Matches the names of scenarios about the size of writes."""
 
+OF_CONTINUITY = re.compile(r"consumer|a_watch_outlasts|a_mirror_follows|its_writes_across|continues_at_its_cursor")
+"""Matches the names of long scenarios in which a reader continues after restarts, or after another reader."""
+
 
 def cells():
-    """Yield all cells. A scenario about sizes is expensive and depends little on the conflict policy, so each of them
-    takes another policy in each mode, and leaves the others to `-m heavy`.
+    """Yield all cells. Scenarios about sizes or continuity are expensive and depend little on the conflict policy. So
+    each of them takes another policy in each mode, and leaves the others to `-m heavy`.
     """
     policies = cycle(POLICIES)
     for feature in FEATURES:
         for scenario in feature.scenarios:
-            is_expensive = OF_MEGABYTES.search(scenario.__name__)
+            is_expensive = OF_MEGABYTES.search(scenario.__name__) or OF_CONTINUITY.search(scenario.__name__)
             chosen = {Kind(mode, next(policies)) for mode in MODES[1:]} if is_expensive else set(KINDS)
 
             for kind in KINDS:

@@ -16,6 +16,7 @@ from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.spreading import NodeUsage, PartitionMove, SpreadPolicy, UsageCounter, plan_moves
 from tests.support.node.metadata_histories import FORM, NAMES, handed_over
+from tests.support.seeds import heavy_after
 
 HOUR_S = 3_600
 
@@ -91,7 +92,7 @@ def test_a_keyspace_that_loses_goes_back_and_is_tried_ever_less_often():
     assert [pause // HOUR_S for pause in pauses] == [1, 2, 4, 8]
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", heavy_after(3, range(10)))
 def test_nodes_that_share_two_cores_never_spread(seed):
     rng = Random(seed)
     others = rng.choice([0.0, 0.1, 0.5])

@@ -45,6 +45,7 @@ def stored_bytes(cluster):
     return [sum(len(record) for _, record in host.state.page(b"", b"", 100, 1 << 30)[0]) for host in hosts]
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 def test_values_shrink_during_an_outage_and_go_after_it(mode, conflicts):

@@ -8,6 +8,7 @@ from tests.support.offline_bond import Bond
 from tests.support.seeds import heavy_after
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("prefix", [b"", b"a"])
 @pytest.mark.parametrize("seed", heavy_after(2, range(6)))
 def test_cluster_and_offline_leader_converge(seed: int, prefix: bytes) -> None:

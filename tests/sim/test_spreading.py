@@ -50,6 +50,7 @@ def run_load(cluster, rng, *, spread_keys, idle_cores=3.0, rounds=60, crashes=0)
     return metadata_of(cluster)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(("spread_keys", "shares"), [(100, [2, 3, 3]), (10, [8])])
 def test_a_trial_ends_with_the_faster_layout_although_nodes_crash(seed, spread_keys, shares):

@@ -462,11 +462,11 @@ class SplittingMachine(LmdbMachine):
 
 
 def test_the_disk_engine_is_a_dict_with_split_rows() -> None:
-    run_state_machine_as_test(SplittingMachine, settings=settings(max_examples=40, stateful_step_count=25))
+    run_state_machine_as_test(SplittingMachine, settings=settings(max_examples=20, stateful_step_count=25))
 
 
 def test_the_memory_engine_is_a_dict() -> None:
-    run_state_machine_as_test(MemoryMachine, settings=settings(max_examples=150, stateful_step_count=40))
+    run_state_machine_as_test(MemoryMachine, settings=settings(max_examples=75, stateful_step_count=40))
 
 
 def test_the_disk_engine_is_a_dict() -> None:

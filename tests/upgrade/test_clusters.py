@@ -44,7 +44,8 @@ def find_everything(url, facts):
             find(db, facts[feature])
 
 
-@pytest.mark.parametrize("end", ENDS)
+@pytest.mark.each_value_once
+@pytest.mark.parametrize("end", ENDS[::-1])
 @pytest.mark.parametrize("name", SINGLE_GROUPS)
 async def test_a_cluster_reaches_level_3_with_all_its_data(name, end, folder, monkeypatch):
     facts = json.loads((folder / FACTS).read_bytes())

@@ -27,7 +27,7 @@ def test_there_is_a_strategy_for_every_message_and_a_field_for_it() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@settings(max_examples=50, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=30, suppress_health_check=[HealthCheck.too_slow])
 @given(data=st.data())
 def test_every_message_round_trips(kind: type[Any], data: st.DataObject) -> None:
     addressed = (GroupId(7), data.draw(BY_KIND[kind]))

@@ -247,6 +247,7 @@ def test_nearly_valid_histories_agree_with_the_naive_checker(seed: int) -> None:
     assert 30 < invalid < 270, "both kinds must come up, or this test tests nothing"
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("start", (None, ""))
 @pytest.mark.parametrize("seed", range(3))
 def test_dense_histories_of_an_atomic_object_are_valid(start: Hashable, seed: int) -> None:

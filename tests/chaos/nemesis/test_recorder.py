@@ -13,6 +13,7 @@ from kvstore.core.ids import NodeId
 from kvstore.faults import WipeDisk
 from kvstore.faults.units import SECOND
 from kvstore.sim.cluster import SimSettings
+from tests.support.seeds import heavy_after
 
 
 def config_with(mode: str, kinds: tuple[str, ...] = ()) -> RunConfig:
@@ -29,7 +30,7 @@ def config_with(mode: str, kinds: tuple[str, ...] = ()) -> RunConfig:
     return replace(config, fault_kinds=kinds, scenarios=scenario_names[mode], fault_gap_ms=50)
 
 
-@pytest.mark.parametrize("mode", ["leader", "leaderless", "transactions"])
+@pytest.mark.parametrize("mode", heavy_after(1, ["leader", "leaderless", "transactions"]))
 def test_replayed_faults_give_the_same_run(mode: str) -> None:
     config = config_with(mode, ("scenario", "triggered", "churn"))
     with forbid_nondeterminism():

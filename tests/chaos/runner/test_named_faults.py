@@ -7,6 +7,7 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.workloads.workload import Workload
+from tests.support.seeds import heavy_after
 
 
 @pytest.fixture(autouse=True)
@@ -21,7 +22,7 @@ def verdict(*options):
     return result.output.splitlines()[-1]
 
 
-@pytest.mark.parametrize("seed", "123")
+@pytest.mark.parametrize("seed", heavy_after(1, "123"))
 def test_every_named_kind_has_its_turn(seed):
     line = verdict("--nemesis", "partition,loss,reorder", "--seconds", "21", "--seed", seed)
     assert re.search(r"; injected: partition ×\d, loss ×\d, reorder ×\d", line)

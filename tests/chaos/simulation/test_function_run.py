@@ -17,9 +17,10 @@ from kvstore.core.merge_functions import merger
 from kvstore.core.merge_functions.merger import Merger, has_surplus
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
+from tests.support.seeds import heavy_after
 
 
-@pytest.mark.parametrize("seed", range(1_000, 1_004))
+@pytest.mark.parametrize("seed", heavy_after(2, range(1_000, 1_004)))
 def test_a_run_with_faults_passes(seed: int) -> None:
     with forbid_nondeterminism():
         report = run_seed(seed, 5, mode="merge")

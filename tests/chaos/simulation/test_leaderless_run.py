@@ -29,7 +29,7 @@ def play(seed: int, seconds: int) -> Report:
         return run_seed(seed, seconds, mode="leaderless")
 
 
-@pytest.mark.parametrize("seed", heavy_after(4, range(1_000, 1_008)))
+@pytest.mark.parametrize("seed", heavy_after(2, range(1_000, 1_008)))
 def test_a_run_with_faults_passes(seed: int) -> None:
     report = play(seed, 5)
     assert report.valid, report.message

@@ -13,7 +13,7 @@ from kvstore.sim.cluster import SimSettings
 from tests.support.seeds import heavy_after
 
 
-@pytest.mark.parametrize("seed", heavy_after(3, range(1_000, 1_006)))
+@pytest.mark.parametrize("seed", heavy_after(1, range(1_000, 1_006)))
 def test_a_run_with_faults_passes(seed: int) -> None:
     with forbid_nondeterminism():
         report = run_seed(seed, 5, mode="crdt")

@@ -11,7 +11,7 @@ from kvstore.placement.keyspaces import TOPOLOGIES
 from tests.support.seeds import heavy_after
 
 
-@pytest.mark.parametrize("seed", heavy_after(3, range(1_000, 1_004)))
+@pytest.mark.parametrize("seed", heavy_after(2, range(1_000, 1_004)))
 def test_a_run_with_faults_passes(seed: int) -> None:
     with forbid_nondeterminism():
         report = run_seed(seed, 5, mode="multileader")

@@ -25,7 +25,7 @@ def with_many_snapshots(config):
     )
 
 
-@pytest.mark.parametrize("seed", heavy_after(2, [18, 8, 19, 21, 24, 30, 35, 38, 46, 52, 54]))
+@pytest.mark.parametrize("seed", heavy_after(1, [8, 18, 19, 21, 24, 30, 35, 38, 46, 52, 54]))
 def test_replicas_that_discard_their_rows_break_no_guarantee(monkeypatch, seed):
     rng, discards, receive = Random(seed), [], SharedGroup.receive
 

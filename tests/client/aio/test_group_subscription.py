@@ -41,6 +41,7 @@ def test_a_consumer_of_other_keys_is_refused_and_the_running_one_misses_nothing(
     assert not [key for key in db.keyspace(WATCH_GROUPS).scan(keys_only=True) if b"/subscriber/" in key]
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("former_prefix", [None, "mail:", "fax:"])
 def test_one_of_two_subscriptions_that_begin_together_gets_all_its_events(former_prefix, seed):

@@ -70,6 +70,7 @@ def disturb_each_step(cluster, fault, work, check):
     cluster.run(scenario(), patience="1h")
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("fault", [interrupt, time_out, outage, crash])
 @pytest.mark.parametrize("is_contended", [False, True])
 def test_a_lock_is_free_and_usable_after_a_fault_in_any_state(cluster, fault, is_contended):
@@ -92,6 +93,7 @@ def test_a_lock_is_free_and_usable_after_a_fault_in_any_state(cluster, fault, is
     disturb_each_step(cluster, fault, work, check)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("fault", [interrupt, time_out, outage, crash])
 @pytest.mark.parametrize("ending", ["commit", "rollback", "read only"])
 def test_a_transaction_is_whole_and_unlocked_after_a_fault_in_any_state(cluster, fault, ending):

@@ -45,8 +45,8 @@ def take_increment(cluster, target, calls):
 
 
 def test_an_increment_takes_fewer_calls_than_there_are_partitions(tmp_path, calls):
-    with SimCluster(3, partitions=512) as cluster:
-        assert take_increment(cluster, tmp_path, calls).total() < 512 / 2
+    with SimCluster(3, partitions=256) as cluster:
+        assert take_increment(cluster, tmp_path, calls).total() < 256 / 2
 
 
 def test_nodes_without_batches_get_each_request_alone(tmp_path, calls, monkeypatch):

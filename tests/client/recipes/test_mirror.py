@@ -68,6 +68,7 @@ def test_a_key_stays_until_it_expires_even_if_the_local_clock_is_ahead(cluster):
     cluster.run(scenario())
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("outage_s", [15, 90])
 def test_it_keeps_its_keys_in_an_outage_unless_the_local_clock_is_to_decide(cluster, outage_s):
     db = cluster.client()

@@ -145,6 +145,7 @@ def test_acquired_and_released_capacity_always_match(users: list[tuple[int, int,
     run(scenario())
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("is_busy", [False, True], ids=["idle", "the other has an older call"])
 @pytest.mark.parametrize("call", ["get", "put"])
 def test_an_unavailable_keyspace_that_fills_the_limit_does_not_delay_another(call, is_busy):

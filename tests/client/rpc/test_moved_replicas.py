@@ -61,6 +61,7 @@ def test_watches_cursors_and_sessions_continue(mode):
             assert keys_until(resumed, b"before", b"after") == {b"before", b"after"}
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize(("replicas", "at_once"), [(1, 1), (2, 1), (2, 2)])
 @pytest.mark.parametrize("mode", CAUSAL_MODES)
 @pytest.mark.detects("new-replica-copies-the-feed", "feed-history-refuses-older-cursors")

@@ -21,6 +21,7 @@ from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.testing import SimCluster
 from tests.support.client.virtual_client import observe_calls
+from tests.support.seeds import heavy_after
 
 ROWS = {b"key:%02d" % i: b"%d" % i for i in range(40)}
 
@@ -93,7 +94,7 @@ def test_nodes_that_merge_no_partitions_get_one_call_for_each(cluster, calls, mo
     assert calls == ["merged"] * 3 + ["page"] * 5
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", heavy_after(1, range(4)))
 def test_a_scan_continues_behind_its_merged_page(cluster, calls, monkeypatch, seed):
     if seed % 2:
         cluster.run(divide(cluster.db))

@@ -33,6 +33,7 @@ async def neighbour_of(db, key):
             return other
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize(("count", "size"), [(10_100, 1), (70, 1_000_000)], ids=["operations", "bytes"])
 @pytest.mark.parametrize("writes", [False, True])
 def test_a_transaction_ends_although_the_puts_that_wait_for_it_fill_the_in_flight_limit(run, count, size, writes):

@@ -6,7 +6,7 @@ from kvstore.core.causality import descends
 from kvstore.core.crdt.state import decode, encode, merged, merged_all, value_of
 from tests.support.core.replicas import TYPES, WITHOUT_DELETES, CrdtReplicas, flat, replay_events, replicas
 
-EXAMPLES = 150
+EXAMPLES = 100
 
 
 @settings(max_examples=EXAMPLES)

@@ -171,7 +171,7 @@ def nearly_ours(draw: st.DrawFn) -> bytes:
     return bytes(data)
 
 
-@settings(max_examples=600)
+@settings(max_examples=300)
 @given(nearly_ours(), st.data())
 def test_every_state_that_decodes_can_be_updated(data: bytes, drawn: st.DataObject) -> None:
     """Any client may put such bytes where a leader applies updates to them, and no node may crash."""

@@ -111,6 +111,7 @@ def test_without_a_valid_summary_the_rows_are_counted(cause):
     assert cluster.has_right_tree()
 
 
+@pytest.mark.each_value_once
 @in_both_modes
 @pytest.mark.parametrize("is_late", [False, True])
 def test_tombstones_from_before_and_during_the_stop_are_collected(mode, is_late):

@@ -33,6 +33,7 @@ def write_with_a_fast_clock(cluster, site, *, restarts=True):
     cluster.sleep(10)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("mode", CAUSAL)
 @pytest.mark.parametrize(("conflicts", "restarts"), [("siblings", True), ("lww", False)])
 @pytest.mark.detects("future-stamps-expire-nothing")

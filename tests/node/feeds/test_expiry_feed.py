@@ -11,6 +11,7 @@ from kvstore.core.errors import FeedCompacted, InvalidRequest, NotYetAvailable, 
 from kvstore.node.feeds import change_search
 from kvstore.node.feeds.expiry_mark import ExpiryMark
 from kvstore.testing import SimCluster
+from tests.support.seeds import heavy_after
 
 FLUSH = {"storage": {"flush_interval_ms": 300}}
 
@@ -48,7 +49,7 @@ async def write_at_random(db, rng, count):
         await asyncio.sleep(rng.random() * 0.03)
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", heavy_after(1, range(2)))
 @pytest.mark.detects("replaced-values-expire-first")
 def test_every_watch_gets_each_expiration_once_and_in_the_order_of_its_key(seed, monkeypatch):
     monkeypatch.setattr(change_search, "EXAMINED_MAX", 3)

@@ -158,6 +158,7 @@ def test_requests_share_their_passes_over_more_spans_than_are_kept(watched, monk
     assert len(examined) < 400
 
 
+@pytest.mark.heavy
 def test_a_thousand_idle_watches_continue_at_a_new_leader_of_real_nodes():
     async def next_change(watch):
         while (event := await anext(watch)).kind == "lagging":  # on a slow machine

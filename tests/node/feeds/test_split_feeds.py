@@ -43,6 +43,7 @@ def test_running_watches_get_each_write_once(mode):
         cluster.run(scenario(cluster.async_client()))
 
 
+@pytest.mark.each_value_once
 @both_modes
 @pytest.mark.parametrize("is_group", [False, True])
 def test_a_watch_can_begin_at_any_moment_of_a_split(mode, is_group):

@@ -98,6 +98,7 @@ def test_an_expiry_reaches_the_request_that_waits_for_it():
     assert wide.keys() == {group: [KEYS[0]]}
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("expirations", [False, True])
 @pytest.mark.parametrize("block_entries", [1, 4, 32])
 def test_a_watch_that_lags_splits_each_entry_about_once(block_entries, expirations, monkeypatch):

@@ -66,6 +66,7 @@ def test_late_heartbeats_do_not_set_the_time_back_but_a_lasting_change_does():
         assert clocks.corrected(Instant(now, HOUR_MS + now)).wall == expected
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("when", ["running", "starting", "cut off"])
 @pytest.mark.detects("steps-use-the-peers-time", "clock-offsets-outlast-partitions")

@@ -26,6 +26,7 @@ from kvstore.placement.keyspaces import Keyspace, Settings
 from kvstore.placement.nodes import OfflineLeader
 from kvstore.testing import SimCluster
 from tests.support.node.three_nodes import SteppedCluster
+from tests.support.seeds import heavy_after
 
 
 def nodes_of(cluster):
@@ -67,7 +68,7 @@ def test_history_and_limits_change_on_all_replicas_and_survive_hand_overs_and_re
             other.set("tags").add("y")
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", heavy_after(1, range(2)))
 def test_replicas_have_the_same_settings_after_changes_during_moves_and_crashes(seed):
     rng = Random(seed)
     with SimCluster(nodes=4, seed=seed, partitions=2) as cluster:

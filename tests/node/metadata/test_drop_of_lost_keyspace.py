@@ -5,6 +5,7 @@ import pytest
 from kvstore.testing import SimCluster
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("is_moving", [False, True])
 @pytest.mark.parametrize("replicas", [1, 2])
 def test_a_drop_ends_the_move_of_a_lost_group(replicas, is_moving):

@@ -20,8 +20,9 @@ from kvstore.storage.keys import VALUE, table_range
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.wire.rings import RingFeed, encode_compact, encode_keyspace, encode_ring
 from tests.support.node.metadata_histories import NAMES, handed_over, history
+from tests.support.seeds import heavy_after
 
-pytestmark = pytest.mark.parametrize("seed", range(8))
+pytestmark = pytest.mark.parametrize("seed", heavy_after(5, range(8)))
 
 
 def test_the_table_finds_what_a_search_of_all_keyspaces_finds(seed):

@@ -512,6 +512,7 @@ def two_halves(mode, *, zones=1):
     return cluster
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("zones", [1, 3])
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.detects("load-moves-keep-bytes-even")

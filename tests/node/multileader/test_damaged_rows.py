@@ -7,6 +7,7 @@ from kvstore.core.errors import Corruption
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix
 from tests.support.node.leaderless_moves import FAST, Moving
+from tests.support.seeds import heavy_after
 
 
 def damage(moving, node, key):
@@ -28,7 +29,7 @@ def moving_with_damage(nodes, replicas, **keyspace):
     return moving
 
 
-@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("conflicts", heavy_after(1, ["siblings", "lww"]))
 @pytest.mark.detects("missing-keys-survive-restart")
 def test_a_key_that_a_copy_lacks_is_refused_also_after_a_restart_until_it_is_deleted(conflicts):
     with moving_with_damage(3, 1, conflicts=conflicts) as moving:

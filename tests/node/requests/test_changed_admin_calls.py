@@ -197,6 +197,7 @@ def write_values(space, key, conflicts):
         space.put(key, b"2")
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww", "crdt"])
 @pytest.mark.parametrize("mode", MODES[1:])

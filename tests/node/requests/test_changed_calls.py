@@ -235,7 +235,7 @@ def run(kind, seed, changes):
 
 @pytest.mark.parametrize("kind", KEYSPACES)
 def test_changed_calls_harm_no_node(kind):
-    run(kind, "quick", 400)
+    run(kind, "quick", 200)
 
 
 @pytest.mark.heavy

@@ -88,7 +88,7 @@ def commit_of(sequence, number, key, groups):
 
 
 @pytest.mark.detects("open-transactions-keep-their-fingerprint", "coordinators-keep-their-fingerprint")
-@pytest.mark.parametrize("seed", heavy_after(2, range(20)))
+@pytest.mark.parametrize("seed", heavy_after(1, range(20)))
 def test_transactions_that_race_for_one_id_are_whole_and_get_their_own_answers(seed):
     rng = Random(seed)
     with SimCluster(3, seed=seed, partitions=1) as cluster:

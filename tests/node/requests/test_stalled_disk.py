@@ -10,6 +10,7 @@ from kvstore.testing import SimCluster
 STALL_US = 40_000_000
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
 @pytest.mark.parametrize("is_pinned", [False, True])
 def test_calls_and_watches_continue_during_and_after_a_stall(mode, is_pinned):

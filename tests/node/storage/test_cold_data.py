@@ -21,6 +21,7 @@ from kvstore.storage.keys import ARCHIVE, HISTORY, LOG, VALUE
 from kvstore.testing import SimCluster
 from tests.support.node.cold_disks import use_cold_disks
 from tests.support.offline_bond import Bond
+from tests.support.seeds import heavy_after
 
 DATA = {b"key%03d" % number: b"v" * 100 for number in range(200)}
 ROW_US = 5_000
@@ -310,7 +311,7 @@ def test_a_write_that_finds_too_many_waiting_is_refused_and_not_executed(scene, 
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.heavy) for seed in range(1, 12))])
-@pytest.mark.parametrize("kind", [*MODES, "transactions"])
+@pytest.mark.parametrize("kind", heavy_after(3, ["leaderless", "multileader", "transactions", "leader"]))
 def test_the_guarantees_hold_under_faults_if_loads_end_in_any_order(kind, seed, monkeypatch):
     rng = Random(seed)
     use_cold_disks(monkeypatch, lambda _: rng.randrange(200_000 if rng.random() < 0.05 else 3_000))

@@ -33,6 +33,7 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import PEER_DISKS
 from kvstore.storage.memory_engine import MemoryEngine
 from tests.support.node.three_nodes import SteppedCluster
+from tests.support.seeds import heavy_after
 from tests.support.sim.raw_client import RawClient, RawClientBehavior
 
 N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
@@ -130,7 +131,7 @@ def test_one_write_after_the_copy_is_enough_if_all_nodes_stop_in_order() -> None
     assert has_value(cluster, b"new")
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", heavy_after(2, range(6)))
 def test_no_acknowledged_write_is_lost_when_all_nodes_stop_and_one_disk_is_restored(seed: int) -> None:
     cluster = Simulator(SimSettings(seed=f"older disk {seed}"))
     cluster.start()

@@ -8,6 +8,7 @@ import pytest
 from kvstore.core.errors import StorageFull
 from kvstore.node.storage import row_sizes
 from kvstore.testing import SimCluster
+from tests.support.seeds import heavy_after
 
 QUOTA = 100_000
 MODES = ("leader", "leaderless", "multileader")
@@ -73,7 +74,7 @@ def test_deletes_make_room_while_their_tombstones_wait_for_a_node():
         db.put("more", b"")
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", heavy_after(1, range(3)))
 def test_the_size_is_right_after_each_flush_while_a_pass_reads(cluster, seed):
     """Overwrites, deletes and new keys come before and behind the position of the pass."""
     db, rng = cluster.client(keyspace="limited"), Random(seed)

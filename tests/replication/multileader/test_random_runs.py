@@ -25,7 +25,7 @@ def test_leaders_converge(seed: int) -> None:
 
 
 @pytest.mark.parametrize("policy", [LAST_WRITER_WINS, CRDT])
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", heavy_after(6, range(15)))
 @pytest.mark.detects("dropped-values-are-recorded")
 def test_leaders_converge_with_last_writer_wins_and_with_crdts(policy: Policy, seed: int) -> None:
     run = RandomRun(seed, policy=policy, log_bytes_max=Random(seed).choice((500, 1 << 20)), collect_after_ms=0)

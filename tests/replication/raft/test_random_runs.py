@@ -25,7 +25,7 @@ SEEDS, STEPS = 200, 4_000
 ROOT = Path(__file__).parents[3]
 
 
-@pytest.mark.parametrize("first", heavy_after(4, range(0, SEEDS, 25)))
+@pytest.mark.parametrize("first", heavy_after(2, range(0, SEEDS, 25)))
 def test_random_runs(first: int) -> None:
     """No invariant is broken, and after the faults there is a leader, progress, and equal logs."""
     for seed in range(first, first + 25):
@@ -40,7 +40,7 @@ def test_short_random_runs(rng: Random, steps: int) -> None:
     run.live(steps)
 
 
-@pytest.mark.parametrize("first", heavy_after(3, range(0, 1_000, 200)))
+@pytest.mark.parametrize("first", heavy_after(1, range(0, 1_000, 200)))
 def test_frequent_changes_of_the_leader(first: int) -> None:
     """Leaders change before their entries have reached all replicas: the cases around figure 3.7 of the thesis.
 

@@ -164,6 +164,7 @@ def test_a_new_leader_of_the_source_keeps_the_seal(cluster):
     assert source.raft.is_leader and partition in seals and source.seals() == seals
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("crashed", [("n1",), ("n1", "n2", "n3")], ids=" ".join)
 @pytest.mark.parametrize("after_steps", range(0, 90, 15))
 @pytest.mark.detects("adoption-rewrites-the-index")
@@ -197,6 +198,7 @@ def test_a_node_that_lost_its_disk_after_the_decision_gets_a_snapshot(cluster):
     assert_no_leftovers(cluster)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("stage", list(Stage), ids=lambda stage: stage.name)
 def test_a_keyspace_can_be_dropped_in_every_stage(cluster, stage):
     begin(cluster)

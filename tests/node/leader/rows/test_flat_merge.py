@@ -7,6 +7,7 @@ import pytest
 from kvstore.core.errors import RequestTooLarge
 from kvstore.node.leader.rows import flat_merge, gaps, mvcc_store
 from tests.support.node.modelled_partition import Partition
+from tests.support.seeds import heavy_after
 
 KEYS = [b"%03d" % number for number in range(120)]
 
@@ -29,7 +30,7 @@ def merged(partitions, start=b"", end=b"", limit=0):
         start = upto
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", heavy_after(3, range(8)))
 def test_a_merged_page_has_the_rows_of_each_partition(seed, monkeypatch):
     rng = Random(seed)
     partitions = [Partition() for _ in range(3)]

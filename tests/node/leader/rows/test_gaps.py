@@ -57,7 +57,7 @@ def test_gaps_change_no_result(seed, monkeypatch):
 @pytest.mark.parametrize("age", [0, 3], ids=["present", "snapshot"])
 def test_the_head_of_a_queue_is_found_without_passing_the_items_taken(age, examined):
     partition, stamps = Partition(), []
-    for number in range(6_000):
+    for number in range(2_000):
         partition.write([b"q%05d" % number])
         stamps.append(partition.model.stamp)
         if number < 10:

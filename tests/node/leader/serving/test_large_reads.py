@@ -28,6 +28,7 @@ def test_a_read_of_too_many_values_stops_at_the_limit(monkeypatch, spans):
     assert len(keys) == 17 and answer.error().facts["value_bytes"] == MIB
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("lease_reads", [True, False])
 @pytest.mark.parametrize("kind", ["page", "LINEARIZABLE", "LEADER", "FOLLOWER"])
 def test_many_large_reads_are_spread_over_steps_that_follow_at_once(monkeypatch, lease_reads, kind):

@@ -49,6 +49,7 @@ from kvstore.storage.group_metadata import load_partitions
 from kvstore.storage.keys import HISTORY, STATE_TABLES, table_range
 from tests.support.node.partition_model import PartitionModel, whole
 from tests.support.node.shared_replica import DATA, KEYS, SECOND, Replica
+from tests.support.seeds import heavy_after
 
 
 class Log:
@@ -179,7 +180,7 @@ class Log:
         return sorted({command.sequence: command for command in commands}.values(), key=lambda each: each.sequence)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", heavy_after(6, range(12)))
 @pytest.mark.detects(
     "partitions-ahead-skip",
     "opened-by-the-log",
@@ -223,7 +224,7 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
     _check_rows(replica)
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", heavy_after(15, range(40)))
 @pytest.mark.detects("outcomes-outlast-the-group-flush", "replay-finds-earlier-outcomes")
 def test_a_crash_changes_nothing_if_the_log_has_retries_of_forgotten_operations(seed: int) -> None:
     """No leader admits them. They are executed again, so an operation has two answers, and a replay needs both."""
