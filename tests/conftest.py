@@ -1,10 +1,10 @@
-"""Shared by all tests: the scheduling of real clusters, the settings of hypothesis, broken rules, CPU times."""
+"""Shared by all tests: the forks and order of real clusters, the settings of hypothesis, broken rules, CPU times."""
 
 import gc
 import logging
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
@@ -14,6 +14,7 @@ import hypothesis
 import pytest
 
 from tests.support.cpu_times import CpuTimes
+from tests.support.forks.servers import forked_nodes, shared_servers
 from tests.support.skips import StrictSkips
 
 if TYPE_CHECKING:
@@ -66,6 +67,15 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         stack = ExitStack()
         stack.enter_context(RULES[name].broken())
         session.config.add_cleanup(stack.close)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Fork the nodes of a test and of its fixtures. Heavy tests start them as users do, because some measure them."""
+    if not item.get_closest_marker("cluster") or item.get_closest_marker("heavy"):
+        return (yield)
+    with forked_nodes(shared_servers()):
+        return (yield)
 
 
 @pytest.fixture(autouse=True)

@@ -16,6 +16,7 @@ import chaos.__main__
 import kvstore
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cluster.examples import CodeBlock, ExampleRunner, examples_of
+from tests.support.forks.servers import forked_kvstore
 
 ROOT = Path(__file__).parents[2]
 RUN_ELSEWHERE = ("examples/*", "start/tour.md")
@@ -39,7 +40,7 @@ def other_ports() -> Iterator[None]:
 @pytest.fixture(scope="module")
 def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExampleRunner]:
     """One cluster for all pages."""
-    shell = ExampleRunner(tmp_path_factory.mktemp("docs"))
+    shell = ExampleRunner(tmp_path_factory.mktemp("docs"), forked_kvstore())
     shell.script("kvstore local up")
     nodes = json.loads(shell.script("kvstore local status -o json"))["nodes"]
     for i, node in enumerate(nodes):

@@ -1,12 +1,12 @@
 """`kvstore cluster recover` on real processes."""
 
 import subprocess
-import sys
 
 import pytest
 
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
+from tests.support.forks.servers import forked_kvstore
 
 pytestmark = pytest.mark.cluster
 
@@ -16,7 +16,7 @@ def test_the_last_node_serves_again_beside_one_with_an_empty_disk(tmp_path, monk
     with ProcessCluster.create(Topology.plain(3, name="disaster"), register=True) as cluster:
 
         def kvstore(*words, statuses=(0,)):
-            command = [sys.executable, "-m", "kvstore", "-c", "disaster", *words]
+            command = [*forked_kvstore(), "-c", "disaster", *words]
             done = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False)
             assert done.returncode in statuses, done.stderr
             return done.stdout + done.stderr

@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-import sys
 
 import pytest
 
@@ -11,6 +10,7 @@ from kvstore.core.errors import PermissionDenied, Unauthenticated
 from kvstore.local.cluster_files import log_file
 from kvstore.local.clusters import status
 from kvstore.testing import LocalCluster
+from tests.support.forks.servers import forked_kvstore
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -21,7 +21,7 @@ def test_users_outlive_kills_lost_disks_and_a_recovery(tmp_path):
         processes = cluster.processes
 
         def kvstore(line, stdin="", status=0, login=("--user", "root", "--password-file", str(file)), **variables):
-            command = [sys.executable, "-m", "kvstore", "-c", cluster.url, "--timeout", "30s", *login, *line.split()]
+            command = [*forked_kvstore(), "-c", cluster.url, "--timeout", "30s", *login, *line.split()]
             done = subprocess.run(command, capture_output=True, text=True, input=stdin, env=os.environ | variables)
             assert done.returncode == status, done.stderr
             return done.stdout + done.stderr

@@ -4,7 +4,6 @@ import os
 import re
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.request import urlopen
@@ -19,6 +18,7 @@ from kvstore.local.clusters import status
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 from kvstore.node.config.schema import split_address
+from tests.support.forks.servers import forked_kvstore
 
 pytestmark = pytest.mark.cluster
 
@@ -135,7 +135,7 @@ def test_a_running_cluster_is_found_by_clients_without_an_address(tmp_path: Path
     } | home
 
     def kvstore(*words: str) -> str:
-        command = [sys.executable, "-m", "kvstore", *words]
+        command = [*forked_kvstore(), *words]
         done = subprocess.run(command, env=variables, cwd=tmp_path, capture_output=True, text=True, check=False)
         assert done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
         return done.stdout

@@ -9,6 +9,7 @@ import pytest
 from kvstore import errors
 from kvstore.testing import LocalCluster
 from tests.support.client.backups import MODES
+from tests.support.forks.servers import forked_kvstore
 
 pytestmark = pytest.mark.cluster
 
@@ -30,7 +31,7 @@ def test_a_killed_restore_leaves_the_present_keys_in_service(tmp_path):
             db.keyspace(mode).put("later", b"1")
         assert subprocess.call([sys.executable, "-c", KILLED_RESTORE, cluster.url, tmp_path]) == -signal.SIGKILL
         assert all(db.keyspace(mode).get("later") for mode in MODES)
-        command = [sys.executable, "-m", "kvstore", "-c", cluster.url]
+        command = [*forked_kvstore(), "-c", cluster.url]
         status = subprocess.run([*command, "status"], capture_output=True, text=True, check=False)
         assert "hidden keyspaces default~" in status.stdout + status.stderr
         subprocess.run([*command, "cluster", "restore", tmp_path, "--replace", "--yes"], check=True)

@@ -16,6 +16,7 @@ from kvstore.core.errors import DeadlineExceeded, InvalidRequest, Unavailable
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
+from tests.support.forks.servers import forked_kvstore
 
 pytestmark = pytest.mark.cluster
 
@@ -60,7 +61,7 @@ def test_partitions_of_a_group_survive_kills_and_restarts(cluster: ProcessCluste
 
 def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: ProcessCluster) -> None:
     def spread(*options):
-        command = [sys.executable, "-m", "kvstore", "-c", cluster.url, "keyspace", "spread", "default", *options]
+        command = [*forked_kvstore(), "-c", cluster.url, "keyspace", "spread", "default", *options]
         return subprocess.Popen(command, stdout=subprocess.DEVNULL)
 
     with Client(cluster.url, timeout=TIMEOUT_S) as db:

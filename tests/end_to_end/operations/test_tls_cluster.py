@@ -3,7 +3,6 @@
 import json
 import multiprocessing
 import subprocess
-import sys
 import threading
 import time
 from contextlib import contextmanager
@@ -20,6 +19,7 @@ from kvstore.local.process import status_of
 from kvstore.local.topology import Topology
 from kvstore.server.storage.data_directory import PROTECTED_FILE
 from kvstore.tls.certificate_folder import make_certificates
+from tests.support.forks.servers import forked_kvstore
 from tests.support.releases import released_tree
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -135,7 +135,7 @@ def test_the_tools_work_on_a_local_cluster_with_tls(tmp_path):
     certificates = tmp_path / "cluster" / "certs"
 
     def run(*words, status=0):
-        command = [sys.executable, "-m", "kvstore", *map(str, words), "--timeout", f"{TIMEOUT_S}s"]
+        command = [*forked_kvstore(), *map(str, words), "--timeout", f"{TIMEOUT_S}s"]
         done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
         assert done.returncode == status, done.stderr
         return done.stderr if status else done.stdout.strip()

@@ -10,10 +10,11 @@ stands for any text. The comment `<!-- not run: REASON -->` before a block exemp
 """
 
 import re
+import shlex
 import subprocess
 import sys
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,6 +32,7 @@ _BLOCK = re.compile(
 _EXIT_STATUS = re.compile(r"^(?P<command>[^#\n]+?) +#[^\n]*exit status (?P<status>\d+)[^\n]*$", re.MULTILINE)
 _END = "\x1e"
 SECONDS_MAX = 200
+PYTHON = (sys.executable, "-P")
 NODE = {"node": {"id": "n1", "data": "./n1"}, "cluster": {"id": "example"}}
 MEMBER = {"id": "n1", "client": "127.0.0.1:7401", "peer": "127.0.0.1:7601", "http": "127.0.0.1:7501"}
 
@@ -57,13 +59,13 @@ def examples_of(page: str) -> Iterator[CodeBlock]:
 class ExampleRunner:
     """Runs examples in a folder of their own, with `kvstore` and `python` on the path and no other cluster in sight."""
 
-    def __init__(self, home: Path) -> None:
+    def __init__(self, home: Path, kvstore: Sequence[str] = (*PYTHON, "-m", "kvstore")) -> None:
         self.home = home
         programs = home / "bin"
         for folder in (home / "run", home / "tmp", programs):
             folder.mkdir(mode=0o700)
-        for name, words in {"kvstore": "-P -m kvstore", "python": "-P"}.items():
-            (programs / name).write_text(f'#!/bin/sh\nexec "{sys.executable}" {words} "$@"\n', encoding="utf-8")
+        for name, words in {"kvstore": kvstore, "python": PYTHON}.items():
+            (programs / name).write_text(f'#!/bin/sh\nexec {shlex.join(words)} "$@"\n', encoding="utf-8")
             (programs / name).chmod(0o700)
         ours = {name: value for name, value in environment().items() if not re.match("KVSTORE_(?!PORT_RANGE)", name)}
         self.environment = ours | {
