@@ -20,6 +20,7 @@ from tests.support.skips import StrictSkips
 if TYPE_CHECKING:
     from xdist.remote import Producer
     from xdist.scheduler import Scheduling
+    from xdist.workermanage import WorkerController
 
 ROOT = Path(__file__).parents[1]
 pytest.register_assert_rewrite("tests.support.grid")
@@ -118,6 +119,11 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: "Producer") -> "Sche
         def _split_scope(self, nodeid: str) -> str:
             path = nodeid.partition("::")[0]
             return "cluster" if starts_real_nodes(path) else path
+
+        def _assign_work_unit(self, node: "WorkerController") -> None:
+            if "cluster" in self.workqueue:  # by far the longest unit, so it must begin first
+                self.workqueue.move_to_end("cluster", last=False)
+            super()._assign_work_unit(node)
 
     return ClustersTogether(config, log)
 

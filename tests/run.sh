@@ -18,9 +18,11 @@ source "$(dirname "${BASH_SOURCE[0]}")/../cluster/venv.sh"
 cd "$kvstore_root" || exit 1
 kvstore_venv dev || exit 1
 
+workers=2
 if [ "$#" -eq 0 ]; then
     set -- $(grep -v '^#' tests/quick.txt)  # unquoted: each line is one argument
 elif [ "$1" = --full ]; then
+    workers=3  # for two cores: the worker with the real clusters often waits
     shift
 fi
 
@@ -40,7 +42,7 @@ checking=$!
 
 # Compiles the tests once, which each worker would otherwise do by itself.
 "$kvstore_bin/python" -m pytest --collect-only -q "$@" >/dev/null 2>&1
-"$kvstore_bin/python" -m pytest -n 2 -m "not heavy" "$@"
+"$kvstore_bin/python" -m pytest -n "$workers" -m "not heavy" "$@"
 status=$?
 
 if ! wait "$checking"; then

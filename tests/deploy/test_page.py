@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster.examples import ExampleRunner, examples_of
+from tests.support.forks.servers import COMMANDS, NODES, forked_kvstore, socket_folder
 from tests.support.private_system import run_in_private_system
 
 PAGE = Path(__file__).parents[2] / "docs/operate/deploy.md"
@@ -19,13 +20,21 @@ SSH = """#!/bin/sh
 export HOME="$HOME/hosts/$3"
 cd "$HOME" && exec sh -c "$4"
 """
-PYTHON = f"""#!/bin/sh
-case "$1 $2" in
-    "-m venv") mkdir -p "$4/bin" && cp "$0" "$4/bin/python" ;;
-    "-m pip") ;;
-    *) exec {shlex.quote(sys.executable)} "$@" ;;
+PYTHON = """#!/bin/sh
+case "$*" in
+    "-m venv "*) mkdir -p "$4/bin" && cp "$0" "$4/bin/python" ;;
+    "-m pip "*) ;;
+    "-P -m kvstore node check-config "*) shift 3 && exec {forked_kvstore} "$@" ;;
+    *) exec {python} "$@" ;;
 esac
 """
+WITH_FORK_SERVERS = f"""
+import subprocess, sys
+from tests.support.forks.servers import running_servers
+with running_servers(sys.argv[1], {[COMMANDS, NODES[0]]}):
+    sys.exit(subprocess.call(sys.argv[2:]))
+"""
+"""Runs a command beside fork servers that share its network and its user."""
 AFTERWARDS = """
 cmp shop/db4/node.pem hosts/db4/kvstore-node/node.pem
 mv shop lost
@@ -41,11 +50,20 @@ test -z "$(find hosts -type f)"
 """
 
 
+@pytest.fixture
+def sockets():
+    with socket_folder() as folder:
+        yield folder
+
+
 @pytest.mark.cluster
 @pytest.mark.timeout(600)
-def test_the_page_sets_up_four_hosts(tmp_path):
-    shell = ExampleRunner(tmp_path)
-    for name, text in {"ssh": SSH, "python3": PYTHON}.items():
+def test_the_page_sets_up_four_hosts(tmp_path, sockets):
+    shell = ExampleRunner(tmp_path, forked_kvstore(sockets))
+    python = PYTHON.format(
+        forked_kvstore=shlex.join(forked_kvstore(sockets, NODES[0])), python=shlex.quote(sys.executable)
+    )
+    for name, text in {"ssh": SSH, "python3": python}.items():
         (tmp_path / "bin" / name).write_text(text)
         (tmp_path / "bin" / name).chmod(0o700)
     steps = PAGE.read_text(encoding="utf-8").partition("## 2.")[2].partition("## Change a setting")[0]
@@ -58,8 +76,9 @@ def test_the_page_sets_up_four_hosts(tmp_path):
         (tmp_path / f"hosts/127.0.1.{number}").mkdir(parents=True)
     shell.environment["KVSTORE_TIMEOUT"] = "60s"
     script += AFTERWARDS.replace("db", "127.0.1.")
-    user = ["unshare", "--map-user=12000", "--map-group=12000", "bash", "-ec", script]
-    output = run_in_private_system(shell, shlex.join(user))
+    user = ["unshare", "--map-user=12000", "--map-group=12000"]
+    servers = [sys.executable, "-P", "-c", WITH_FORK_SERVERS, sockets]
+    output = run_in_private_system(shell, shlex.join([*user, *servers, "bash", "-ec", script]))
     assert "OK  ready: 127.0.1.1, 127.0.1.2, 127.0.1.3" in output
     assert "b'hello'" in output
     assert "127.0.1.4" in output.rpartition("the node has started")[2].partition("error")[0]

@@ -14,6 +14,8 @@ from click.testing import CliRunner
 import bench.__main__
 import chaos.__main__
 import kvstore
+from kvstore.local.cluster import ProcessCluster
+from kvstore.local.cluster_files import registration
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cluster.examples import CodeBlock, ExampleRunner, examples_of
 from tests.support.forks.servers import forked_kvstore
@@ -53,9 +55,9 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExampleRunner]:
 def empty(shell: ExampleRunner) -> Iterator[ExampleRunner]:
     """No page sees what another one wrote or broke."""
     yield shell
-    shell.script("kvstore local heal")
-    url = shell.script("kvstore local env").strip().partition("KVSTORE_URL=")[2]
-    with kvstore.Client(url) as db:
+    cluster = ProcessCluster(registration(shell.home / "run/kvstore/demo.json").dir)
+    cluster.heal()
+    with kvstore.Client(cluster.url) as db:
         for keyspace in db.list_keyspaces():
             if keyspace.name != "default":
                 db.drop_keyspace(keyspace.name)

@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster.examples import ExampleRunner, examples_of, matches
+from tests.support.forks.servers import forked_kvstore, running_servers, socket_folder
 
 ROOT = Path(__file__).parents[2]
 TOUR = ROOT / "docs" / "start" / "tour.md"
@@ -41,14 +42,34 @@ def install_wheel(folder):
 
 
 @pytest.fixture(scope="module")
-def terminal(tmp_path_factory):
-    """Return a function that runs a command on a terminal, in a folder that has a `chaos.py` of its own."""
+def home(tmp_path_factory):
+    """A folder with the installed wheel, and with a `chaos.py` of its own."""
     home = tmp_path_factory.mktemp("tour")
     install_wheel(home / "kv")
     (home / "chaos.py").write_text("raise SystemExit('this is not the harness')\n")
+    return home
+
+
+@pytest.fixture(scope="module")
+def environment(home):
     environment = ExampleRunner(home).environment | {"PATH": f"{home}/kv/bin:{os.defpath}", "TERM": "dumb"}
     environment |= {"COLUMNS": "118", "LANG": "C.UTF-8"}
     del environment["PYTHONPATH"]
+    return environment
+
+
+@pytest.fixture
+def forking_function(home, environment, tmp_path):
+    """The definition of a shell function `kvstore` that forks from the installed wheel."""
+    (tmp_path / "tests").symlink_to(ROOT / "tests")  # the servers find their own code, but not the checkout's kvstore
+    variables = environment | {"PYTHONPATH": str(tmp_path)}
+    with socket_folder() as folder, running_servers(folder, python=home / "kv/bin/python", variables=variables):
+        yield f'kvstore() {{ {shlex.join(forked_kvstore(folder))} "$@"; }}'
+
+
+@pytest.fixture(scope="module")
+def terminal(home, environment):
+    """Return a function that runs a command on a terminal."""
 
     def run(command):
         screen, device = pty.openpty()
@@ -70,14 +91,14 @@ def steady(text):
     return " ".join(VARYING.sub("_", text).split())
 
 
-def test_the_tour(terminal):
+def test_the_tour(terminal, forking_function):
     for block in examples_of(TOUR.read_text(encoding="utf-8")):
         if block.language == "python":
             steps = [(f"python -c {shlex.quote(block.text)}", block.output)]
         else:
             steps = [step.split("\n", 1) for step in re.split(r"^\$ ", block.text, flags=re.MULTILINE)[1:]]
         for command, shown in steps:
-            status, printed = terminal(command)
+            status, printed = terminal(f"{forking_function}\n{command}")
             print(f"$ {command}\n{printed}", end="")
             expected_status = re.search(r"exit status (\d+)", command)
             assert status == (int(expected_status[1]) if expected_status else 0)

@@ -12,7 +12,7 @@ FILES_MIN = 30
 
 
 def cpu_seconds():
-    """The CPU time of this process and of the children that it has waited for, which excludes detached nodes."""
+    """The CPU time of this process and of the children that it has waited for, which excludes forked processes."""
     times = os.times()
     return times.user + times.system + times.children_user + times.children_system
 

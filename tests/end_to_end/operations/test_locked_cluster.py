@@ -9,6 +9,7 @@ import pytest
 from kvstore.core.errors import PermissionDenied, Unauthenticated
 from kvstore.local.cluster_files import log_file
 from kvstore.local.clusters import status
+from kvstore.local.process import wait_until
 from kvstore.testing import LocalCluster
 from tests.support.forks.servers import forked_kvstore
 
@@ -47,7 +48,7 @@ def test_users_outlive_kills_lost_disks_and_a_recovery(tmp_path):
             cluster.client(user="ada", password="wrong-secret", timeout=30).get("cart:1")
 
         processes.add_node("n4")
-        assert all(node.is_up and node.document for node in status(processes).nodes)
+        assert wait_until(lambda: all(node.is_up and node.document for node in status(processes).nodes), 60)
         assert all(json.loads(row)["reads_per_s"] is not None for row in kvstore("top --once -o jsonl").splitlines())
         cluster.partition(["n4"])
         cluster.heal()

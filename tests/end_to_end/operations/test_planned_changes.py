@@ -1,6 +1,7 @@
 """Real nodes: a join and a leave in one plan, and the balancing of load, in all modes."""
 
 import re
+import time
 from urllib.request import urlopen
 
 import pytest
@@ -13,6 +14,8 @@ from kvstore.local.topology import Topology
 pytestmark = [pytest.mark.cluster]
 
 TIMEOUT_S = 120.0
+ROUND_S_MIN = 0.2
+"""Seconds for reading 1,000 keys. A fifth of that rate counts as busy, and more would only use up the CPU."""
 
 
 def test_a_new_node_takes_over_from_one_that_leaves(tmp_path):
@@ -63,8 +66,11 @@ def test_balancing_exchanges_a_busy_partition_for_an_idle_one(mode, tmp_path):
         busy = db.keyspace("busy")
 
         def plan_after_reads():
+            began = time.monotonic()
             assert busy.get_many(list(rows)) == rows
-            return db.cluster.plan()
+            plan = db.cluster.plan()
+            time.sleep(max(0.0, began + ROUND_S_MIN - time.monotonic()))
+            return plan
 
         assert not any(move.group for move in db.cluster.rebalance().moves)  # group 0 loses its fourth voter
         assert wait_until(lambda: any(move.group for move in plan_after_reads().moves), TIMEOUT_S)

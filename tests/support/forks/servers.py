@@ -24,18 +24,23 @@ _ENVIRONMENT = environment()  # before a test changes it
 _next_for_nodes = cycle(NODES)
 
 
+def socket_folder():
+    """Return a temporary folder for the sockets of servers. Those of pytest may be too long for a socket's address."""
+    return tempfile.TemporaryDirectory(prefix="kvstore-forks-")
+
+
 @contextmanager
-def running_servers(names):
-    """Yield the folder with the sockets of these servers. Requests wait until a server has done its imports."""
-    with tempfile.TemporaryDirectory(prefix="kvstore-forks-") as folder, ExitStack() as servers:
+def running_servers(folder, names=(COMMANDS, *NODES), python=sys.executable, variables=_ENVIRONMENT):
+    """Run servers with their sockets in the folder. Requests wait there until a server has finished its imports."""
+    with ExitStack() as servers:
         for name in names:
             with socket.socket(socket.AF_UNIX) as listener:
                 listener.bind(f"{folder}/{name}")
                 listener.listen()
-                command = [*PYTHON_WITH_MODULE, "tests.support.forks.server", folder, name, str(listener.fileno())]
-                options = {"env": _ENVIRONMENT, "pass_fds": [listener.fileno()], "start_new_session": True}
+                command = [python, "-P", "-m", "tests.support.forks.server", folder, name, str(listener.fileno())]
+                options = {"env": variables, "pass_fds": [listener.fileno()], "start_new_session": True}
                 servers.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, **options))
-        yield folder
+        yield
 
 
 @cache
@@ -43,12 +48,14 @@ def shared_servers():
     """Return the folder of the servers that all tests of this process share."""
     stack = ExitStack()
     atexit.register(stack.close)
-    return stack.enter_context(running_servers([COMMANDS, *NODES]))
+    folder = stack.enter_context(socket_folder())
+    stack.enter_context(running_servers(folder))
+    return folder
 
 
-def forked_kvstore():
-    """Return the command line that stands in for `kvstore`."""
-    return [sys.executable, "-I", "-S", request.__file__, f"{shared_servers()}/{COMMANDS}", "kvstore"]
+def forked_kvstore(folder=None, server=COMMANDS):
+    """Return the command line that stands in for `kvstore`. By default it uses the shared servers."""
+    return [sys.executable, "-I", "-S", request.__file__, f"{folder or shared_servers()}/{server}", "kvstore"]
 
 
 @contextmanager
