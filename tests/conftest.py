@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from xdist.workermanage import WorkerController
 
 ROOT = Path(__file__).parents[1]
+INSTALLATION_TESTS = ("tests/docs/", "tests/deploy/", "tests/chaos/mixed_versions/", "tests/end_to_end/test_")
+"""Prefixes of the files that install kvstore, or run other releases or the manual. Only these use the default ports."""
 pytest.register_assert_rewrite("tests.support.grid")
 
 # No deadline: a slow machine must not fail a property. Printed blobs make a failing example replayable.
@@ -101,14 +103,16 @@ def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @cache
-def starts_real_nodes(path: str) -> bool:
-    """Whether a test file marks anything `cluster`. Read as text: the process that hands out work imports no test."""
-    return "mark.cluster" in (ROOT / path).read_text(encoding="utf-8")
+def unit_of(path: str) -> str:
+    """Return the unit of work of a test file. It is read as text: the process that hands out work imports no test."""
+    if "mark.cluster" not in (ROOT / path).read_text(encoding="utf-8"):
+        return path
+    return "installations" if path.startswith(INSTALLATION_TESTS) else "clusters"
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: "Producer") -> "Scheduling":
-    """Keep the files that start real nodes on one worker, so that clusters never compete for two cores.
+    """Run the files that start real nodes in two sequences, so that at most two clusters compete for the cores.
 
     Other files go whole to any free worker: after each test, the scheduler visits all units that the worker ever had.
     `--dist loadgroup` does not work: pytest-xdist 3.8 writes the group into a field that pytest 9.2 no longer reads.
@@ -117,12 +121,12 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: "Producer") -> "Sche
 
     class ClustersTogether(LoadScopeScheduling):  # type: ignore[misc]
         def _split_scope(self, nodeid: str) -> str:
-            path = nodeid.partition("::")[0]
-            return "cluster" if starts_real_nodes(path) else path
+            return unit_of(nodeid.partition("::")[0])
 
         def _assign_work_unit(self, node: "WorkerController") -> None:
-            if "cluster" in self.workqueue:  # by far the longest unit, so it must begin first
-                self.workqueue.move_to_end("cluster", last=False)
+            for unit in ("installations", "clusters"):  # by far the longest units, so they must begin first
+                if unit in self.workqueue:
+                    self.workqueue.move_to_end(unit, last=False)
             super()._assign_work_unit(node)
 
     return ClustersTogether(config, log)
