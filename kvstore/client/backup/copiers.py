@@ -17,11 +17,13 @@ from kvstore.client.backup.manifest import Block, PartitionCopy
 from kvstore.client.backup.pages import EncodedPage
 from kvstore.client.records import KeyspaceInfo
 from kvstore.core.causality import Context, decode, decode_context, descends, joined
+from kvstore.core.crdt import expiry
 from kvstore.core.errors import FeedCompacted, Unavailable
 from kvstore.core.session_token import LOG
 from kvstore.placement.keyspaces import majority_of
 from kvstore.replication.leaderless.messages import Record
 from kvstore.replication.leaderless.range_reads import merged_pages
+from kvstore.replication.multileader.change_sets import decode_commit
 from kvstore.v1 import admin_pb2 as pb
 
 POLL_S: Final = 0.1
@@ -31,6 +33,7 @@ LARGE_REPLY_BYTES: Final = 128 << 10
 """After smaller replies the time grows: a request costs as much CPU time as hundreds of writes in its reply."""
 RECENT_RECORDS_MAX: Final = 20_000
 _RECORDS: Final = msgspec.msgpack.Decoder(list[Record])
+_COMMITS: Final = msgspec.msgpack.Decoder(list[bytes])
 
 
 class Copier(ABC):
@@ -51,6 +54,8 @@ class Copier(ABC):
         self.log: list[Block] = []
         self.unread: list[str] = []
         """Replicas that may have writes which the copy lacks."""
+        self.has_expiring_crdts = False
+        """Whether it has read the expiry of a leaderless or multi-leader CRDT, which needs a newer format."""
         self._buffer: list[bytes] = []
         self._buffered_bytes = 0
         self._reading: dict[str, Lock] = {}
@@ -115,6 +120,7 @@ class Copier(ABC):
                 self.positions[source] = reply.position
                 self._read_at = began
             if reply.count:
+                self._examine_log(reply.data)
                 self._buffer.append(self._without_repeated(reply.data))
                 self._buffered_bytes += len(self._buffer[-1])
             if self._buffered_bytes >= self._buffer_bytes:
@@ -123,6 +129,14 @@ class Copier(ABC):
 
     def _without_repeated(self, items: bytes) -> bytes:
         return items
+
+    def _examine_log(self, items: bytes) -> None:  # noqa: B027  # in leader mode the expiry is not part of a CRDT
+        """Set `has_expiring_crdts` if a part of the log requires it."""
+
+    def _examine_records(self, records: bytes) -> None:
+        """The same for encoded leaderless or multi-leader records."""
+        if self._info.merges and not self.has_expiring_crdts:
+            self.has_expiring_crdts = any(expiry.is_in_record(record) for _, record in _RECORDS.decode(records))
 
     async def flush(self) -> None:
         """Store the collected part of the log as a block."""
@@ -182,7 +196,14 @@ class MultileaderCopier(Copier):
         except Unavailable as error:  # the only leader with some writes of the earlier pages may be gone
             raise FeedCompacted(str(error)) from error
         self._in_pages = joined(self._in_pages, decode_context(page.position))
+        self._examine_records(page.rows)
         return page
+
+    def _examine_log(self, items: bytes) -> None:
+        if self._info.merges and not self.has_expiring_crdts:
+            changes = (change for commit in _COMMITS.decode(items) for change in decode_commit(commit).changes)
+            deltas = filter(None, (change.sibling.value for change in changes))
+            self.has_expiring_crdts = any(map(expiry.is_in_delta, deltas))
 
     async def mark(self, closes: int) -> dict[str, pb.BackupReply]:
         call = pb.BackupMarkRequest(group=self._group, closes=closes)
@@ -251,10 +272,13 @@ class LeaderlessCopier(Copier):
         while not replies:
             replies = await self._at_each(call, [*self.positions][:1])
         (first,) = replies.values()
+
         call.end = first.upto
         call.digest = first.digest
         replies |= await self._at_each(call, [node for node in self.positions if node not in replies])
         self.earliest = max(self.earliest, *(reply.stamp for reply in replies.values()))
+
+        # The first replica's page serves as it is if the others have only confirmed its digest.
         rows = first.data
         upto = min(filter(None, [reply.upto for reply in replies.values()]), default=b"")
         differing = [reply.data for reply in replies.values() if reply.data]
@@ -262,7 +286,12 @@ class LeaderlessCopier(Copier):
             parts = [(_RECORDS.decode(data), upto) for data in differing]
             records, _ = merged_pages(parts, lww=self._info.conflicts == "lww")
             rows = msgspec.msgpack.encode(await self._without_replaced_twins(records, [part for part, _ in parts]))
+
+        self._examine_records(rows)
         return EncodedPage(upto, b"", rows)
+
+    def _examine_log(self, items: bytes) -> None:
+        self._examine_records(items)
 
     async def _without_replaced_twins(self, records: list[Record], pages: list[list[Record]]) -> list[Record]:
         """Let each replica drop the siblings that are another attempt of a write which it knows to be replaced."""

@@ -2,7 +2,8 @@
 
 NAME/manifest.json := {"format": 1, "checksum": CRC-32 of the text of `backup`, "backup": Manifest}
 
-A backup has format 2 if one of its keyspaces has hash tags. All others keep format 1, which older versions read.
+A backup has the lowest format that describes it, so that older versions read it if they can, and otherwise refuse it
+before they restore anything: 3 with an expiry of a leaderless or multi-leader CRDT, 2 with hash tags, and otherwise 1.
 """
 
 from typing import Final, Literal, NamedTuple
@@ -17,6 +18,8 @@ from kvstore.core.staged_names import intents_name, is_intents
 
 FORMAT: Final = 1
 HASH_TAGS_FORMAT: Final = 2
+EXPIRING_CRDTS_FORMAT: Final = 3
+NEWEST_FORMAT: Final = EXPIRING_CRDTS_FORMAT
 FILE_NAME: Final = "manifest.json"
 
 Setting = str | int | bool
@@ -49,6 +52,8 @@ class PartitionCopy(msgspec.Struct, frozen=True):
     """
     differences: int = 0
     """The number of backups of the kind `difference` that it needs, including this one."""
+    has_expiring_crdts: bool = False
+    """Whether its blocks, or those that it needs of earlier backups, have the expiry of a CRDT."""
 
 
 class KeyspaceCopy(msgspec.Struct, frozen=True):
@@ -110,8 +115,14 @@ class _Envelope(_Format):
 def write_manifest(target: Target, manifest: Manifest) -> None:
     """Raises BackupError."""
     body = msgspec.json.encode(manifest)
-    number = HASH_TAGS_FORMAT if any(keyspace.hash_tags for keyspace in manifest.keyspaces) else FORMAT
-    target.write(f"{manifest.name}/{FILE_NAME}", msgspec.json.encode(_Envelope(number, crc32(body), msgspec.Raw(body))))
+    envelope = _Envelope(_format_of(manifest), crc32(body), msgspec.Raw(body))
+    target.write(f"{manifest.name}/{FILE_NAME}", msgspec.json.encode(envelope))
+
+
+def _format_of(manifest: Manifest) -> int:
+    if any(partition.has_expiring_crdts for keyspace in manifest.keyspaces for partition in keyspace.partitions):
+        return EXPIRING_CRDTS_FORMAT
+    return HASH_TAGS_FORMAT if any(keyspace.hash_tags for keyspace in manifest.keyspaces) else FORMAT
 
 
 def read_manifest(target: Target, name: str) -> Manifest:
@@ -121,9 +132,9 @@ def read_manifest(target: Target, name: str) -> Manifest:
     shown = target.describe(path)
     try:
         number = msgspec.json.decode(data, type=_Format).format
-        if not FORMAT <= number <= HASH_TAGS_FORMAT:
+        if not FORMAT <= number <= NEWEST_FORMAT:
             raise BackupError(
-                f"{shown} has format {number}, and this version of kvstore reads formats up to {HASH_TAGS_FORMAT}: "
+                f"{shown} has format {number}, and this version of kvstore reads formats up to {NEWEST_FORMAT}: "
                 "use the version that wrote it"
             )
         envelope = msgspec.json.decode(data, type=_Envelope)

@@ -89,9 +89,14 @@ class PartitionJob:
         return f"partition {self.number} of {self.info.name}"
 
     def result(self, copier: Copier) -> PartitionCopy:
-        differences = 0 if self.before is None or self.kind == "whole" else self.before.differences
-        differences += self.kind == "difference"
-        return PartitionCopy(self.kind, self.pages, copier.log, copier.positions, copier.earliest, differences)
+        differences = int(self.kind == "difference")
+        has_expiring_crdts = copier.has_expiring_crdts
+        if self.before is not None and self.kind != "whole":  # a restore reads the parent, too
+            differences += self.before.differences
+            has_expiring_crdts |= self.before.has_expiring_crdts
+        return PartitionCopy(
+            self.kind, self.pages, copier.log, copier.positions, copier.earliest, differences, has_expiring_crdts
+        )
 
 
 class Checkpoint(NamedTuple):

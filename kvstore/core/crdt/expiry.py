@@ -16,10 +16,10 @@ from msgspec.structs import replace
 from kvstore.core import causality, edits
 from kvstore.core.causality import Context, Versions, fully_expired_at, write_order
 from kvstore.core.commands import Command, Kind
-from kvstore.core.crdt import updates
+from kvstore.core.crdt import deltas, updates
 from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf
 from kvstore.core.crdt.maps import Fields
-from kvstore.core.crdt.state import Refusal, State, apply_update, encode, merge_states
+from kvstore.core.crdt.state import Refusal, State, apply_update, decode, encode, merge_states
 from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.ids import Millis
@@ -137,6 +137,19 @@ def visible_at(record: bytes, wall: Millis) -> bytes:
     is_expiring = value is not None and expires != NEVER
     sibling = replace(newest, value=value, expires=expires if is_expiring else 0)
     return causality.encode(Versions(known.context, (sibling,)))
+
+
+def is_in_record(record: bytes) -> bool:
+    """Return whether a record has the register, which releases before 0.5 cannot read. Raises Corruption."""
+    if not causality.may_expire(record):
+        return False
+    values = (each.value for each in causality.decode(record).siblings if each.value is not None)
+    return any(_EXPIRY in decode(value).fields for value in values)
+
+
+def is_in_delta(delta: bytes) -> bool:
+    """The same for the encoded delta of a multileader write."""
+    return any(_EXPIRY in fields for fields in deltas.decode(delta))
 
 
 def gone_from(known: Versions) -> Millis | None:

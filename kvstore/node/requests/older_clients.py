@@ -18,8 +18,7 @@ from typing import Final, NamedTuple
 
 from kvstore.core.causality import may_expire
 from kvstore.core.commands import CommandBatch
-from kvstore.core.crdt import deltas
-from kvstore.core.crdt.updates import Type
+from kvstore.core.crdt import expiry
 from kvstore.core.errors import InvalidRequest, VersionSkew
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import GroupId, KeyspaceId, Millis
@@ -72,8 +71,7 @@ def check_offline_message(keyspace: Keyspace, message: object, level: int) -> No
     has_expiry = False
     if isinstance(message, Commits):
         changes = (change for commit in message.commits for change in decode_commit(commit).changes)
-        parts = (part for change in changes for part in deltas.decode(change.sibling.value or b""))
-        has_expiry = any(Type.EXPIRY in fields for fields in parts)
+        has_expiry = any(expiry.is_in_delta(change.sibling.value or b"") for change in changes)
     elif isinstance(message, StateFetched):
         has_expiry = any(may_expire(record) for _, record in message.records)
     if has_expiry:

@@ -1,6 +1,7 @@
-"""A restored leader keyspace: its number of partitions, and where its history begins."""
+"""A restored keyspace: its number of partitions, where its history begins, and the format of its backup."""
 
 import asyncio
+import json
 
 import pytest
 
@@ -88,3 +89,34 @@ def test_the_history_begins_at_the_end_of_a_restore(cluster, tmp_path, monkeypat
         cluster.kill(node)
         cluster.start(node)
     assert_gone("30s")
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_only_backups_with_the_expiry_of_a_crdt_have_the_format_that_older_versions_refuse(cluster, tmp_path, mode):
+    def format_of_backup(**options):
+        earlier = set(tmp_path.glob("*/manifest.json"))
+        db.backup(tmp_path, **options)
+        (manifest,) = set(tmp_path.glob("*/manifest.json")) - earlier
+        return json.loads(manifest.read_bytes())["format"]
+
+    db = cluster.client()
+    db.create_keyspace("plain", mode=mode, partitions=1)
+    db.create_keyspace("visits", mode=mode, partitions=1, conflicts="crdt")
+    visits = db.keyspace("visits")
+    db.put("leader", b"v", ttl=1_000)
+    db.keyspace("plain").put("plain", b"v", ttl=1_000)
+    visits.counter("page").add(3)
+    visits.counter("deleted").add(1)
+    assert format_of_backup() == 1
+    visits.delete("deleted")
+    assert format_of_backup(incremental=True) == 1
+    assert format_of_backup() == 1
+
+    visits.expire("page", 1_000)
+    assert format_of_backup(incremental=True) == 3  # in the log
+    assert format_of_backup(incremental=True) == 3  # in the parent
+    assert format_of_backup() == 3  # in a page
+
+    db.restore(tmp_path, keyspaces=["visits"], replace=True)
+    assert visits.counter("page").value() == 3
+    assert visits.read("page").expires is not None
