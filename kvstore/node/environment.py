@@ -77,6 +77,7 @@ def execute_effects(effects: Effects, environment: Environment) -> None:
     These frames do not depend on the disk writes of the same step. A step without a batch replies before it sends
     frames: clients wait for the replies, and the frames mostly have only a commit index.
     """
+    # A failure, a rolled-back disk and a removal end this run of the node, so no other effect follows them.
     if effects.failure is not None:
         environment.fail(effects.failure)
         return
@@ -88,10 +89,12 @@ def execute_effects(effects: Effects, environment: Environment) -> None:
     if effects.removal is not None:
         environment.end_as_removed(effects.removal)
         return
+
     if effects.level > FIRST_LEVEL:
         environment.record_level(effects.level)
     for keys in effects.set_aside:
         environment.set_aside(keys)
+
     if effects.batch is None:
         for handle, answer in effects.replies:
             environment.reply(handle, answer)
@@ -103,6 +106,7 @@ def execute_effects(effects: Effects, environment: Environment) -> None:
             environment.reply(handle, answer)
     if effects.rows is not None:
         environment.write_rows(effects.rows, effects.rows_ticket)
+
     if effects.ring_changed:
         environment.publish_ring()
     environment.set_wake_up(effects.wake_at)

@@ -32,6 +32,7 @@ REPLY_OVERHEAD_BYTES: Final = 64
 def decode_request(call: pb.Call) -> DataRequest:
     """Decode the request of a call. Raises MalformedFrame if the call is empty."""
     group = GroupId(call.group)
+    # The fields are passed by position, so their order here must be that of the request's class.
     match call.WhichOneof("body"):
         case "write":
             write = call.write
@@ -51,6 +52,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 write.bulk_calls,
                 write.bulk_keys,
             )
+
         case "read":
             read = call.read
             keys = read.keys[:]
@@ -69,6 +71,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 read.digests,
                 read.is_validated,
             )
+
         case "page":
             page = call.page
             return PageRequest(
@@ -87,6 +90,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 page.spans,
                 tuple(page.beside),
             )
+
         case "history":
             history = call.history
             return HistoryRequest(
@@ -98,8 +102,10 @@ def decode_request(call: pb.Call) -> DataRequest:
                 history.max_staleness_ms,
                 history.after,
             )
+
         case "outcome":
             return OutcomeRequest(group, call.outcome.client, call.outcome.sequence, node=call.outcome.node)
+
         case "feed":
             feed = call.feed
             return FeedRequest(group, feed.after, feed.prefix, feed.is_key, feed.wait_ms, feed.node, feed.expirations)
@@ -124,6 +130,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.quota_exemptions.extend(request.quota_exemptions)
             call.write.bulk_calls = request.bulk_calls
             call.write.bulk_keys = request.bulk_keys
+
         case ReadRequest():
             call.read.SetInParent()
             call.read.keys.extend(request.keys)
@@ -138,6 +145,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.read.as_of = request.as_of
             call.read.lock = request.lock
             call.read.spans = request.spans
+
         case PageRequest():
             call.page.SetInParent()
             call.page.start = request.start
@@ -153,6 +161,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.page.may_be_empty = request.may_be_empty
             call.page.spans = request.spans
             call.page.beside.extend(request.beside)
+
         case HistoryRequest():
             call.history.SetInParent()
             call.history.key = request.key
@@ -161,9 +170,11 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.history.level = request.level  # type: ignore[assignment]
             call.history.max_staleness_ms = request.max_staleness_ms
             call.history.after = request.after
+
         case OutcomeRequest():
             call.outcome.client = request.client
             call.outcome.sequence = request.sequence
+
         case FeedRequest():
             call.feed.SetInParent()
             call.feed.after = request.after
@@ -189,6 +200,7 @@ def _put_receipt(to: pb.Receipt, receipt: Receipt) -> None:
     to.term = receipt.term
     to.index = receipt.index
     to.stamp = receipt.stamp
+
     if receipt.acknowledged or receipt.on_disk:
         to.acknowledged = receipt.acknowledged
         to.on_disk = receipt.on_disk
@@ -271,9 +283,10 @@ def put_reply(to: pb.Reply, number: int, answer: Answer) -> None:
         to.feed.behind_ms = answer.behind_ms
     elif isinstance(answer, Failure):
         to.failure.CopyFrom(encode_failure(answer))
-        return
+        return  # a failure has no receipt
     else:
         raise MalformedFrame("the response to an admin request cannot be sent in a session")
+
     _put_receipt(to.receipt, answer.receipt)
 
 

@@ -89,20 +89,24 @@ class Forwards:
     def __init__(self, liveness: Liveness, open_requests: OpenRequests, first_number: int) -> None:
         self._liveness = liveness
         self._open_requests = open_requests
+
         self._open: dict[int, Forwarded] = {}
         """The requests that wait for the answer of a peer, by their numbers."""
         self._polls: dict[tuple[NodeId, FeedRequest], int] = {}
         """The number of each long poll that was sent. Equal ones wait for its answer."""
         self._sharing: dict[int, list[int]] = {}
         """The numbers of the polls that wait for each sent one."""
+
         self._for_peers: dict[int, tuple[NodeId, int]] = {}
         """The sender and number of each open request of a peer, by its handle."""
         self._recent: dict[NodeId, OrderedDict[int, None]] = {}
         """The numbers of each peer's latest requests, to recognize a repeated frame."""
+
         self._number = first_number
         self._avoided_until: dict[NodeId, Millis] = {}
         self._stop_notices: set[int] = set()
         """The handles of this node's own notices."""
+
         self.named_leaders: dict[GroupId, NodeId] = {}
         """For each partition, the leader that a peer named when it last refused a request."""
         self.refuses_writes = False

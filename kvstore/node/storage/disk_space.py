@@ -48,9 +48,11 @@ class DiskSpace:
         self._replicas = replicas
         self._flushes = flushes
         self._requests = requests
+
         self.is_full = False
         """Whether the disk's limit is reached: only requests that free space are accepted."""
         self.free_bytes = UNLIMITED
+
         self.unflushed_bytes_left = UNLIMITED
         """The size of the further writes that may wait in memory for a flush."""
         self.exceeds_unflushed_limit = False
@@ -58,6 +60,7 @@ class DiskSpace:
         """The size of the further writes that light replicas may take."""
         self.dropped_for_flush = 0
         """Messages of peers that were dropped for that reason."""
+
         self._can_allocate = True
         """Whether the disk had all the space that was last asked for."""
         self.is_reserve_low = False

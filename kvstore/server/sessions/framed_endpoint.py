@@ -180,6 +180,7 @@ class FramedConnection(asyncio.Protocol):
             if session.stream is not self or not session.is_reading:
                 self._transport.pause_reading()
                 return
+
             try:
                 request = reader.take_message()
             except KvError as error:
@@ -188,10 +189,12 @@ class FramedConnection(asyncio.Protocol):
                 session.end(error)
                 return
             if request is None:
-                return
+                return  # the rest of the message has not arrived yet
+
             if self._is_direct and (calls := request.calls):
                 self._open_call = calls[-1].id
             session.receive(request)
+
             if reader.buffer and not self._is_closed and not all(call.HasField("write") for call in request.calls):
                 # Replies to reads may be large: the step must produce them before the limits can be checked.
                 self._transport.pause_reading()

@@ -130,6 +130,7 @@ class ServerSession:
         """Calls that wait for the session's next turn (`access/fairness.py`), with the time of their arrival."""
         self._rights = caller.rights
         """The rights for which the client has the ring."""
+
         self._streams = [stream]
         """The gRPC stream, then the framed connection."""
         self.stream = stream
@@ -141,6 +142,7 @@ class ServerSession:
         self._older: OlderSession | None = None
         """Set if the client is of an older version. The direct connection shares it."""
         self._wants_to_move = False
+
         self._replies: deque[tuple[int, int, Answer]] = deque()
         """Replies that wait to be written: size in bytes, id of the call, and response."""
         self._lock_requests: dict[int, int] = {}
@@ -150,6 +152,7 @@ class ServerSession:
         self._writing_bytes = 0
         self._all_unread_bytes_max = runtime.config.limits.queue_bytes_max
         self._is_flush_due = False
+
         self._is_direct = False
         self._is_welcomed = False
         self._welcome: pb.SessionWelcome | None = None
@@ -157,12 +160,14 @@ class ServerSession:
         self._rings = RingFeed(wants_deltas=False)
         self._must_send_ring = False
         self._ring_timer: TimerHandle | None = None
+
         self._refusal: KvError | None = None
         self._last_call = 0
         """The highest id of a call that was submitted to the node."""
         self._is_dismissed = False
         self._is_ending = False
         self._is_closed = False
+
         self._latencies = {
             name: runtime.metrics.request_seconds.labels(name)
             for name in ("write", "read", "page", "history", "outcome")
@@ -208,10 +213,12 @@ class ServerSession:
         calls = self._calls
         share = self._share
         guard = self._runtime.gate.guard
+
         while calls:
             if not share.take_turn():
                 share.wait(self._on_turn)
                 return
+
             call, arrived = calls.popleft()
             self._last_call = max(self._last_call, call.id)
             reply: Reply = partial(self._queue_reply, call.id, call.WhichOneof("body") or PING, arrived)
@@ -222,8 +229,10 @@ class ServerSession:
                     raise InvalidRequest("a call needs a deadline (deadline_ms)")
                 if self._older is not None:
                     self._older.admit(decoded)
+
                 reply = share.track(decoded, reply)
-                handle = guard.submit(self._caller, decoded, deadline_ms - int((now - arrived) * 1000), reply)
+                waited_ms = int((now - arrived) * 1000)
+                handle = guard.submit(self._caller, decoded, deadline_ms - waited_ms, reply)
                 if type(decoded) is ReadRequest and decoded.lock:
                     self._lock_requests[call.id] = handle
             except Exception as error:  # the node has not received the call
@@ -303,23 +312,29 @@ class ServerSession:
     # ── replies ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _queue_reply(self, number: int, kind: str, arrived: float, answer: Answer) -> None:
+        """Keep the answer to call `number` for the message that follows this step."""
         runtime = self._runtime
+
+        # The limit for all clients together spares those that have read all their replies.
         unread = self._unread_bytes
         is_over_limit = unread > UNREAD_BYTES_MAX or (unread > 0 and runtime.unread_bytes > self._all_unread_bytes_max)
         if is_over_limit and isinstance(answer, Found | PageFound | FeedFound):
             answer = Failure.of(
                 Overloaded("too many replies are unread: read them before sending more reads", retry_after_ms=100)
             )
+
         if isinstance(answer, Failure) and kind != PING:
             runtime.metrics.errors.labels(kind, answer.code).inc()
             log_failure(kind, answer, self._address)
         latency = self._latencies.get(kind)
         if latency is not None:
             latency.observe(perf_counter() - arrived)
+
         if self._is_closed:
             return
         if self._lock_requests:
             self._lock_requests.pop(number, None)
+
         size = reply_size(answer)
         self._count_unread(size)
         self._replies.append((size, number, answer))
@@ -369,6 +384,7 @@ class ServerSession:
         """Take the welcome, the ring, and as many replies as fit. A single one may be as large as a message can be."""
         ring = self._runtime.client_ring if self._must_send_ring and self._caller.rights is not NO_RIGHTS else None
         if not self._replies and ring is None and self._welcome is None:
+            # A refusal ends the session, so it is sent only after everything else.
             refusal = self._refusal
             self._refusal = None
             if refusal is None:
@@ -376,6 +392,7 @@ class ServerSession:
             return pb.SessionReply(
                 refused=encode_failure(Failure.of(refusal)), clock_ms=self._runtime.clock.monotonic()
             )
+
         message = pb.SessionReply(clock_ms=self._runtime.clock.monotonic())
         if self._welcome is not None:
             message.welcome.CopyFrom(self._welcome)
@@ -385,6 +402,7 @@ class ServerSession:
             only = visible_keyspaces(self._caller)
             message.ring.CopyFrom(self._rings.encode(ring, self._runtime.node.leader_of, only))
             restrict_ring(self._caller, message.ring)
+
         replies = self._replies
         add = message.replies.add
         size = 0
@@ -398,6 +416,7 @@ class ServerSession:
                 reply.Clear()
                 put_reply(reply, number, Failure.of(UnknownError(f"internal error in the reply: {error}")))
             size += more
+
         self._writing_bytes += size
         return message
 
