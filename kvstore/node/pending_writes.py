@@ -78,6 +78,7 @@ class PendingWrites:
             effects.rows = rows
             effects.rows_ticket = self._rows_number
             self._rows.append(PendingSlice(self._rows_number, out.flushing, rows.operations))
+
         if out.batch.operations or out.snapshot_groups:
             self._batch_number += 1
             effects.batch = out.batch

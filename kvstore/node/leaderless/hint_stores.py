@@ -152,6 +152,7 @@ class HintStores:
             return
         if not isinstance(message, Store) or not message.owner:
             return
+
         place = ring.place_of(partition) if ring is not None and not self._has_closed_replica(partition) else None
         if ring is None or place is None or place.keyspace.settings.mode != "leaderless":
             self.budget.refused += len(message.records)
@@ -164,6 +165,7 @@ class HintStores:
             self.budget.refused += len(message.records)
             out.send(partition, sender, NotStored(message.id, f"{self._me} is leaving the cluster, and takes no hints"))
             return
+
         group_metadata = GroupMetadata(data_id=0, log_start=LOG_START, voter_status=VoterStatus.HINTS_ONLY)
         put_metadata(out.batch, partition, group_metadata)
         self._open(partition, group_metadata, place, ring, is_new=True)

@@ -123,6 +123,7 @@ class LeaderlessPartition(CausalPartition):
         super().__init__(partition_id, group_metadata, ring, services)
         recovering = group_metadata.voter_status == VoterStatus.RECOVERING
         members = self._members_in(ring, is_current=not recovering)
+
         self.state: LeaderlessState = LeaderlessState(self._engine, group_metadata.data_id, lww=settings.lww)
         partitions = len(self.keyspace.partitions)
         self.tree = StateTree(self.state, bits_for(partitions))
@@ -132,6 +133,7 @@ class LeaderlessPartition(CausalPartition):
             self.state.replay(entry)
             self._resume_tree(summary)
         self._clock.observe(Stamp(self.state.stamp))
+
         self.replica: LeaderlessReplica = LeaderlessReplica(
             me=self._me,
             configuration=members.configuration,
@@ -150,6 +152,7 @@ class LeaderlessPartition(CausalPartition):
             copy_from=group_metadata.staging_cursor,
         )
         self.replica.down |= members.down
+
         self.log = RetainedLog(
             self._engine,
             partition_id,

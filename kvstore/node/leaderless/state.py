@@ -58,6 +58,7 @@ class LeaderlessState(CausalState):
         self.gc_rounds = step.rounds or self.gc_rounds
         for key in step.removed:
             self.remove(key)
+
         operations = list(step.operations)
         fingerprinted = []
         for key, record in step.records:
@@ -68,6 +69,7 @@ class LeaderlessState(CausalState):
                 self.put(key, record)
             operations += [(each.client, each.sequence, each.stamp) for each in versions.siblings if each.client]
             fingerprinted += [each for each in versions.siblings if each.fingerprint]
+
         for client, sequence, stamp in operations:
             self.operations.remember_once(client, sequence, stamp)
         for write in fingerprinted:

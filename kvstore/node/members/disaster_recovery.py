@@ -62,6 +62,7 @@ def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, reque
     require_level(Feature.RECOVERY, metadata.level)
     if behind := [node for node, each in request.inventories.items() if each.epoch != metadata.epoch]:
         raise Unavailable(f"the ring of {', '.join(behind)} is not that of the metadata group: try again")
+
     with before_any_change:
         plan = plan_recovery(metadata.ring(), request.lost_nodes, request.inventories)
         if plan.refusals:
@@ -72,6 +73,7 @@ def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, reque
             raise Unavailable(f"a hand-over has to end first ({metadata.hand_over}): try again")
         out.reply(handle, AdminResult(msgspec.json.encode(plan)))
         return
+
     command = Recover(
         plan.lost_nodes,
         {each.group: each.after for each in plan.groups},
@@ -122,6 +124,7 @@ class ReplicaRecovery:
         replica = self._replicas.touch(request.target)
         if replica is None:
             raise NotReady(f"{self._me} has not opened group {request.target} yet")
+
         version = configuration_version(request.change, is_last_step=True)
         if isinstance(replica, MetadataGroup):
             if replica.raft.last != request.last and not replica.raft.is_only_voter:
@@ -131,13 +134,15 @@ class ReplicaRecovery:
             raise NotReady(f"{self._me} does not have the metadata of the recovery yet")
         elif replica.replica_set.lineage.last_change > request.change:
             raise Unavailable(f"group {request.target} has changed since the recovery: try again")
+
         if isinstance(replica, CausalReplica):
             self._lifecycle.open_as_complete(out, replica)
         elif replica.state is None:
             raise NotReady(f"the replica of group {request.target} on {self._me} is damaged, or receives a snapshot")
         else:
             replica.step_replica(out, VoterForced(Term(request.term), version))
-        # a repetition writes nothing, but waits for the first one
+
+        # A repetition writes nothing, but waits for the first one.
         self._pending_writes.reply_when_persisted(out, handle, AdminResult())
 
     def _is_superseded(self, request: ForceVoterRequest) -> bool:

@@ -49,18 +49,21 @@ class OutageTimer:
             return None
         elapsed_ms = 0 if self._ticked_at is None else min(now - self._ticked_at, self._tick_ms_max)
         self._ticked_at = now
+
         replicated = [each for each in keyspaces.with_own_replicas if each.settings.w > 1]
         for name in filter(self._liveness.is_up, self._liveness.peers):
             peer = self._peers[name]
             peer.down_ms = 0
             peer.met_with_data = peer.met_with_data or self._has_its_data()
             peer.replicated_ms = {each.id: peer.replicated_ms.get(each.id, 0) + elapsed_ms for each in replicated}
+
         lost = self._only_peer_down()
         if lost is None:
             return None
         peer = self._peers[lost]
         peer.down_ms += elapsed_ms
         peer.replicated_ms = {each.id: peer.replicated_ms.get(each.id, 0) for each in replicated}
+
         return Outage(
             lost,
             due_in_s=max(0, ceil(self._after_s - peer.down_ms / 1000)),

@@ -56,7 +56,8 @@ class CatchUp:
         self.phase = Phase.COMPARE if cursor is None else Phase.BOUND
         self.cursor = cursor or b""
         self._is_new = cursor is not None
-        self._sources, self._uncompared = sources, list(sources)
+        self._sources = sources
+        self._uncompared = list(sources)
         self._bound = self._actor = 0
         self._operations_cursor = b""
         self._request_id = 0
@@ -119,7 +120,10 @@ class CatchUp:
         return FetchPage(self._request_id, self.cursor, b"", settings.batch_records_max, settings.batch_bytes_max, True)
 
     def _enter(self, replica: "LeaderlessReplica", phase: Phase) -> None:
-        self.phase, self._request_id, self._next_at, self._ends_at = phase, 0, Millis(0), replica.log_index
+        self.phase = phase
+        self._request_id = 0
+        self._next_at = Millis(0)
+        self._ends_at = replica.log_index
 
     def _leave_out_dead(self, replica: "LeaderlessReplica") -> None:
         dead = replica.configuration.dead
@@ -135,7 +139,8 @@ class CatchUp:
 
     def _begin_again(self, replica: "LeaderlessReplica") -> None:
         """Get a new bound, and compare with the source after that. The records continue at their cursor."""
-        self._bound, self._operations_cursor = 0, b""
+        self._bound = 0
+        self._operations_cursor = b""
         self._uncompared = list(dict.fromkeys([*self._uncompared, self._sources[0]]))
         self._enter(replica, Phase.BOUND)
 
@@ -146,7 +151,8 @@ class CatchUp:
         if reply.id != self._request_id:
             return
         if self.phase is Phase.BOUND:
-            self._bound, self._actor = reply.stamp, reply.actor
+            self._bound = reply.stamp
+            self._actor = reply.actor
             self._enter(replica, Phase.RECORDS)
         elif reply.actor != self._actor:
             self._begin_again(replica)
@@ -187,7 +193,8 @@ class CatchUp:
         peer = outcome.peer
         if peer != self._compares_with:
             return
-        self._compares_with, self._problem = None, ""
+        self._compares_with = None
+        self._problem = ""
         replica.copied_bytes += outcome.bytes
         if self.phase is not Phase.COMPARE or peer not in self._uncompared:
             return  # the source was declared dead meanwhile

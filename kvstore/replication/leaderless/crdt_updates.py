@@ -28,7 +28,8 @@ from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Millis
 from kvstore.core.limits import RECORD_BYTES_MAX
 
-_PUT, _DELETE = int(Kind.PUT), int(Kind.DELETE)
+_PUT = int(Kind.PUT)
+_DELETE = int(Kind.DELETE)
 
 
 def check_contexts(

@@ -75,7 +75,8 @@ class EarlyWrites:
 
     def pop_ready(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> list[WriteRequested]:
         """Remove and return the requests that can be executed now. Refuse those that never can."""
-        requests, self._requests = self._requests, []
+        requests = self._requests
+        self._requests = []
         ready = []
         for request, numbers in requests:
             is_over = now.monotonic >= request.deadline or not replica.is_coordinator

@@ -218,7 +218,9 @@ class FallbackNodes:
         """
         replicated.renew(replica)
         if replicated.tag == replica.gc_epochs.voted:
-            number, records, tag = replicated.number, replicated.records, replicated.tag
+            number = replicated.number
+            records = replicated.records
+            tag = replicated.tag
             out.send += [(node, Store(number, records, owner, tag)) for node, owner in requests.items()]
 
     def on_stored(self, node: NodeId) -> bool:

@@ -71,7 +71,8 @@ class Hedging:
 
     def __init__(self, percent: int = 10, delay_ms_max: int = 200) -> None:
         """At most `percent` of the reads are hedged; 0: none. `delay_ms_max` limits the learned latencies."""
-        self._share, self._delay_ms_max = percent / 100, float(delay_ms_max)
+        self._share = percent / 100
+        self._delay_ms_max = float(delay_ms_max)
         self._budget = RESERVE if percent else 0.0
         self.is_enabled = percent > 0
         self._latencies: dict[NodeId, ReplicaLatency] = {}

@@ -59,7 +59,8 @@ class HintBudget:
     """
 
     def __init__(self, records_max: int, bytes_max: int) -> None:
-        self.records_max, self.bytes_max = records_max, bytes_max
+        self.records_max = records_max
+        self.bytes_max = bytes_max
         self.records: Counter[NodeId] = Counter()
         self.bytes: Counter[NodeId] = Counter()
         self.accepted = self.returned = self.dropped = self.refused = 0
@@ -121,13 +122,16 @@ class HintStore:
         rng: Random,
     ) -> None:
         """`up`: the reachable replicas. `throttle` and `budget` are shared by all partitions of the node."""
-        self.me, self.replicas, self.settings = me, replicas, settings
+        self.me = me
+        self.replicas = replicas
+        self.settings = settings
         self.heirs = replicas
         """The replicas to which hints are returned."""
         self.last = self.persisted = self.log_start = log_start
         self.wake_at: Millis | None = None
         self._up = up & set(replicas)
-        self._budget, self._throttle = budget, throttle
+        self._budget = budget
+        self._throttle = throttle
         self._number = rng.getrandbits(60)
         self._hints: dict[NodeId, dict[bytes, Hint]] = {}
         """By owner and key, in the order of the log."""
@@ -155,7 +159,9 @@ class HintStore:
 
     def set_replicas(self, replicas: tuple[NodeId, ...], heirs: tuple[NodeId, ...], up: set[NodeId]) -> None:
         """Accept hints for `replicas` from now on. Hints for other nodes than `heirs` are passed on to all heirs."""
-        self.replicas, self.heirs, self._up = replicas, heirs, up & set(heirs)
+        self.replicas = replicas
+        self.heirs = heirs
+        self._up = up & set(heirs)
 
     def _pass_on_orphans(self, out: HintStoreEffects) -> None:
         """Turn the hints for nodes that will not take them into hints for all heirs."""
@@ -297,7 +303,8 @@ class HintStore:
         """Merge records with the stored hints and return those that changed. The owner decides which sibling wins.
         Raise Corruption.
         """
-        hints, changed = self._hints.get(owner, {}), dict[bytes, bytes]()
+        hints = self._hints.get(owner, {})
+        changed = dict[bytes, bytes]()
         for key, record in records:
             versions = decode(record)
             kept = changed.get(key) or (hints[key].record if key in hints else b"")
@@ -383,7 +390,8 @@ class HintStore:
             return
         owner, _, _ = min(self._oldest_hints(), key=lambda oldest: oldest[2].entry)
         batch: list[Record] = []
-        size, tag = 0, self._hints[owner][next(iter(self._hints[owner]))].tag
+        size = 0
+        tag = self._hints[owner][next(iter(self._hints[owner]))].tag
         for key, hint in self._hints[owner].items():
             if size >= self.settings.batch_bytes_max or hint.tag != tag:
                 break

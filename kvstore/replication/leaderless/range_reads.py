@@ -51,8 +51,12 @@ class PageRead:
     )
 
     def __init__(self, request: PageRequested, needed: int, now: Millis, *, counts_self: bool) -> None:
-        self.request, self.needed, self.sent_at, self.counts_self = request, needed, now, counts_self
-        self.begun_at, self.repeats = now, 0
+        self.request = request
+        self.needed = needed
+        self.sent_at = now
+        self.counts_self = counts_self
+        self.begun_at = now
+        self.repeats = 0
         self.requested: set[NodeId] = set()
         self.responses: dict[NodeId, PageFetched] = {}
         self.probes: dict[NodeId, int] = {}
@@ -130,7 +134,9 @@ class Pages:
 
     def take_requests(self) -> list[PageRequested]:
         """End all requests without an answer, and return them."""
-        requests, self._open, self._queued = self._requests(), {}, deque()
+        requests = self._requests()
+        self._open = {}
+        self._queued = deque()
         self.repairs = {}
         return requests
 
@@ -160,7 +166,8 @@ class Pages:
         return min(retry_ms, WINDOW_MS) if self._queued else retry_ms
 
     def _begin(self, replica: "LeaderlessReplica", now: Instant, request: PageRequested, out: Effects) -> None:
-        needed, counts_self = replica.quorum(request.needed), not replica.is_recovering
+        needed = replica.quorum(request.needed)
+        counts_self = not replica.is_recovering
         try:
             replica.check_reachable(needed, counts_self=counts_self)
         except KvError as error:
@@ -324,7 +331,8 @@ class ReplicaRebuild:
 
     def __init__(self, sources: tuple[NodeId, ...], others: int) -> None:
         """Copy `others` of the `sources`."""
-        self._sources, self._missing = sources, others
+        self._sources = sources
+        self._missing = others
         self._copied: set[NodeId] = set()
         self._cursor: dict[NodeId, bytes] = {}
         self._number = 0
@@ -354,9 +362,11 @@ class ReplicaRebuild:
         peer = self._source if self._source in candidates else candidates[0]
         assert peer is not None, "candidates is not empty"
         if not self._number or peer != self._source:
-            self._number, self._first_sent_at = replica.next_number(), now.monotonic
+            self._number = replica.next_number()
+            self._first_sent_at = now.monotonic
         self._patience_ms = max(self._patience_ms, now.monotonic - self._first_sent_at)
-        self._source, self._sent_at = peer, now.monotonic
+        self._source = peer
+        self._sent_at = now.monotonic
         settings = replica.settings
         start = self._cursor.get(peer, b"")
         out.send.append(

@@ -61,13 +61,16 @@ def plan_recovery(replica: "LeaderlessReplica", old: Configuration | None) -> No
     if new.has_floor:
         replica.gc_epochs.set_floor(new.floor)
         replica.gc_epochs.vote(new.number << CHANGE_ROUND_BITS)
+
     if new.replaces_lost_copies:
         if replica.me in new.after and (old is None or not old.replaces_lost_copies):
             replica.catch_up = CatchUp([node for node in new.before if node not in new.after], None)
     elif new.step != ChangeStep.COPYING:
         replica.catch_up = None
     elif old is None or old.step != ChangeStep.COPYING:
-        replica.catch_up, replica.copied_bytes = _catch_up_of(replica), 0
+        replica.catch_up = _catch_up_of(replica)
+        replica.copied_bytes = 0
+
     if not replica.lacks_records:
         return
     if not replica.is_coordinator:
@@ -77,7 +80,8 @@ def plan_recovery(replica: "LeaderlessReplica", old: Configuration | None) -> No
 
 
 def _catch_up_of(replica: "LeaderlessReplica") -> CatchUp | None:
-    configuration, me = replica.configuration, replica.me
+    configuration = replica.configuration
+    me = replica.me
     is_new = me not in configuration.before
     if not (replica.lacks_records if is_new else _must_compare(configuration) and me in configuration.after):
         return None

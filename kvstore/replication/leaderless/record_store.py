@@ -228,4 +228,5 @@ class StepLog:
             out.lost = self.lost
             self.lost = []
             self._dropped_at = last
-        out.send_after_fsync[:0], out.send = out.send, []
+        out.send_after_fsync[:0] = out.send
+        out.send = []

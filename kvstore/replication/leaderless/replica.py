@@ -396,6 +396,7 @@ class LeaderlessReplica:
             self.reads.hedge(self, now, out)
         if self.wake_at is None or now.monotonic < self.wake_at:
             return
+
         self.wake_at = None
         self.write_replicator.tick(self, now, out)
         self.early_writes.tick(self, out)
@@ -492,7 +493,8 @@ class LeaderlessReplica:
             if not isinstance(key, bytes) or not message.is_repair:
                 return  # the requester will ask another replica
             self.on_damage(key)
-            records, upto = [], key + b"\0"
+            records = []
+            upto = key + b"\0"
             if message.start < key:  # up to the damaged row; the content of that row is unknown
                 records, before = table.page(message.start, key, message.limit, message.bytes_max)
                 upto = before or upto

@@ -60,7 +60,8 @@ class Staleness:
 
     def stale(self, now: Millis, age_ms: int) -> None:
         """Record that a replica lacked a write of this age for one of these keys."""
-        minute, age_ms = self._minute_at(now), max(0, age_ms)
+        minute = self._minute_at(now)
+        age_ms = max(0, age_ms)
         minute.stale += 1
         bound = str(next((bound for bound in BOUNDS_MS if age_ms <= bound), MORE))
         minute.ages[bound] = minute.ages.get(bound, 0) + 1

@@ -97,7 +97,10 @@ class _Round:
     __slots__ = ("agreed", "client_request", "ends_at", "id", "keys", "missing_votes", "number", "objections")
 
     def __init__(self, id_: int, number: int, keys: dict[bytes, bytes], ends_at: Millis) -> None:
-        self.id, self.number, self.keys, self.ends_at = id_, number, keys, ends_at
+        self.id = id_
+        self.number = number
+        self.keys = keys
+        self.ends_at = ends_at
         self.agreed = set(keys)
         self.missing_votes: set[NodeId] = set()
         self.objections: dict[NodeId, str] = {}
@@ -145,7 +148,8 @@ class TombstoneCollector:
             self._round.objections[replica.me] = _CHANGING
             self._end_round(replica, now, self._round, out)
         self._set_role(replica)
-        requests, self._client_requests = self._client_requests, []
+        requests = self._client_requests
+        self._client_requests = []
         for request in requests:
             self.on_why_not_gc_requested(replica, now, request, out)
 
@@ -376,7 +380,8 @@ class TombstoneCollector:
         needed.
         """
         self._unconfirmed -= replica.down
-        self._decision, self._decision_sent_at = (decision if self._unconfirmed else None), now.monotonic
+        self._decision = decision if self._unconfirmed else None
+        self._decision_sent_at = now.monotonic
         out.send_after_fsync += [(peer, decision) for peer in sorted(self._unconfirmed)]
 
     # ── every replica ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -558,7 +563,8 @@ class GcEpochs:
     """The round numbers of one replica. A step that changes them (`changed`) logs them as well."""
 
     def __init__(self, voted: int, collected: int, *, needs_floor: bool) -> None:
-        self.voted, self.collected = voted, collected
+        self.voted = voted
+        self.collected = collected
         self.tag = voted
         """The last vote that is on disk: records read from the table now are at least as new as that."""
         self.needs_floor = needs_floor
@@ -576,14 +582,16 @@ class GcEpochs:
         """Vote in a round, or skip it. Return False, and change nothing, if it is too late for that round."""
         if number <= self.voted:
             return False
-        self.voted, self.changed = number, True
+        self.voted = number
+        self.changed = True
         return True
 
     def complete_round(self, number: int) -> None:
         """Complete a round: drop older records from now on."""
         self.vote(number)
         if number > self.collected:
-            self.collected, self.changed = number, True
+            self.collected = number
+            self.changed = True
 
     def set_floor(self, number: int) -> None:
         """Set the floor: before its disk was lost, this replica may have voted in rounds up to this one."""

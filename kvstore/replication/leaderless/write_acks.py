@@ -58,7 +58,10 @@ class ReplicatedRecords:
     def __init__(
         self, number: int, records: list[Record], tag: int, index: Index, now: Millis, waiter: Waiter, *, sloppy: bool
     ) -> None:
-        self.number, self.records, self.tag, self.index = number, records, tag, index
+        self.number = number
+        self.records = records
+        self.tag = tag
+        self.index = index
         self.stored: set[NodeId] = set()
         """Replicas that have them on disk."""
         self.unacknowledged: set[NodeId] = set()
@@ -97,7 +100,8 @@ class ReplicatedRecords:
             records = [(key, replica.table.record(key)) for key, _ in self.records]
         except Corruption:
             return  # keep records and tag as they are: replicas that have completed a GC round since will reject them
-        self.tag, self.records = replica.gc_epochs.tag, [each for each in records if each[1]]
+        self.tag = replica.gc_epochs.tag
+        self.records = [each for each in records if each[1]]
 
     @property
     def is_complete(self) -> bool:
@@ -149,10 +153,12 @@ class WriteReplicator:
 
         `sloppy`: ask fallback nodes to store hints for the replicas that are down.
         """
-        number, tag = replica.next_number(), replica.gc_epochs.tag
+        number = replica.next_number()
+        tag = replica.gc_epochs.tag
         replicated = ReplicatedRecords(number, records, tag, replica.log_index, now.monotonic, waiter, sloppy=sloppy)
         self._open[replicated.number] = replicated
         self.pending_writes += waiter.is_write
+
         message = Store(number, records, tag=tag, replaced=replaced)
         for peer in targets:
             if peer in replica.down:
@@ -160,6 +166,7 @@ class WriteReplicator:
             else:
                 replicated.unacknowledged.add(peer)
                 out.send.append((peer, message))
+
         if replicated.index > replica.persisted:
             replicated.unacknowledged.add(replica.me)
             self._unpersisted.append(replicated)

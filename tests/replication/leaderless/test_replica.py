@@ -18,6 +18,26 @@ KEY = b"k"
 # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+def test_a_busy_replica_plans_its_background_work_at_its_alarm_and_not_for_each_request(monkeypatch) -> None:
+    cluster = LeaderlessCluster(collect_after_ms=50)
+    cluster.run(100)
+    first = cluster.write(N1, KEY, b"v", needed=3)
+    collector = cluster.replicas[N1].tombstone_collector
+    wake_at = collector.wake_at
+    plans = []
+    monkeypatch.setattr(collector, "wake_at", lambda *arguments: plans.append(cluster.now) or wake_at(*arguments))
+
+    cluster.settle()
+    cluster.write(N1, KEY, None, decode_context(cluster.wrote(first).results[0][3]))
+    cluster.settled_read(N1, KEY)
+    assert not plans and KEY in cluster.tables[N1].rows
+
+    cluster.now += cluster.settings.retry_ms
+    cluster.handle_event(N1, TimePassed())
+    cluster.settle()
+    assert KEY not in cluster.tables[N1].rows, "the tombstone was collected"
+
+
 @pytest.mark.detects("coordinators-disk-counts-later")
 def test_a_write_is_answered_when_enough_disks_have_it() -> None:
     cluster = LeaderlessCluster()

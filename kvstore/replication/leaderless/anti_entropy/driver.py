@@ -58,7 +58,8 @@ class ReplicaViewAdapter:
     """Implements `ReplicaView` for a replica."""
 
     def __init__(self, replica: "LeaderlessReplica", counted: CountedTree) -> None:
-        self._replica, self._counted = replica, counted
+        self._replica = replica
+        self._counted = counted
 
     @property
     def tree(self) -> Tree:
@@ -107,7 +108,8 @@ class PendingRepair:
     __slots__ = ("deadline", "outcomes", "waiting")
 
     def __init__(self, peers: Collection[NodeId], deadline: Millis) -> None:
-        self.waiting, self.deadline = list(peers), deadline
+        self.waiting = list(peers)
+        self.deadline = deadline
         self.outcomes: list[ExchangeResult] = []
 
 
@@ -119,7 +121,10 @@ class AntiEntropyDriver:
     ) -> None:
         """`throttle` may be shared by all replicas of a node. `partitions` are those of the keyspace."""
         self._records_per_step = max(RECORDS_PER_PARTITION_MIN, RECORDS_PER_STEP // partitions)
-        self._counted, self._rng, self._settings, self._throttle = counted, rng, settings, throttle
+        self._counted = counted
+        self._rng = rng
+        self._settings = settings
+        self._throttle = throttle
         self._scheduler: ExchangeScheduler | None = None
         self._repairs: dict[int, PendingRepair] = {}
         """By the handle of the client request."""

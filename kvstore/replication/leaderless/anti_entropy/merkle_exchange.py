@@ -205,9 +205,11 @@ class Comparison:
 
     def run(self) -> Steps[None]:
         """Run the exchange from the first request on. Raise InvalidExchangeReply."""
-        tree, outcome = self._ours.tree, self.outcome
+        tree = self._ours.tree
+        outcome = self.outcome
         compared = yield from _request(CompareTrees(0, tree.bits, tree.root), TreesCompared)
-        outcome.busy, outcome.peer_recovering = compared.busy, compared.recovering
+        outcome.busy = compared.busy
+        outcome.peer_recovering = compared.recovering
         if compared.equal or compared.busy:
             return
         if compared.bits != tree.bits:
@@ -227,14 +229,16 @@ class Comparison:
 
     def _differing_leaves(self, hashes: list[int]) -> Steps[dict[int, LeafSnapshot]]:
         """Descend from the first level, whose hashes are given, and return the leaves that differ."""
-        depth, differing = FIRST_BITS, self._differing(FIRST_BITS, range(1 << FIRST_BITS), hashes)
+        depth = FIRST_BITS
+        differing = self._differing(FIRST_BITS, range(1 << FIRST_BITS), hashes)
         while depth < self._ours.tree.bits and differing:
             below = self._ours.tree.below(depth)
             found: dict[int, LeafSnapshot] = {}
             for part in _chunks(list(differing), max(1, self._settings.hashes_max >> (below - depth))):
                 fetched = yield from _request(FetchHashes(0, depth, part, below), HashesFetched)
                 found |= self._differing(below, children(part, depth, below), fetched.hashes)
-            depth, differing = below, found
+            depth = below
+            differing = found
         return differing
 
     def _still_differing(self, leaves: dict[int, LeafSnapshot]) -> Steps[dict[int, LeafSnapshot]]:
@@ -362,7 +366,8 @@ class Comparison:
             record = self._ours.record(key)
             if batch and size + len(record) > self._settings.batch_bytes:
                 yield from self._send(batch)
-                batch, size = [], 0
+                batch = []
+                size = 0
                 record = self._ours.record(key)  # the next tag is valid only for what is read after the wait
             if not record or is_young(record, self.wall, self._settings.settle_ms):
                 self.outcome.skipped += not self._recovering

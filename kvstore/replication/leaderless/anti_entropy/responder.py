@@ -53,7 +53,8 @@ def respond_to(request: Question, ours: ReplicaView, settings: ExchangeSettings,
 
 
 def _compare_trees(request: CompareTrees, ours: ReplicaView) -> TreesCompared:
-    tree, recovering = ours.tree, ours.recovering
+    tree = ours.tree
+    recovering = ours.recovering
     if tree.bits != request.bits:
         return TreesCompared(request.id, tree.bits, recovering=recovering)
     if tree.root == request.root:
@@ -63,7 +64,9 @@ def _compare_trees(request: CompareTrees, ours: ReplicaView) -> TreesCompared:
 
 
 def _fetch_hashes(request: FetchHashes, ours: ReplicaView) -> HashesFetched:
-    depth, nodes, below = request.depth, request.nodes, request.below
+    depth = request.depth
+    nodes = request.nodes
+    below = request.below
     if not depth <= below <= ours.tree.bits:
         raise InvalidRequest(f"there are no hashes at depth {below} below depth {depth}")
     if len(nodes) << (below - depth) > _HASHES_MAX or any(node >> depth for node in nodes):
@@ -162,7 +165,8 @@ class RowRepair:
     def end_step(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Request the rows from the other replicas."""
         if self._due:
-            out.damaged, self._due = self._due, []
+            out.damaged = self._due
+            self._due = []
             needed = replica.others_needed(replica.replicas)
             for key in out.damaged:
                 replica.reads.repair_row(replica, now, key, needed, out)
