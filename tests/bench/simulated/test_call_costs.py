@@ -3,9 +3,14 @@
 A change that exceeds a bound has made calls slower. Lower a bound when a change has saved work.
 """
 
+import asyncio
+import operator
+import sys
+
 import pytest
 
 from bench.simulated.node_meter import idle_rate, metered
+from kvstore.node.node import Node
 from kvstore.testing import SimCluster
 
 MODES = ("leader", "leaderless", "multileader")
@@ -20,6 +25,10 @@ BOUNDS = {
     ("multileader", "put"): {3: (8.3, 4.5, 3.1), 9: (13.5, 8.5, 3.1)},
     ("multileader", "get"): {3: (1.3, 0.3, 0), 9: (2.6, 1.2, 0)},
 }
+CLIENTS = 32
+TURNS = 8
+CONCURRENT_LEADERLESS_BOUNDS = {"put": (1.6, 0.65, 0.42, 245), "get": (1.15, 1.1, 0.02, 195)}
+"""Steps, frames, fsyncs, and calls of Python functions within steps, on three nodes."""
 
 
 def cost_of(cluster, idle, call):
@@ -48,3 +57,40 @@ def test_calls_of_one_client_stay_within_their_bounds(nodes):
     for call, cost in costs.items():
         steps, frames, fsyncs = BOUNDS[call][nodes]
         assert cost.steps <= steps and cost.frames <= frames and cost.fsyncs <= fsyncs, (call, cost)
+
+
+def test_concurrent_leaderless_calls_stay_within_their_bounds(monkeypatch):
+    function_calls = 0
+
+    def count_call(frame, event, argument):
+        nonlocal function_calls
+        function_calls += event == "call"
+
+    def counted_step(node, now, events, step=Node.step):
+        sys.setprofile(count_call)
+        try:
+            return step(node, now, events)
+        finally:
+            sys.setprofile(None)
+
+    async def call_from_all(spaces, call):
+        async def repeat(number, space):
+            for turn in range(TURNS):
+                await call(space, f"key{number}-{turn}")
+
+        await asyncio.gather(*(repeat(number, space) for number, space in enumerate(spaces)))
+
+    with SimCluster(seed=1, mode="leaderless", conflicts="lww") as cluster:
+        spaces = [cluster.async_client() for _ in range(CLIENTS)]
+        cluster.run(call_from_all(spaces, lambda space, key: space.put(key, b"old")))
+        monkeypatch.setattr(Node, "step", counted_step)
+
+        calls = {"put": lambda space, key: space.put(key, b"new"), "get": lambda space, key: space.get(key)}
+        for name, call in calls.items():
+            function_calls = 0
+            with metered(cluster) as meter:
+                cluster.run(call_from_all(spaces, call))
+            cost = meter.work.divided_by(CLIENTS * TURNS)
+
+            counts = (cost.steps, cost.frames, cost.fsyncs, function_calls / (CLIENTS * TURNS))
+            assert all(map(operator.le, counts, CONCURRENT_LEADERLESS_BOUNDS[name])), (name, counts)
