@@ -268,11 +268,16 @@ class SimCluster(Cluster):
     def _run_until(self, is_done: Callable[[], bool], seconds: float) -> bool:
         """Let time pass until the condition holds; return False if it does not within `seconds`."""
         until = self.now + seconds
-        while not is_done():
-            if self.now >= until:
-                return False
-            self._loop.run(asyncio.sleep(POLL_INTERVAL_S))
-        return True
+
+        async def poll() -> bool:
+            while not is_done():
+                if self.now >= until:
+                    return False
+                await asyncio.sleep(POLL_INTERVAL_S)
+            return True
+
+        # A condition that holds already needs no event loop, so a coroutine may ask for it, too.
+        return is_done() or self._loop.run(poll(), inf)
 
     # ── faults ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
