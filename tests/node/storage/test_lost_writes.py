@@ -65,7 +65,6 @@ def missing(cluster, written):
     return found[0]
 
 
-@pytest.mark.each_value_once
 @pytest.mark.parametrize("elections", [0, 1, 2], ids=["earlier term", "same term", "later term"])
 @pytest.mark.parametrize("end", ["killed", "flushed", "running"])
 @pytest.mark.detects("commits-are-recorded", "probes-compare-content")
