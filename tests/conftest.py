@@ -15,6 +15,8 @@ import pytest
 
 from tests.support.cpu_times import CpuTimes
 from tests.support.forks.servers import forked_nodes, shared_servers
+from tests.support.plain_imports import import_kvstore_plainly
+from tests.support.seeds import mark_further_combinations_heavy
 from tests.support.skips import StrictSkips
 
 if TYPE_CHECKING:
@@ -26,6 +28,7 @@ ROOT = Path(__file__).parents[1]
 INSTALLATION_TESTS = ("tests/docs/", "tests/deploy/", "tests/chaos/mixed_versions/", "tests/end_to_end/test_")
 """Prefixes of the files that install kvstore, or run other releases or the manual. Only these use the default ports."""
 pytest.register_assert_rewrite("tests.support.grid")
+import_kvstore_plainly()
 
 # No deadline: a slow machine must not fail a property. Printed blobs make a failing example replayable.
 # Every run tries the same examples, unless it has `--hypothesis-profile explore`.
@@ -49,6 +52,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(StrictSkips())
     config.pluginmanager.register(CpuTimes(ROOT / ".cache" / "test-times.json"))
     separate_ports()
+    gc.set_threshold(20_000, 10, 10)
 
 
 def separate_ports() -> None:
@@ -60,10 +64,14 @@ def separate_ports() -> None:
         os.environ["KVSTORE_PORT_RANGE"] = f"{first}-{first + size - 1}"
 
 
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    mark_further_combinations_heavy(items)
+
+
 def pytest_collection_finish(session: pytest.Session) -> None:
     gc.collect()
     gc.freeze()  # otherwise each full collection visits all modules and tests again
-    gc.set_threshold(20_000, 10, 10)
     if name := session.config.getoption("--broken"):
         from chaos.mutations.rules import RULES
 

@@ -13,6 +13,8 @@ from kvstore.v1 import coordination_pb2, coordination_pb2_grpc, kv_pb2, kv_pb2_g
 from tests.support.cli.fake_shell import ShellDriver
 from tests.support.cli.real_client import command_line_on
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(scope="module")
 def cluster():

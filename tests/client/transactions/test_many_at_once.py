@@ -11,6 +11,7 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.testing import SimCluster
 from kvstore.txn.coordinator import Coordinator
 from kvstore.txn.locks import LockTable, PreparedLocks
+from tests.support.seeds import heavy_after
 
 
 @pytest.fixture
@@ -229,7 +230,7 @@ def test_a_commit_waits_for_all_replicas_if_its_space_asks_for_that(cluster, key
     cluster.run(main(cluster.db.with_options(acks="all")))
 
 
-@pytest.mark.parametrize("seed", [1, 4, 5])
+@pytest.mark.parametrize("seed", heavy_after(2, [0, 6, 7, 1, 4, 5]))
 @pytest.mark.detects("retries-wait-for-all-replicas")
 def test_retries_of_commits_that_wait_for_all_replicas_do_not_succeed_while_one_is_down(monkeypatch, seed):
     on_answer = Coordinator.on_answer

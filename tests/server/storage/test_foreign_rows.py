@@ -9,6 +9,8 @@ from kvstore.core.errors import NotReady
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 
+pytestmark = pytest.mark.cluster
+
 
 def test_swapped_data_files_are_refused_and_can_be_swapped_back(tmp_path: Path) -> None:
     with ProcessCluster.create(Topology.plain(3), folder=tmp_path / "cluster") as cluster:

@@ -27,6 +27,7 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, table_range, value_prefix
 from kvstore.txn import validation
 from tests.support.node.crashing_state import DATA, Replica
+from tests.support.seeds import heavy_after
 
 KEYS = [b"a", b"b", b"c", b"d", b"e"]
 CLIENTS = range(1, 8)
@@ -135,7 +136,7 @@ def seen(replica: Replica) -> list[object]:
     return [[state.rows.read(key) for key in KEYS], holds.prepared, free, state.open.decided, state.stamp]
 
 
-@pytest.mark.parametrize("seeds", [range(start, start + 25) for start in range(0, 150, 25)], ids=str)
+@pytest.mark.parametrize("seeds", heavy_after(3, [range(start, start + 25) for start in range(0, 150, 25)]), ids=str)
 @pytest.mark.detects("half-flushed-states-wait", "prepared-on-disk")
 def test_all_replicas_have_the_same_results_and_state(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(partition_flusher, "PARTS_PER_ROW", 1)  # many slices, to crash in between
