@@ -217,6 +217,7 @@ class _Spans:
             host, _, port = target.endpoints[0].rpartition(":")
             attributes["server.address"] = host.strip("[]")
             attributes["server.port"] = int(port)
+
         if isinstance(call.batch, Sized) and len(call.batch) > 1:
             attributes["db.operation.batch.size"] = len(call.batch)
         if self._record_keys and isinstance(call.key, str | bytes):

@@ -79,6 +79,7 @@ class WorkerPool:
         for pipe in busy:
             with suppress(ConnectionError):  # `_receive` reports it
                 pipe.send(command)
+
         while busy:
             ready = wait(busy, REPORT_INTERVAL_S)
             for pipe in [pipe for pipe in busy if pipe in ready]:

@@ -388,6 +388,7 @@ def visible_at(data: bytes, wall: Millis, *, keeps_expiries: bool = False) -> by
     versions = decode(data)
     if all(not each.expires or each.expires > wall for each in versions.siblings):
         return data
+
     siblings = (
         msgspec.structs.replace(each, value=None, expires=each.expires if keeps_expiries else 0)
         if 0 < each.expires <= wall

@@ -304,12 +304,15 @@ class Sources:
 
     def position_for(self, source: Source, positions: Mapping[Source, bytes], now: float) -> bytes:
         """Return the position for the next request to a source; the module describes that of a leaderless one."""
-        if not source[1] or (source not in positions and self._complete_from[source] != inf):
+        partition, node = source
+        if not node or (source not in positions and self._complete_from[source] != inf):
             return positions.get(source, b"")
+
+        # A leaderless position also says how far the other replicas of the partition were read without a gap.
         own: Context = {}
         others: Context = {}
         for each, position in positions.items():
-            if each[0] != source[0]:
+            if each[0] != partition:
                 continue
             at = decode_context(position)
             if at.pop(BEGAN_ANEW_KEY, 0) and self._complete_from.get(each, inf) == inf:
@@ -318,6 +321,7 @@ class Sources:
                 own = at
             elif not self._has_begun_anew(each):
                 others[at[ACTOR_KEY]] = max(at[LOG], others.get(at[ACTOR_KEY], 0))
+
         if others and not own:
             self._arriving.add(source)
         return encode_context(others | own) if others or own else b""
@@ -373,13 +377,15 @@ class Sources:
         for source in sorted(self.lost):
             others = [each for each in self.all if each[0] == source[0] and each not in self.lost]
             if not self._arriving.isdisjoint(others) and source in self.departed:
-                continue
+                continue  # a new replica may still continue from its position
+
             if any(self._is_complete(each) and each not in self.failing for each in others):
                 self.lost.remove(source)
                 self._complete_from[source] = now + PROPAGATION_S
                 if source in self.departed:
                     self.remove(source)
                 return source
+
             awaited = [each for each in others if now - self.failing.get(each, now) <= self._outage_s]
             if all(map(self._has_begun_anew, awaited)):
                 self.lost &= self.departed

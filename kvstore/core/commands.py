@@ -434,18 +434,25 @@ def check_command(command: Command, value_bytes_max: int) -> None:
     is_put = command.kind == _PUT and not command.ttl_ms and command.condition in (0, 1, 2)
     if fits and is_put and 0 <= command.sequence <= SEQUENCE_MAX:
         return  # the usual case
+
     check_key(command.key)
-    if len(command.value) > value_bytes_max + EDIT_OVERHEAD_BYTES * (command.kind == _EDIT):
+    is_edit = command.kind == _EDIT
+    if len(command.value) > value_bytes_max + (EDIT_OVERHEAD_BYTES if is_edit else 0):
         raise ValueTooLarge(key=command.key, size=len(command.value), limit=value_bytes_max)
-    if not 0 <= command.kind <= _PUT_UNTIL or command.condition not in ((0,) if command.kind == _EDIT else (0, 1, 2)):
+
+    conditions = (0,) if is_edit else (0, 1, 2)
+    if not 0 <= command.kind <= _PUT_UNTIL or command.condition not in conditions:
         raise InvalidRequest(f"command kind {command.kind} with condition {command.condition} does not exist")
     if command.kind == _UPDATE:
         updates.check_encoded(command.value)
+
+    # In PUT_UNTIL the field holds a time and not a duration.
     is_too_long = command.ttl_ms > TTL_MS_MAX and command.kind != _PUT_UNTIL
     if command.ttl_ms < 0 or is_too_long or (command.ttl_ms and command.kind in (_DELETE, _UPDATE)):
         raise InvalidRequest(
             f"a ttl of {command.ttl_ms} ms: only puts and edits have one, of 1 to {TTL_MS_MAX} ms (ten years)"
         )
+
     check_sequence(command.sequence)
 
 

@@ -175,7 +175,8 @@ def apply_edit(
     if value is None or 0 < expires <= now:
         value = None
         expires = 0
-    default = default_ttl_ms and now + default_ttl_ms
+
+    default = now + default_ttl_ms if default_ttl_ms else 0
     match edit:
         case Assign():
             after = _assign(value, expires, _time_of(edit, now) or default, edit)
@@ -184,6 +185,8 @@ def apply_edit(
         case _:
             content, result = _change_content(value, edit)
             after = Edited(content, default if value is None else expires, result)
+
+    # An expiry that is not in the future deletes the key.
     if after.value is None or 0 < after.expires <= now:
         return Edited(None, 0, after.result)
     if len(after.value) > max(bytes_max, len(value or b"")):
@@ -297,6 +300,7 @@ def _parse_float(text: bytes, what: str) -> Decimal:
 def _add(text: bytes | None, edit: Increment | IncrementFloat) -> tuple[bytes, EditResult]:
     """Return the text of a sum. A number that does not exist is 0."""
     text = b"0" if text is None else text
+
     if isinstance(edit, IncrementFloat):
         total = _EXACT.add(_parse_float(text, "value"), _parse_float(edit.amount, "amount"))
         if not total.is_finite() or total.copy_abs() > _FLOAT_MAX:
@@ -304,6 +308,7 @@ def _add(text: bytes | None, edit: Increment | IncrementFloat) -> tuple[bytes, E
         total = _EXACT.quantize(total, _LAST_PLACE)
         text = f"{total:f}".rstrip("0").rstrip(".").encode() if total else b"0"
         return text, EditResult(True, 0, text)
+
     number = parse_integer(text)
     if number is None:
         raise NotANumber("the value is not a 64-bit integer in decimal text; nothing was written")
@@ -348,8 +353,10 @@ def decode(data: bytes) -> Edit:
         edit = _EDITS.decode(data)
     except (msgspec.DecodeError, UnicodeError) as error:
         raise InvalidRequest(f"not a valid edit: {error}") from None
+
     if isinstance(edit, Assign | Expire):
-        if bool(edit.ttl_ms) + bool(edit.expires) + (isinstance(edit, Assign) and edit.keeps_expiry) > 1:
+        keeps_expiry = isinstance(edit, Assign) and edit.keeps_expiry
+        if bool(edit.ttl_ms) + bool(edit.expires) + keeps_expiry > 1:
             raise InvalidRequest("a value gets a ttl, gets a time of expiry, or keeps its expiry: choose one")
         if isinstance(edit, Assign) and edit.if_absent and edit.if_present:
             raise InvalidRequest("if_absent and if_present exclude each other: choose one")

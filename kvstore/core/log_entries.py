@@ -241,6 +241,8 @@ def shares_of(payload: bytes, group: GroupId, is_wanted: Callable[[GroupId], boo
     for share in logged:
         if not share.runs and is_wanted(share.partition):
             shares.append(share)
+
+        # A spanning batch is divided into its runs. It is decoded only if one of them is wanted.
         start = 0
         batch = None
         for partition, count in share.runs:

@@ -37,6 +37,7 @@ def flattened(data: bytes) -> bytes:
             kept += data[at : at + size]
         elif len(unread) == DEPTH_MAX + 1:
             kept += _NIL
+
         at += size
         unread[-1] -= 1
         unread.append(values)
@@ -56,6 +57,8 @@ def _head(data: bytes, at: int) -> tuple[int, int]:
         return 1 + first - 0xA0, 0
     if first not in _LENGTH_BYTES:
         return 1 + _FIXED_BYTES.get(first, 0), 0
+
+    # The other types have their length in the bytes after the first.
     size = 1 + _LENGTH_BYTES[first]
     length = int.from_bytes(data[at + 1 : at + size])
     if first >= 0xDE:  # a map

@@ -127,6 +127,8 @@ class SessionState:
         """
         needed = self._copies_needed
         needed[group] = copies_needed
+
+        # The newer of the two contexts stays. Concurrent ones are combined, with the lower number of copies.
         before = self.keys.pop((group, key_hash), None)
         seen = KeySeen(context, copies)
         if before is not None and not includes(context, before.context):
@@ -134,6 +136,7 @@ class SessionState:
             if not includes(before.context, context):
                 seen = KeySeen(combine(before.context, context), min(copies, before.copies))
         self.keys[group, key_hash] = seen
+
         self._recent[group, key_hash] = None
         self._recent.move_to_end((group, key_hash))
         while len(self._recent) > KEYS_MAX:
@@ -176,6 +179,7 @@ class SessionState:
             more = _MORE.decode(stream.unused_data) if stream.unused_data else _More({})
         except (ValueError, TypeError, StructError, zlib.error, msgspec.DecodeError):
             raise InvalidRequest(f"{_shortened(token)} is not a session token: take one from `session.token`") from None
+
         state = cls(timeline)
         state.keys_evicted = keys_evicted
         state._copies_needed = more.copies_needed

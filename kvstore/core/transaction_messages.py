@@ -168,16 +168,19 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
         checks = self.checks
         commands = self.commands
         check_size(self.operations)
+
         for command in commands:
             check_command(command, value_bytes_max)
             if command.condition or command.kind == Kind.EDIT:
                 raise InvalidRequest("a transaction's writes have no conditions or edits: it checks what it has read")
+
         for check in checks:
             check_key(check.key)
         for each in self.ranges:
             for bound in (each.start, each.end):
                 if len(bound) > KEY_BYTES_MAX + 1:  # the successor of the longest key
                     raise KeyTooLarge(key=bound, size=len(bound), limit=KEY_BYTES_MAX)
+
         if len(commands) > 1 and len({command.key for command in commands}) < len(commands):
             raise InvalidRequest("a transaction writes each key once")
 
@@ -285,6 +288,7 @@ class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8)
         """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""
         if not 1 <= len(self.transactions) <= OPERATIONS_MAX or not all(self.transactions):
             raise InvalidRequest(f"a batch has 1 to {OPERATIONS_MAX} transactions, and each has a share")
+
         for shares in self.transactions:
             first = next(iter(shares.values()))
             operations = 0

@@ -124,6 +124,8 @@ def entries_of(stored: bytes | None, kind: Container, names: Collection[bytes] |
 def with_entries(stored: bytes | None, kind: Container, changes: Mapping[bytes, bytes | None]) -> bytes | None:
     """Return a value of this type with entries set, or removed (None). Return None if it is empty then."""
     data = _HEADS[kind] if stored is None else stored
+
+    # Many changes decode the whole value once. A few each search for their entry, and a new one goes to the end.
     if len(changes) > SEARCHES_MAX:
         entries = _split(data)
         for name, value in changes.items():
@@ -137,6 +139,7 @@ def with_entries(stored: bytes | None, kind: Container, changes: Mapping[bytes, 
             start, _, end = _find(data, name) or (len(data), 0, len(data))
             entry = b"" if value is None else _ENTRY + _quote(name) + _VALUE + _quote(value)
             data = b"".join((memoryview(data)[:start], entry, memoryview(data)[end:]))
+
     return data if len(data) > _HEAD_BYTES else None
 
 

@@ -136,6 +136,7 @@ class ProcessCluster:
         if bound and self._watchdog is None:
             command = [*WATCHDOG_COMMAND, str(self.folder)]
             self._watchdog = start_watching(command, self.folder / cluster_files.WATCHDOG_LOG, environment())
+
         try:
             with self._locked_record() as record:
                 for node in record.nodes:
@@ -213,9 +214,11 @@ class ProcessCluster:
         the log.
         """
         record = self.record
-        waiting = (
-            [_find(record, n) for n in nodes] if nodes is not None else [n for n in record.nodes if not n.put_down]
-        )
+        if nodes is None:
+            waiting = [node for node in record.nodes if not node.put_down]
+        else:
+            waiting = [_find(record, node) for node in nodes]
+
         allowance = AwakeTimeout(seconds)
         while waiting := [node for node in waiting if not (_is_alive(node) and is_ready(node.http, ca=node.ca))]:
             for node in waiting:
@@ -228,6 +231,7 @@ class ProcessCluster:
                 problem = f"was not ready after {seconds:g} s ({readiness_problem(node.http, ca=node.ca)})"
                 raise NotReady(self._error_text(node, problem), node=node.id)
             time.sleep(READY_POLL_S)
+
         if record.registered:
             self._register_timeline()
 
@@ -406,6 +410,7 @@ class ProcessCluster:
         try:
             with self._locked_record() as record:
                 record.keep = record.keep and not remove
+                # Only nodes whose data is kept get the time for an orderly stop.
                 if record.keep:
                     _stop_all(record.alive, STOP_S_MAX)
                 for process in record.alive:
@@ -415,6 +420,7 @@ class ProcessCluster:
                     node.process = None
                     if not record.keep:  # before the state is saved, which needs room on a full disk
                         shutil.rmtree(data_folder(self.folder, node.id), ignore_errors=True)
+
             cluster_files.unregister(self.folder, record, forget=not record.keep)
             if not record.keep:
                 _remove(self.folder, record)

@@ -350,18 +350,19 @@ def settings_of(folder: Path, node: str) -> dict[str, dict[str, Any]]:
 
 def _node_toml(record: ClusterRecord, node: NodeRecord, settings: Mapping[str, Mapping[str, Any]]) -> str:
     """Return one node's configuration file."""
+    # A founder lists all founders, and a node that joins only itself.
     listed = [node] if node.join else [other for other in record.nodes if not other.join]
     members = [_inline({key: getattr(other, key) for key in ("id", "zone", "client", "peer", "http")})
                for other in listed]  # fmt: skip
-    settings = {
-        **settings,
-        "testing": {"faults": True, **settings.get("testing", {})},
-    }  # needed by fault_injector.py
+
+    # `fault_injector.py` needs nodes that accept faults.
+    settings = {**settings, "testing": {"faults": True, **settings.get("testing", {})}}
     listen = {"listen": {"redis": node.redis}} if node.redis else {}
     tables = {"node": {"id": node.id, "zone": node.zone, "data": "./data"}, **listen, **settings}
     if node.ca:
         files = {"ca": "ca.pem", "cert": "node-local.pem", "key": "node-local.key"}
         tables["tls"] = {key: f"../{CERTIFICATES}/{name}" for key, name in files.items()}
+
     head = f"# Node {node.id} of the local cluster {record.name}, written by `kvstore local`.\n"
     cluster = ["[cluster]", f"id = {_value(record.name)}", "nodes = [", *(f"  {line}," for line in members), "]\n"]
     if node.join:

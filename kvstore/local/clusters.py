@@ -150,10 +150,12 @@ def attach(name: str | None = None) -> ProcessCluster:
         if not clusters:
             raise NotConnected(f"no local cluster is called {name}: `kvstore local ls` shows them")
         return ProcessCluster(clusters[0].folder)
-    ended = {entry.name for entry in cluster_files.registrations(cluster_files.runtime_folder())}
-    candidates = [cluster for cluster in clusters if cluster.running] or [
-        cluster for cluster in clusters if cluster.name in ended
-    ]
+
+    # A cluster stays registered until `down`, even if its nodes have ended.
+    registered = {entry.name for entry in cluster_files.registrations(cluster_files.runtime_folder())}
+    running = [cluster for cluster in clusters if cluster.running]
+    candidates = running or [cluster for cluster in clusters if cluster.name in registered]
+
     if not candidates:
         kept = f", `kvstore local up --name {clusters[0].name}` the one with kept data" if clusters else ""
         raise NotConnected(f"no local cluster is running: `kvstore local up` starts a new one{kept}")

@@ -286,14 +286,17 @@ def _restore_data(data: Path) -> None:
     copy = _copy_of(data)
     if not copy.exists():
         return
+
     manifest = data / MANIFEST_FILE
     copied = copy / MANIFEST_FILE
     keep_manifest = manifest.exists() and copied.exists() and manifest.read_bytes() == copied.read_bytes()
+
     for entry in data.iterdir():
         if entry.is_dir():
             shutil.rmtree(entry)
         elif entry != manifest or not keep_manifest:
             entry.unlink()
+
     for entry in copy.iterdir():
         if entry.is_dir():
             shutil.copytree(entry, data / entry.name)

@@ -259,11 +259,13 @@ class InjectedFaults(msgspec.Struct):
             holds=bool(out) and all(partition.holds for partition in out),
             is_deaf=any(not partition.holds for partition in back),
         )
+
         network = self.conditions_of((here, peer))
         delay_us = network.delay_us_min + self.distances.one_way_us(here, peer)
         conditions = _encode_conditions(network.with_delay(delay_us))
         if conditions.ByteSize():
             faults.weather.CopyFrom(conditions)
+
         if faults.ByteSize():
             faults.peer = peer
         return faults

@@ -51,6 +51,8 @@ def _links_in_words(links: set[Link], nodes: Sequence[NodeId]) -> str:
     all_links = list(permutations(nodes, 2))
     if len(links) == len(all_links):
         return "all links"
+
+    # A node all of whose links are affected is named once. Two directions of another link are named together.
     affected = [node for node in nodes if all(link in links for link in all_links if node in link)]
     parts = [f"the links of {' '.join(affected)}"] if affected else []
     for sender, receiver in sorted(links):

@@ -145,18 +145,22 @@ class Node:
         self.me = identity.me
         self.engine = engine
         self.functions = functions or MergeFunctionRegistry()
+
         self.damage: list[str] = []
         """The damaged rows that were found since the start."""
         self.refused_peers: dict[NodeId, str] = {}
         """Peers whose connections were refused, and the reasons."""
         self.operations = {"write": 0, "read": 0, "page": 0, "outcome": 0}
         """Operations that this node served itself, by kind."""
+
         self._initial_batch = DiskBatch()
         """What opening the replicas has to write. The first step takes it along."""
         self._timers_at = Millis(0)
         """When the first alarm, the next heartbeat or the report of the disk position is due."""
         self._is_coordinating = False
         """Whether the transaction coordinators had work in the latest step."""
+
+        # Each group of components uses those before it.
         self._build_replicas(rng)
         self._build_storage(now)
         if identity.founded:
@@ -300,23 +304,28 @@ class Node:
         if out.damaged:
             found = dict.fromkeys(f"group {group}: {damage}" for group, damage in out.damaged)
             self.damage.extend(damage for damage in found if damage not in self.damage)
+
         if self.epoch_waiters.waiting:
             self.epoch_waiters.answer_ready(out)
         if effects.replies or out.refusals:
             self._answers.deliver(out)
+
         self._disk_writes.submit(out)
         if effects.send:
             self._position_reports.add_to_frames(out)
+
         self._alarms.set_for_touched()
         self._timers_at = min(self._alarms.first_at, self.liveness.next_heartbeat_at, self._position_reports.due_at)
         effects.wake_at = self._next_step_at(out.now.monotonic)
         return effects
 
     def _next_step_at(self, now: Millis) -> Millis:
+        # Work that did not fit into this step gets the next one at once.
         if self.feeds.backlog.deferred or self.reads.page_backlog.deferred or self.peer_frames.commit_backlog.deferred:
             return now
         if self.disk_waits.waiting and self.disk_waits.needs_step:
             return now
+
         wake_at = min(
             self._timers_at, self.flush_scheduler.wake_at, self.replicas.gathering.wake_at, self.scrubber.wake_at
         )
@@ -326,6 +335,7 @@ class Node:
             wake_at = min(wake_at, self._split_member.wake_at)
         if self._is_coordinating and (retry_at := self.transaction_coordinators.wake_at(now)) is not None:
             wake_at = min(wake_at, retry_at)
+
         return wake_at if wake_at > now else now
 
     # ── what the server and the simulator ask ─────────────────────────────────────────────────────────────────────────
@@ -366,11 +376,13 @@ class Node:
         self.clock_guard = ClockGuard(self.config.limits.clock_ahead_ms_max)
         self.history = DiskHistory(self.engine, self.identity.incarnation, self.identity.boot)
         self.liveness = create_liveness(self.config, self.identity, self.engine, self.history)
+
         self.open_requests = OpenRequests(self.config.limits)
         self.forwards = Forwards(self.liveness, self.open_requests, rng.getrandbits(62))
         self.pending_writes = PendingWrites()
         self.feeds = Feeds(self.me, self.liveness)
         self.usage = UsageCounter()
+
         self.replicas = Replicas(
             self.config,
             self.me,
@@ -398,11 +410,13 @@ class Node:
         )
         self.quota_meter = QuotaMeter(self.engine, self.replicas, self.liveness, self.forwards.notify)
         self.write_admission = WriteAdmission(self.me, self.disk_space, self.disk_health, self.quota_meter)
+
         self.disk_waits = DiskWaits(self.engine.prefetcher, NeededRows(self.me, self.replicas), self.open_requests)
         self.scrubber = Scrubber(self.config.storage, self.engine, now.monotonic, self.identity.boot)
         self.ledger = ConflictLedger(self.config.conflicts, self.engine)
         self.clock_refusals = ClockRefusals()
         self.lost_writes = LostWrites(self.engine)
+
         self._peer_disks = PeerDisks(self.engine, self.liveness.peers)
         self._position_reports = PositionReports(self.liveness)
         self._disk_writes = DiskWrites(
@@ -428,6 +442,7 @@ class Node:
         self._sizes = KeyspaceSizes(self.me, self.engine, self.replicas)
         self.split_check = SplitCheck(self.me, self.replicas, self._sizes, self.older_clients)
         self.level_raise = LevelRaise(self.engine, self.liveness, self.replicas, self.config)
+
         self._report_sender = ReportSender(self.replicas, self.forwards, self.metadata_leader)
         self.member_tracker = MemberTracker(
             me=self.me,
@@ -441,6 +456,7 @@ class Node:
             functions=self.functions,
             refused_peers=self.refused_peers,
         )
+
         self._hand_over_member = HandOverMember(
             self.me, self.replicas.by_id, self.flush_scheduler, self._report_sender.send
         )
@@ -448,6 +464,7 @@ class Node:
             self.ledger, self.engine, self.liveness, self.forwards.notify, lambda: self.ring
         )
         self.feed_copies = FeedCopies(self.me, self.replicas, self.liveness, self.forwards)
+
         self.first_readers = FirstReaders(self.replicas, self.forwards, self.open_requests)
         self.backups = BackupService(
             self.identity,
@@ -459,6 +476,7 @@ class Node:
             operations=self.operations,
             started_at=now.monotonic,
         )
+
         self.epoch_waiters = EpochWaiters(self.identity, self.replicas, self.open_requests)
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
         self._publisher = Publisher(self.replicas, self.transaction_coordinators, client=self.identity.boot)
@@ -487,6 +505,7 @@ class Node:
         self.readiness: Readiness = Readiness(
             self.me, self.liveness, self.replicas, self.lifecycle, self.open_requests, self.split_observer
         )
+
         self.health = Health(
             me=self.me,
             config=self.config,
@@ -504,6 +523,7 @@ class Node:
             damage=self.damage,
             refused_peers=self.refused_peers,
         )
+
         self.status = StatusReporter(self.liveness, self.replicas)
         register = self.status.register
         register(lambda _: sections.identity_section(self.config, self.identity))
@@ -522,6 +542,7 @@ class Node:
         to_leader = LeaderRequests(self.me, self.replicas, redirects, self.metadata_leader, self.functions)
         recovery = ReplicaRecovery(self.me, self.replicas, self.lifecycle, self.pending_writes)
         admin = AdminRouter(to_leader.route)
+
         ReplicaRequests(self.identity, self.replicas, self.open_requests, self.scrubber).register(admin)
         for kind in get_args(BackupRequest):
             admin.register(kind, self.backups.on_request)
@@ -529,12 +550,14 @@ class Node:
         admin.register(HoldLevelRequest, lambda out, handle, hold: self.level_raise.hold(out, handle, held=hold.held))
         admin.register(AcknowledgeLossRequest, lambda out, handle, _: self.lost_writes.acknowledge(out, handle))
         admin.register(ForceVoterRequest, recovery.on_force_request)
+
         admin.register_notice(LedgerPart, self.ledger_hand_over.on_request)
         admin.register_notice(LedgerPartStored, self.ledger_hand_over.on_request)
         admin.register_notice(QuotaReport, lambda out, report: self.quota_meter.on_report(out.now.monotonic, report))
         admin.register_notice(StopNotice, self.forwards.on_stop_notice)
         admin.register_notice(FeedCopyRequest, self.feed_copies.on_request)
         admin.register_notice(FeedCopyPage, self.feed_copies.on_page)
+
         admin.register_query(SplitCheckRequest, lambda out, check: self.split_check.answer(out.now.monotonic, check))
         admin.register_query(CountRowsRequest, lambda _, request: self.split_check.count_rows(request))
         admin.register_query(ConflictsRequest, self.ledger.read_page, msgspec.msgpack.encode)
@@ -567,6 +590,7 @@ class Node:
             usage=self.usage,
             operations=self.operations,
         )
+
         self._answers = Answers(self.open_requests, self.forwards, self.transaction_coordinators)
         self._router = RequestRouter(
             me=self.me,
@@ -578,6 +602,7 @@ class Node:
             answers=self._answers,
             disk_waits=self.disk_waits,
         )
+
         self.peer_frames = PeerFrames(
             identity=self.identity,
             liveness=self.liveness,
@@ -614,6 +639,7 @@ class Node:
             sizes=self._sizes,
             outages=outages,
         )
+
         self._health_checks = HealthChecks(
             liveness=self.liveness,
             replicas=self.replicas,
@@ -627,6 +653,7 @@ class Node:
             zones=Zones(self.config.node.zone, self.liveness, self.replicas),
             splits=self.split_observer,
         )
+
         self._cluster_duties = ClusterDuties(
             replicas=self.replicas,
             open_requests=self.open_requests,
@@ -638,6 +665,7 @@ class Node:
             transaction_coordinators=self.transaction_coordinators,
             quota_meter=self.quota_meter,
         )
+
         self._housekeeping = Housekeeping(
             liveness=self.liveness,
             replicas=self.replicas,

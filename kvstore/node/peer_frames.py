@@ -80,17 +80,21 @@ class PeerFrames:
         for _, message in frame.messages:
             if type(message) is NodeHeartbeat:
                 self._on_heartbeat(out, frame, message)
+
         if self._liveness.is_stale(sender, frame.incarnation):
             return
         if self._liveness.on_frame(sender, out.now) is PeerChange.UP:
             self._refused_peers.pop(sender, None)
             self._replicas.on_peer_up(out, sender)
+
+        # Nothing is taken from a process before its first heartbeat. Its requests are kept until then.
         if not self._liveness.accepts(sender, frame.boot):
             self._forwards.hold(out.now.monotonic, frame)
             return
         if self._forwards.held:
             for held in self._forwards.release(frame):
                 self._router.on_peer_message(out, sender, held)
+
         self._deliver(out, frame, may_wait=True)
 
     def deliver_loaded(self, out: StepOutput) -> None:
@@ -107,6 +111,7 @@ class PeerFrames:
         space = self._disk_space
         spares_reserve = space.spares_reserve
         lacks_memory = space.exceeds_unflushed_limit
+
         for group, message in frame.messages:
             # In the pages of a B-tree, the rows of a snapshot take up to twice their size.
             if type(message) is SnapshotChunk and space.lacks_room(2 * len(message.data)):
@@ -117,7 +122,7 @@ class PeerFrames:
                 or (type(message) is PageFetched and space.drops_page(group, message))
                 or (may_wait and self._waits_for_disk(out, frame, group, message))
             ):
-                continue
+                continue  # it is dropped, or comes again when its rows are in memory
             elif type(message) is Commits:
                 if not self.commit_backlog.defers(out, group, sender, message):
                     self._replicas.receive(out, group, sender, message)
@@ -137,8 +142,11 @@ class PeerFrames:
             return
         if self._member_tracker.refuses(sender, heartbeat):
             return
+
+        # The peer reports what it has seen of this node's disk. If the disk has less, it is an older copy.
         if heartbeat.seen is not None and is_rolled_back(self._history, heartbeat.seen):
             out.effects.rollback_proof = describe_rollback(self._history, sender, heartbeat.seen)
+
         if self._liveness.on_heartbeat(sender, heartbeat, out.now) is PeerChange.RESTARTED:
             self._forwards.on_peer_restarted(out, sender)
             self.commit_backlog.on_peer_restarted(sender)
@@ -164,8 +172,10 @@ class PeerFrames:
     def on_connection_event(self, out: StepOutput, event: ConnectionEvent) -> None:
         match event:
             case LinkLost(peer=peer, incarnation=incarnation):
+                # The connection of an earlier incarnation says nothing about the present one.
                 if incarnation is None or not self._liveness.is_stale(peer, incarnation):
                     self._on_link_lost(out, peer)
+
             case OfflineLeaderMessages():
                 ready = [each for each in event.messages if not self._waits_for_disk(out, event, *each)]
                 self._replicas.on_offline_leader_messages(out, event.peer, ready)
@@ -175,10 +185,12 @@ class PeerFrames:
             case OfflineLeaderDisconnected(peer=peer):
                 self._disk_waits.drop_messages_of(peer)  # its next connection may come from another process
                 self._replicas.on_peer_down(out, peer)
+
             case HomeTimeReceived():
                 for partition in self._replicas.multileader_partitions():
                     if partition.keyspace.name == event.keyspace:
                         partition.home_clock.follow(event.offset, event.tolerance_ms)
+
             case PeerRefused(peer=peer, why=why, keyspace=keyspace):
                 self._refused_peers[peer] = why
                 if keyspace:

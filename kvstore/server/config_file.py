@@ -26,10 +26,12 @@ def read_config(path: str | Path | None, overrides: Mapping[str, Any] = {}) -> N
     for setting, value in overrides.items():
         table, _, key = setting.partition(".")
         tables[table] = {**table_at(tables, table), key: value} if key else value
+
     config = config_from(tables, source)
     for setting in _PATHS:
         folder = Path() if path is None or setting in overrides else Path(path).parent
         config = _with_absolute_path(config, setting, folder)
+
     # Only this path is resolved: a renewal may change where the symbolic link of a certificate leads.
     return replace(config, node=replace(config.node, data=str(Path(config.node.data).resolve())))
 

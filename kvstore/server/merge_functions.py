@@ -111,10 +111,13 @@ def load(reference: str) -> MergeFunction:
 
 def run_trials(reference: str) -> LawCheck:
     """Try a function that can be loaded, in two separate processes."""
-    trials = [_read_trial(process) for process in [_start_trial(reference, seed) for seed in HASH_SEEDS]]
+    processes = [_start_trial(reference, seed) for seed in HASH_SEEDS]
+    trials = [_read_trial(process) for process in processes]
     for trial in trials:
         if trial.broken is not None:
             return trial
+
+    # Each process has kept a fingerprint of its results. They must be equal for the same values.
     function = load(reference)
     prints = zip(*(trial.prints for trial in trials), strict=False)  # a slower process has tried fewer values
     for (a, b, _), (one, other) in zip(triples_for(function), prints, strict=False):
@@ -164,6 +167,7 @@ def admit(configured: Iterable[str]) -> MergeFunctionRegistry:
     found = find_all(configured)
     admitted: dict[str, MergeFunction] = {}
     refused: dict[str, str] = {}
+
     for each in found:
         name = str(each.function or each.reference)
         if each.function is None:
@@ -174,6 +178,7 @@ def admit(configured: Iterable[str]) -> MergeFunctionRegistry:
             refused[name] = str(broken)
         else:
             admitted[name] = each.function
+
     for name, why in refused.items():
         log.error("merge function %s is not admitted: %s", name, why)
     return MergeFunctionRegistry(admitted.values(), refused)

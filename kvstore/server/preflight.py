@@ -47,11 +47,13 @@ def check_startup(config: NodeConfig) -> list[str]:
         check_new_node(config)
     else:
         _check_against_data(config, manifest)
+
     warnings = check_certificates(config) if config.tls.is_enabled else []
     warnings += _check_passwords(config, is_founded=manifest is not None and manifest.is_founded)
     warnings += _check_machine(config, is_new=manifest is None)
     if manifest is not None and os.geteuid() == 0:
         warnings += _unreadable_files(config)
+
     for each in find_all(config.merge.functions):
         if each.function is None:
             warnings.append(f"merge function {each.reference} will not be admitted: {each.error}")
@@ -111,6 +113,7 @@ def _check_machine(config: NodeConfig, *, is_new: bool) -> Iterator[str]:
     if config.framed.enabled and config.framed.port:
         host, _ = ports["listen.client"]
         ports["framed.port"] = (host, config.framed.port)
+
     for setting, (host, port) in ports.items():
         try:
             _try_port(host, port)
@@ -121,6 +124,7 @@ def _check_machine(config: NodeConfig, *, is_new: bool) -> Iterator[str]:
                 return
             if is_new or error.errno == errno.EACCES:  # otherwise the node itself may have the port
                 yield problem
+
     check_writable(Path(config.node.data))
 
 

@@ -97,6 +97,7 @@ class FeedArchive:
         self, batch: DiskBatch, partition: GroupId, after: int, upto: int, writes: Sequence[LoggedWrites] = ()
     ) -> None:
         """Add all writes between two positions. If the partition has an archive, it must reach up to the first one."""
+        # The archive is new, has these writes already, or is continued.
         header = self._header(partition)
         if header is None:
             if self._belongs_to_later_group(partition):
@@ -108,14 +109,15 @@ class FeedArchive:
             return
         elif header == self._stored_header(partition):
             header = self._trimmed(batch, partition, header)
+
         rows = header.rows
         size_bytes = header.size_bytes
         for position, first_stamp, shares in writes:
             if position > header.upto:
                 row = with_checksum(_ENCODER.encode((first_stamp, shares)))
                 batch.put(archive_key(partition, position), row)
-                rows = rows + 1
-                size_bytes = size_bytes + len(row)
+                rows += 1
+                size_bytes += len(row)
         self._put_header(batch, partition, _Header(self._group, header.after, upto, rows, size_bytes))
 
     def begin(self, batch: DiskBatch, partition: GroupId, position: int) -> None:
@@ -189,13 +191,15 @@ class FeedArchive:
         _, after, upto, rows, size_bytes = header
         if rows <= self._rows_max and size_bytes <= self._bytes_max:
             return header
+
         first = archive_key(partition, after + 1)
         for key, row in self._engine.scan(first, table_range(ARCHIVE, partition)[1]):
             if rows <= self._rows_max and size_bytes - len(row) < self._bytes_max:
                 break
             after = _position_of(key)
-            rows = rows - 1
-            size_bytes = size_bytes - len(row)
+            rows -= 1
+            size_bytes -= len(row)
+
         if after > header.after:
             batch.delete_range(first, archive_key(partition, after + 1))
         return _Header(self._group, after, upto, rows, size_bytes)

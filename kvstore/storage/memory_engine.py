@@ -274,11 +274,14 @@ class _Rows:
         values = self.values
         keys = self._keys
         deleted = self._deleted_keys
+
         for key, value in plan.items():
             if value is None:
                 if values.pop(key, None) is not None:
                     deleted.add(key)
                 continue
+
+            # A deleted key is still in the sorted list. A new one is sorted in later, unless it belongs at the end.
             if key not in values:
                 if key in deleted:
                     deleted.remove(key)
@@ -316,6 +319,8 @@ class _Rows:
         keys = self._keys
         new = self._new_keys
         deleted = self._deleted_keys
+
+        # A few keys are handled one by one. For many, a pass over the whole list is faster.
         if new:
             if len(new) <= len(keys) // FEW_KEYS_SHARE:
                 for key in new:
@@ -324,6 +329,7 @@ class _Rows:
                 keys += new
                 keys.sort()
             new.clear()
+
         if deleted and not self.views:
             if len(deleted) <= len(keys) // FEW_KEYS_SHARE:
                 for key in deleted:

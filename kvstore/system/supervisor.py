@@ -73,10 +73,12 @@ class Supervisor:
         except OSError as error:
             os.write(self.control, str(error.errno).encode())
             return 127
+
         self.resume()
         _release_streams()
         if not self.watch(signals) or self.was_signalled or self.code < 0:
             self.end()
+
         self.release_terminal()
         if self.code in (-signal.SIGINT, -signal.SIGQUIT) and self.had_terminal:
             _kill_group(self.job, -self.code)  # Ctrl-C must also end the script that runs kvstore
@@ -94,6 +96,7 @@ class Supervisor:
             if now() >= self.end_at:
                 os.write(self.control, b"late")
                 return False
+
             if signals in ready:
                 for number in os.read(signals, 100):
                     if number != signal.SIGCHLD:
@@ -122,6 +125,7 @@ class Supervisor:
                 return
             if pid != self.command:
                 continue
+
             if not os.WIFSTOPPED(status):
                 self.code = os.waitstatus_to_exitcode(status)
                 self.has_ended = True

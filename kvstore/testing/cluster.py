@@ -139,6 +139,7 @@ class Cluster(ABC):
             (choice,) = parse_choices([given])
         except ValueError as error:
             raise InvalidRequest(str(error)) from None
+
         state = self._observe()
         kind = state.rng.choice(choice)
         if len(state.nodes) == 1 and kind in PARTITIONS | NETWORK_FAULTS:

@@ -34,12 +34,14 @@ def remove_additions(db: Client, before: Inventory) -> None:
     after = take_inventory(db)
     if after.has_backup_schedule and not before.has_backup_schedule:
         db.remove_backup_schedule()
+
     if keys := after.default_keys - before.default_keys:
         with db.keyspace(KEYSPACE_DEFAULT).batch() as batch:
             for key in keys:
                 batch.delete(key)
     for keyspace in after.keyspaces - before.keyspaces:
         db.drop_keyspace(keyspace, if_exists=True, force=True)
+
     for token in after.tokens - before.tokens:
         db.access.delete_token(token)
     for user in after.users - before.users:

@@ -64,6 +64,7 @@ class SimSession:
             return
         if not self._is_open:
             self._open(request)
+
         for call in request.calls:
             self._last_call = max(self._last_call, call.id)
             try:
@@ -228,6 +229,7 @@ class SimTransport(InProcessAdmin):
     ) -> None:
         if asyncio.get_running_loop() is not loop:
             raise RuntimeError(f"this client cannot work in another event loop: {PLAIN_TEST_HINT}")
+
         self._cluster = cluster
         self._loop = loop
         self._rng = rng
@@ -237,6 +239,7 @@ class SimTransport(InProcessAdmin):
         self._listener: Listener | None = None
         self._writable = False
         self._welcome_timer: asyncio.TimerHandle | None = None
+
         there = (name, self._node)
         back = (self._node, name)
         self._from_node = _OrderedChannel(

@@ -86,8 +86,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
             self.stop()
         elif not ready and not self._stopping:
             self._pass_time()
+
         while timers and timers[0][0] <= scheduler.now:
             ready.append(heappop(timers)[2])
+        # Callbacks that these add wait for the next round, as in asyncio.
         for _ in range(len(ready)):
             handle = ready.popleft()
             if not handle._cancelled:
@@ -103,6 +105,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             raise Stuck(f"all tasks wait, and no event can wake them: {self._describe_waiting()}")
         if timers[0][0] <= scheduler.now or self._has_reached_goal():
             return
+
         end = min(timers[0][0], scheduler.now + WAIT_MAX)
         scheduler.run_until(end, None if self._until is None else self._has_reached_goal)
         if scheduler.now >= self._timeout_at:

@@ -35,9 +35,11 @@ def blocks_of(content: bytes, label: str, path: str) -> list[str]:
     text = content.decode("utf-16" if is_utf16 else "utf-8", errors="replace")
     if _ENCRYPTED.search(text):
         raise ConfigError(f"{path}: the key has a passphrase; remove it with: openssl pkey -in FILE -out NEW")
+
     found = _BLOCK.findall(text)
     if len(found) != text.count("-----BEGIN") or text.rstrip().rpartition("\n")[2].strip() in _BEGINNINGS:
         raise ConfigError(f"{path}: a PEM block is incomplete or damaged")
+
     blocks = [_block(kind, body) for kind, body in found if kind.endswith(label)]
     if not blocks:
         others = ", ".join(sorted({kind for kind, _ in found})) or "no PEM block"

@@ -63,6 +63,7 @@ async def find_tls_error(
         return None
     if any(part in (failure.details() or "") for part in _NOT_ABOUT_TLS):
         return None
+
     with suppress(OSError):  # includes TimeoutError
         try:
             async with asyncio.timeout(PROBE_S_MAX):
@@ -74,6 +75,7 @@ async def find_tls_error(
                 return TlsError(f"{address} does not use TLS: connect with kv://, or give the node [tls]")
             ours = f"the certificate {certificates.files.cert}"
             return TlsError(f"{address}: {explain(error, 'the certificate of the node', ours)}")
+
         if reason := explain_grpc(failure.details() or ""):
             return TlsError(f"{address}: the node's or the client's certificate cannot be used: {reason}")
     return None

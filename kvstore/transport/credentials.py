@@ -57,6 +57,7 @@ class ClientCredentials:
         """Return the metadata of a gRPC call. Raises ConfigError."""
         if not (self.user or self.has_secret):
             return ()
+
         secret = self.password or self.token or (self.password_file and read_password(self.password_file))
         if not secret:
             raise ConfigError(f"user {self.user!r} needs a password: set KVSTORE_PASSWORD or KVSTORE_PASSWORD_FILE")
@@ -66,6 +67,7 @@ class ClientCredentials:
                 if secret == self.token
                 else "a password needs a user: set KVSTORE_USER, or give kv://USER@HOST"
             )
+
         pair = f"{self.user}:{secret}".encode("utf-8", "replace")
         if len(pair) > 2 * SECRET_BYTES_MAX or ":" in self.user:
             raise ConfigError(f"a password has at most {SECRET_BYTES_MAX} bytes, and the name of a user has no colon")

@@ -222,6 +222,8 @@ def _altered(user: User, action: AlterUser) -> User:
         raise InvalidRequest(
             f"user {quoted(action.name)} does not have the role {quoted(min(missing))}: see `kvstore user list`"
         )
+
+    # What the action leaves unset stays as it is.
     limits = UserLimits(
         user.limits.operations_per_s if action.operations_per_s is None else action.operations_per_s,
         user.limits.connections if action.connections is None else action.connections,

@@ -47,6 +47,8 @@ def with_stores(branch: Store, stores: Store) -> Store:
             copy[name] = store
         else:
             copy.pop(name, None)
+
+    # After too many changes, the copy starts without packed columns.
     if isinstance(copy, _LargeBranch):
         copy.packed = None
         packed = branch.packed if isinstance(branch, _LargeBranch) else None

@@ -27,12 +27,15 @@ def value_after(current: bytes | None, update: bytes, stamp: int, bytes_max: int
             state = decode(current)
         except Corruption:  # a plain value, even one that begins like a CRDT
             return Refusal(Status.WRONG_TYPE, 0)
+
     dot = (LEADER, state.seen.get(LEADER, 0) + 1)
     if dot[1] > updates.INTEGER_MAX:  # only replicas that have the result in their cache could decode it
         return Refusal(Status.OUT_OF_RANGE, 0)
     made = apply_and_encode(state, update, dot, stamp, bytes_before=len(current or b""), bytes_max=bytes_max)
     if isinstance(made, Refusal):
         return made
+
+    # Removing what is not there writes nothing.
     wanted = updates.decode(update)
     if wanted.verb == updates.Verb.REMOVE and not would_change(state, wanted):
         return Refusal(Status.NOT_FOUND, 0)

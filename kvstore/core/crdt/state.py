@@ -160,6 +160,7 @@ def decode(data: bytes) -> State:
     for known, state in _recent:
         if known == data:
             return state
+
     if not data.startswith(MAGIC):
         raise Corruption("these are not the bytes of a counter, set, register, flag or map")
     try:

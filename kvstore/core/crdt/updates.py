@@ -160,6 +160,7 @@ def check(update: Update) -> None:
         raise InvalidRequest(f"{len(update.path)} maps within each other: at most {DEPTH_MAX - 1} are allowed")
     for name in update.path:
         check_name(name)
+
     count = len(update.arguments)
     if update.type == Type.FLAG:
         if count:

@@ -119,6 +119,7 @@ def _find_violations(trial: _TestedFunction, prints: list[int]) -> Iterator[LawV
         refused = _accepts(trial, *_encode_all(trial.function, (one, other, other)))
         if refused is not None:  # not shrunk: a smaller value might be refused for another reason
             yield _make_counterexample(trial.function, "it refuses its own samples", "ab", (one, other), refused)
+
     for values in triples_for(trial.function):
         if trial.steps > _STEPS_PER_FUNCTION:
             return
@@ -252,6 +253,8 @@ def _cross(rng: Random, one: Any, other: Any) -> Any:
             return {key: _cross(rng, one.get(key, other.get(key)), other.get(key, one.get(key))) for key in keys}
         case list(), list():
             return [_vary(rng, element) for element in _sample_some(rng, [*one, *other])]
+
+        # Texts are crossed by their parts. The first character that is not part of a word separates these.
         case str(), str():
             breaks = re.search(r"\W", one + other)
             if breaks is None or rng.random() < 0.3:

@@ -81,6 +81,9 @@ class Merger:
         """
         if not has_surplus(siblings):
             return None
+
+        # A context that covers a write covers the earlier ones of its actor, too. So nothing may be merged that its
+        # actor has written after an expiring value.
         first_expiring: dict[int, int] = {}
         for each in siblings:
             if each.expires:
@@ -89,11 +92,12 @@ class Merger:
             each
             for each in siblings
             if each.dot != written and each.counter < first_expiring.get(each.actor, each.counter + 1)
-            # a context that covers a write covers the actor's earlier ones too: they are merged with it or not at all
         ]
+
         one = self._merge_siblings(surplus, wall) if len(surplus) > 1 else None
         if one is None:
             return None
+
         replaced: Context = {}
         for each in surplus:
             replaced[each.actor] = max(each.counter, replaced.get(each.actor, 0))

@@ -70,6 +70,7 @@ class CausalPartition(EventDrivenReplica):
         """Names the group of replicas in messages and on disk. It has one partition, which has the same id."""
         self.group_metadata = group_metadata
         """The stored row about this replica: where its log begins, whether it is recovering, and its stop mark."""
+
         self._me = services.liveness.identity.me
         self._engine = services.engine
         self._clock = HybridClock(ahead_ms_max=services.clock_ahead_ms_max)
@@ -78,14 +79,17 @@ class CausalPartition(EventDrivenReplica):
         self._liveness = services.liveness
         self._functions = services.functions
         self._stops = services.stops
+
         self._adopt_ring(ring)
         self.view = ReaderView(self.keyspace.settings, self._functions)
+
         self.wake_at: Millis | None = Millis(0)
         """When the node has to call `on_time`."""
         self.dirty_since: Millis | None = None
         """Since when there are changes that no flush has taken."""
         self.feed_history: FeedHistory | None = None
         """After a move: the end of an old replica's change feed."""
+
         self.is_fenced = False
         """Whether a split keeps clients out. Change feeds can still be read."""
         self.is_sealed = False
@@ -93,6 +97,7 @@ class CausalPartition(EventDrivenReplica):
         self._is_starting = True
         """Whether peers may still prove that the disk was restored from an older copy."""
         self._is_stopping = False
+
         self._previous_actor = PreviousActor(self._me, self._stops)
         self._collected_writes = CollectedWrites[Any]()
 
@@ -168,18 +173,22 @@ class CausalPartition(EventDrivenReplica):
         if self.is_sealed and isinstance(event, Received | TimePassed | RowDamaged):
             self.wake_at = None
             return  # peers repeat their messages if the seal is lifted
+
         now = self._checked_time(out.now)
         self._wall = now.wall
         effects = self.replica.step(now, event)
+
         self._persist(out, effects)
         if (mark := self.group_metadata.stop_mark) is not None and not self._stops.is_of_this_process(mark):
             self._store_stop_mark(out, None)  # also gives the peers a write of this start to record
+
         for peer, message in effects.send:
             out.send(self.group, peer, message)
         for peer, message in effects.send_after_fsync:
             out.send_after_fsync(self.group, peer, message)
         if effects.replies:
             self._send_replies(out, effects.replies)
+
         for key in effects.damaged:
             out.damaged.append((self.group, f"the row of key {quoted(key)} was damaged"))
         for lost in effects.lost:

@@ -91,6 +91,7 @@ class LedgerLog:
         """Remove the oldest rows: outdated ones, and others while there are too many bytes; up to `bytes_max` bytes."""
         if not self.entries:
             return
+
         outdated = stamp_at(Millis(max(0, wall - self._kept_ms)))
         entries = size = 0
         for key, row in self.oldest_first():
@@ -98,6 +99,7 @@ class LedgerLog:
             is_in_time = stamp >= outdated
             if (is_in_time and self.size_bytes - size <= self._bytes_max) or size >= bytes_max:
                 break
+
             batch.delete_log(key)
             batch.delete_log(conflict_index_key(self._number, operation))
             self._recent_rows.pop(operation, None)
@@ -105,6 +107,7 @@ class LedgerLog:
             self.evicted += is_in_time
             entries += 1
             size += _size(key, row)
+
         if entries:
             self._count(batch, -entries, -size)
 

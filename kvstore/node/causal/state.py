@@ -78,6 +78,7 @@ class CausalState:
         self._meta = load_meta(engine, data_id)
         self.applied = self._meta.applied
         """The last log entry whose changes are here."""
+
         self._client_table = ClientTable(engine, data_id, alone=True)
         self.operations = RecentOperations(self._client_table, self._meta.stamp)
         # The protocols see records and operations as one table.
@@ -88,9 +89,11 @@ class CausalState:
         self.fingerprint = self.operations.fingerprint
         self.is_new = self.operations.is_new
         self.outcome = self.operations.outcome
+
         self._prefix = value_prefix(data_id)
         self.tree: RecordObserver | None = None
         """Gets every change; also those of the replayed log, if it is set before that."""
+
         self._dirty: dict[bytes, bytes] = {}
         """Removed records are b"", here and in `_flushing`."""
         self._keys = SortedRuns()
@@ -103,6 +106,7 @@ class CausalState:
         self.dirty_bytes = 0
         self.flushing_bytes = 0
         """Approximate size of what the flush in progress has yet to write."""
+
         self._flush: CausalFlush | None = None
         self._flushing: dict[bytes, bytes] = {}
         self._read_cache: dict[bytes, bytes] = {}
@@ -135,6 +139,7 @@ class CausalState:
             record = self._flushing.get(key)
         if record is None:
             record = self._read_cache.get(key)
+
         if record is None:
             row = self._engine.get(self._prefix + key)
             record = _verified(key, row) if row is not None else b""
@@ -216,9 +221,11 @@ class CausalState:
         records: list[Record] = []
         records_max = min(limit or PAGE_ROWS_MAX, PAGE_ROWS_MAX)
         size = 0
+
         for key, found, is_row in self._scan_records(start, end, min(records_max + 1, CHUNK_KEYS_MAX)):
             if not found:
                 continue  # removed
+
             row_size = len(key) + len(found)
             if records and (len(records) >= records_max or size >= bytes_max or size + row_size > REQUEST_BYTES_MAX):
                 return records, key

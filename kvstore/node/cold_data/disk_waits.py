@@ -90,8 +90,10 @@ class _WaitingLine(Generic[T]):
             can_run = waiter.is_loaded and self.waiters.keys().isdisjoint(waiter.ahead)
             is_given_up = now - waiter.since >= WAIT_MS_MAX or place >= WAITING_MAX
             if can_run and size >= STEP_BYTES_MAX:
+                # This step has its share of bytes, so the waiter runs in the next.
                 can_run = False
                 self.needs_step = True
+
             if can_run or is_given_up:
                 size += waiter.size if can_run else 0
                 self.remove(waiter)
@@ -125,17 +127,19 @@ class DiskWaits:
         return self._requests.needs_step or self._frames.needs_step
 
     def holds_request(self, now: Millis, handle: int, request: Request, forwarded: bool) -> bool:
+        """Begin to load the rows of a request. Return whether it has to wait for them, or behind its lane."""
         size = request_size(request)
         if not (size and (self.waiting or self._prefetcher.is_worth_checking(size))):
             return False
+
         load = None
         lanes: Collection[Hashable] = ()
         with suppress(KvError), before_any_change:  # the router reports what is wrong with it
-            load = self._prefetcher.load(
-                self._needed.of_request(request), is_background=type(request) in (BackupPageRequest, BackupLogRequest)
-            )
+            is_background = type(request) in (BackupPageRequest, BackupLogRequest)
+            load = self._prefetcher.load(self._needed.of_request(request), is_background=is_background)
             if type(request) is WriteRequest and (load is not None or self.waiting):
                 lanes = _lanes_of(request)
+
         is_held = self._requests.holds(now, HeldRequest(handle, request, forwarded), size, load, lanes)
         self.waiting += is_held
         return is_held

@@ -140,9 +140,11 @@ class NeededRows:
         return group is None or group.raft.is_leader or level == ReadLevel.FOLLOWER
 
     def _of_write(self, request: WriteRequest) -> Iterator[Keys | Span]:
+        # A leaderless or multileader put reads the record of its key. In leader mode a plain put reads nothing.
         puts_read = self._replicas.causal_partition(request.group) is not None
         if not puts_read and request.commands[1:2] == PUT_BATCH_TAG:
             return
+
         match batch := decode_any(request.commands):
             case PutBatch() | CommandBatch() if puts_read or not batch.is_unconditional_write:
                 yield from self._keys(request.group, batch.keys, spans=request.spans)

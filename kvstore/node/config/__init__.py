@@ -120,6 +120,7 @@ class NodeConfig:
     def __post_init__(self) -> None:
         """Check the sections against each other. Raises ConfigError."""
         check_value("insecure", self.insecure, bool)
+
         member = self.cluster.member(self.node.id)
         if member is None and (self.cluster.nodes or self.listen is not None):
             known = ", ".join(m.id for m in self.cluster.nodes) or "none"
@@ -133,6 +134,7 @@ class NodeConfig:
                 f"node.zone: expected {format_value(member.zone)} as in cluster.nodes, got "
                 f"{format_value(self.node.zone)}"
             )
+
         if self.listen is not None and self.framed.enabled and self.framed.port:
             framed = f"{self.listen.client.rpartition(':')[0]}:{self.framed.port}"
             check_distinct("framed", [*self.listen.addresses, ("port", framed)])
@@ -223,9 +225,11 @@ def _with_lines_of_peers(table: Mapping[str, Any], own: Mapping[str, Any]) -> Ma
         if own.get("address") or table.get("bootstrap") is False:
             raise ConfigError("node.address and cluster.bootstrap need cluster.peers, but it is missing")
         return table
+
     check_value("cluster.peers", table["peers"], Peers)
     if table.get("join"):
         raise ConfigError("cluster.join: leave it out, because a node with cluster.peers joins by itself")
+
     table = {"id": DEFAULT_CLUSTER_ID, **table}
     node = build(SelfConfig, own, "node")
     entries = parse_peers(table["peers"])

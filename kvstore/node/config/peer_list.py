@@ -59,6 +59,8 @@ def own_entry(name: str, address: str, listed: dict[str, PeerEntry]) -> PeerEntr
         return _parse_entry(f"{name}={address}", "node.address")
     if name in listed:
         return listed[name]
+
+    # The guess is safe only if all listed nodes have the same domain and port, and are named after their hosts.
     guesses = {PeerEntry(name, name + each.host[len(each.name) :], each.port) for each in listed.values()}
     if len(guesses) > 1 or any(short_name(each.host) != each.name for each in listed.values()):
         raise ConfigError(

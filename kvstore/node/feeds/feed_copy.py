@@ -99,11 +99,13 @@ class FeedCopies:
             return
         if (page.copy, page.after) != (history.began, history.position):
             return  # the answer to an earlier request
+
         if page.is_first:
             history.clear()
         source_end = decode_context(page.log_end)
         if page.is_first or source_end[ACTOR_KEY] != history.source_end[ACTOR_KEY]:  # the source has restarted
             history.source_end = source_end
+
         history.append(page.feed)
         history.position = page.position
         history.continues_at = feed.continuation(history)

@@ -56,6 +56,8 @@ class LaterRemovals:
         """
         if after < self._start or (after > self._end and not self._is_paused):
             self._restart(after)
+
+        # The removals that are indexed come first. Then the log is read on from where the index ends.
         found = self._by_key[key]
         yield from reversed(found)
         self._is_paused = False
@@ -66,6 +68,7 @@ class LaterRemovals:
                         self._end = logged
                     self._is_paused = True
                     raise SearchPaused
+
                 known = len(found)
                 self._add(logged)
                 yield from found[known:]

@@ -204,6 +204,7 @@ class LogFeed:
                 rows = [(key, UNKNOWN_CHANGE) for key in keys_written(batch)]
             yield len(batch), rows
             return
+
         written = [
             self._rows_of(batch, each, position, own_stamp, wall)
             for own_stamp, each in enumerate(batch.commands, stamp)
@@ -244,9 +245,12 @@ class LogFeed:
         answer = self._state.client_table.recorded(batch.client, command.sequence)
         if not self._may_be_forgotten(answer, stamp):
             return answer is not None and answer[STATUS] == _WRITTEN and answer[STAMP] == stamp
+
+        # The answer may be forgotten, so the rows have to decide, as the module's docstring describes.
         newest = next((written_at for written_at, _, _ in self._state.rows.versions_of(command.key)), 0)
         if newest == stamp or 0 < newest < stamp:
             return newest == stamp
+
         if batch.atomic or command.condition != Condition.NONE or command.kind == Kind.EDIT:
             return None
         if newest or not command.is_put:  # without a row, an update is sent as a delete

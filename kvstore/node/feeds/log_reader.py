@@ -120,14 +120,18 @@ class LogReader:
             return None
         if (known := self._blocks.get(after)) is not None:
             return known
+
+        # A block of large entries is not indexed. Its entries are examined one by one.
         size = sum(log.sizes(after, end)) + ENTRY_BYTES * BLOCK_ENTRIES
         if size > STRETCH_BYTES // 2:
             return self._blocks.put(after, _Block(None, size, {}), ENTRY_BYTES)
+
         entries = [self._entry(log, index + 1) for index in range(after, end)]
         entry_bits: dict[GroupId, int] = {}
         for bit, entry in enumerate(entries):
             for partition in self.split(entry).partitions if entry.payload else ():
                 entry_bits[partition] = entry_bits.get(partition, 0) | 1 << bit
+
         memory = _size_of(entries[-1]) + PARTITION_BYTES * len(entry_bits)
         return self._blocks.put(after, _Block(entries[-1], size, entry_bits), memory)
 

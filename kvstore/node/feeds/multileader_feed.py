@@ -137,16 +137,15 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
         changes = [change for logged in step.commits for change in decode_commit(logged.data).changes]
         rows = [(change.key, self._record(change), change.sibling.stamp) for change in changes]
         rows += [(key, record, self.stamp) for key, record in step.records]
+
+        # Only the last batch of an entry has the position after it. The others count the rows that were sent of it.
         begins = self._position(number - 1, before)
         ends = self._position(number, step.vector)
-        batches = [
-            ChangeBatch(
-                encode_context({**begins, VECTOR_SENT_KEY: nth} if nth < len(rows) else ends),
-                stamp,
-                [self._row(key, self._visible(record, stamp))],
-            )
-            for nth, (key, record, stamp) in enumerate(rows, 1)
-        ]
+        batches = []
+        for nth, (key, record, stamp) in enumerate(rows, 1):
+            position = {**begins, VECTOR_SENT_KEY: nth} if nth < len(rows) else ends
+            row = self._row(key, self._visible(record, stamp))
+            batches.append(ChangeBatch(encode_context(position), stamp, [row]))
         return self.decoded.put(number, batches, sum(len(key) + len(record) for key, record, _ in rows))
 
     def _visible(self, record: bytes, stamp: int) -> bytes:

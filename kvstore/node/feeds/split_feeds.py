@@ -54,9 +54,12 @@ class SplitFeeds:
             return
         if isinstance(parent, LeaderlessPartition) and not parent.log.is_retained:
             return
+
         batches = _last_batches(self._feed_of(parent, place), ancestor.partitions)
         if not batches:
             return
+
+        # The children of one parent have adjacent numbers.
         count = len(keyspace.partitions) // ancestor.partitions
         siblings = range(place.number * count, (place.number + 1) * count)
         for number, own in _divide(batches, keyspace, siblings).items():

@@ -48,6 +48,7 @@ class WatchedLog:
         """Return the feeds that may have changes or errors since `on_visited`. `replica` has the log."""
         if not isinstance(replica, SharedGroup) or replica.state is None or replica.state is not self._state:
             return list(self.feeds)
+
         raft = replica.raft
         applied = replica.state.applied.index
         is_in_memory = max(raft.log.evicted, applied - ENTRIES_MAX) <= self._examined
@@ -55,9 +56,11 @@ class WatchedLog:
             return list(self.feeds)
         if applied == self._examined:
             return []
+
         written = _written_partitions(raft.log.between(self._examined, applied))
         if written is None:
             return list(self.feeds)
+        # A written partition changes both its feeds: those without and with expirations. An expiry changes the second.
         changed = {*product(written, (False, True)), *product(self.expiries.pop_due(replica.state.log_time), [True])}
         return sorted(map(FeedId._make, changed & self.feeds))
 

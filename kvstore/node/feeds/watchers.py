@@ -241,6 +241,7 @@ class Feeds:
             if isinstance(watched.feed, VectorFeed) and self._liveness.substitutes_in_stall(watched.replicas):
                 self._answer_all(out, watched, self._empty_answer(watched))  # the next polls are forwarded
             self._notify_if_cut_off(out, watched)
+
             if now - watched.requested_at > DECODED_KEPT_MS:
                 watched.feed.decoded.clear()
             watched.search.examined_keys.drop_old(now)

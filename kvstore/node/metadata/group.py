@@ -301,13 +301,16 @@ class MetadataGroup(RaftGroup):
                 continue
             if entry.term != self._state.applied.term:
                 out.effects.ring_changed = True  # the node may be ready now
+
             error = self._state.apply(entry)
             self._latest = self._state.now
             if self.dirty_since is None:
                 self.dirty_since = out.now.monotonic
+
             proposal = self._proposed.pop(entry.index, None)
             if proposal is not None and proposal.handle != NO_HANDLE:
                 out.reply(proposal.handle, self._answer_to(proposal, entry, error))
+
         self._notify_if_changed(out)
 
     def _answer_to(self, proposal: _Proposal, applied: Entry, error: KvError | None) -> Answer:
@@ -330,6 +333,7 @@ class MetadataGroup(RaftGroup):
         state = self._state
         if not raft.is_leader or state is None or state.applied != raft.last or state.applied.term != raft.term:
             return False
+
         if self._latest.epoch == 0:
             timeline = TimelineId(self._rng.randrange(1, 1 << 32))
             self._propose(out, NO_HANDLE, FormCluster(self._cluster, timeline, self._founders))

@@ -60,10 +60,12 @@ class HandOverCoordinator:
         place = metadata.ring().place_of(request.partition)
         if place is None or place.keyspace.settings.mode != "leader":
             raise InvalidRequest(f"there is no partition {request.partition} in leader mode")
+
         replicas = place.partition.replicas
         target = next((each for each in groups_on(metadata.groups, replicas) if each.replicas[0] == request.to), None)
         if target is None:
             raise InvalidRequest(f"{request.to} leads no group on the nodes {', '.join(replicas)}")
+
         if metadata.hand_over is not None:
             raise Unavailable(f"another hand-over is in progress ({metadata.hand_over}): try again")
         if down := self._down(replicas):
@@ -74,10 +76,13 @@ class HandOverCoordinator:
         if isinstance(report, UsageReport):
             self._spreading.on_usage(out.now.monotonic, report.node, report.usage)
             return
+
         hand_over = group.metadata.hand_over
         if hand_over is not None and (hand_over.number, hand_over.stage) == (report.hand_over, report.stage):
             self._follow(out, hand_over)
             self._reports[report.node] = report.seal
+
+            # The adoption cannot be undone, so it must not wait for a node that was removed.
             needed = set(hand_over.replicas)
             if hand_over.stage == Stage.ADOPTING:
                 needed -= {node.id for node in group.metadata.nodes if not node.is_member}
@@ -89,6 +94,7 @@ class HandOverCoordinator:
         metadata = group.metadata
         if not Feature.SHARED_GROUPS.is_at(metadata.level) or not group.can_propose:
             return False
+
         hand_over = metadata.hand_over
         if hand_over is not None:
             change = self._cancellation(out, hand_over)
@@ -96,6 +102,7 @@ class HandOverCoordinator:
             return False
         else:
             change = self._next_migration(out, metadata) or self._next_spreading(out, metadata)
+
         if change is not None:
             group.propose(out, NO_HANDLE, change)
         return change is not None
@@ -119,6 +126,7 @@ class HandOverCoordinator:
     def _next_migration(self, out: StepOutput, metadata: Metadata) -> Change | None:
         if self._finished_epoch == metadata.epoch:
             return None
+
         is_finished = True
         for keyspace, partition in single_partitions(metadata.keyspaces):
             replicas = partition.replicas
@@ -130,6 +138,7 @@ class HandOverCoordinator:
                     return CreateGroups((replicas,))
                 return BeginHandOver(partition.group, target.id)
             is_finished = False
+
         self._finished_epoch = metadata.epoch if is_finished else 0
         return None
 

@@ -123,9 +123,13 @@ def _check_known(metadata: Metadata, known: NodeInfo, request: JoinRequest, live
     name = known.id
     if not known.is_member:
         raise InvalidRequest(f"{name} was removed from the cluster, and names are not used again: choose another id")
+
+    # A request from the data directory that has joined is a repetition.
     listed = None if metadata.member_list is None else metadata.member_list.get(name)
     if listed is not None and listed.joined_as == request.incarnation:
         return
+
+    # Otherwise it must have the member's addresses, and the member must not be running elsewhere.
     if _addresses(known) != _addresses(request.node) or name == liveness.identity.me:
         raise InvalidRequest(
             f"the cluster has a node {name} already, at {known.client_address}: choose another id. If that node is "
@@ -142,6 +146,7 @@ def _check_new(metadata: Metadata, request: JoinRequest) -> None:
     if len(members) >= MEMBERS_MAX:
         raise InvalidRequest(f"the cluster has {MEMBERS_MAX} nodes, which is the limit: remove one first")
     _check_addresses(node, members)
+
     for keyspace in metadata.keyspaces.with_own_replicas:
         if any(leader.name == node.id for leader in keyspace.offline_leaders):
             raise InvalidRequest(f"{node.id} is an offline leader of keyspace {keyspace.name!r}: choose another id")

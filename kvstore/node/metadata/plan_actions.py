@@ -265,18 +265,26 @@ def _plan_after_commit(metadata: Metadata, valid: list[StagedChange]) -> PlanSta
     plan = metadata.plan
     ring = metadata.ring()
     resizes = plan.resizes | dict(_resizes(metadata, valid))
+
+    # A new change replaces a committed one about the same node or keyspace.
     subjects = set(map(_subject, valid))
+    kept = (each for each in plan.committed if _subject(each) not in subjects)
+
+    # A cancellation restores the weight that a node had before its first change.
     weighted = {each.node for each in plan.former_weights}
-    weights = [each.node for each in valid if isinstance(each, SetWeight) and each.node not in weighted]
+    reweighted = [each.node for each in valid if isinstance(each, SetWeight) and each.node not in weighted]
+    former_weights = (SetWeight(name, ring.nodes[name].weight) for name in reweighted)
+
     successors = _successors(valid)
     newcomers = tuple(name for name in plan.newcomers if name not in successors)
     balances = any(isinstance(each, SetWeight | Rebalance) for each in valid) or (newcomers and plan.is_balancing)
+
     return replace(
         plan.with_staged(()),
-        committed=(*(each for each in plan.committed if _subject(each) not in subjects), *valid),
+        committed=(*kept, *valid),
         activity=Activity.BALANCE if balances else max(plan.activity, Activity.REPAIR),
         resizes=resizes,
-        former_weights=(*plan.former_weights, *(SetWeight(name, ring.nodes[name].weight) for name in weights)),
+        former_weights=(*plan.former_weights, *former_weights),
         newcomers=() if balances else newcomers,
         has_new_partitions=plan.has_new_partitions and not balances,
     )

@@ -126,15 +126,19 @@ class PlanCoordinator:
         if not group.raft.is_leader or not Feature.PLANS.is_at(metadata.level):
             self._leadership = None
             return False
+
         leadership = self._leadership_of(now, group)
         self._follow_changes(now, metadata)
         if not group.can_propose:
             return False
+
         others = (node.id for node in metadata.nodes if node.is_member and node.id != liveness.identity.me)
         down = [name for name in others if not liveness.is_up(name)]
         removal = leadership.replacement.step(now, metadata, down)
         if removal is not None:
             self._proposed_dead.update(node.id for node in removal.nodes)
+
+        # The replacement of a lost node goes before the next move.
         command = removal or leadership.executor.step(now, metadata, down)
         if command is not None:
             group.propose(out, NO_HANDLE, command)
@@ -146,12 +150,15 @@ class PlanCoordinator:
         self._running = {}
         if not (former or metadata.changes or metadata.plan.activity):
             self._recent.moves = self._recent.bytes = 0
+
         for change in metadata.changes:
             known, since, copied = former.pop(change.number, _RunningChange(change, now, 0))
             copied = max([copied, *(each.copied_bytes for each in self._changes.reports_of(change).values())])
             if known.step != change.step:
                 since = now
             self._running[change.number] = _RunningChange(change, since, copied)
+
+        # The changes that are left in `former` have ended.
         for change, _, copied in former.values():
             for counts in (self.total, self._recent):
                 counts.moves += not change.is_cancelled and bool(change.arriving or change.leaving)

@@ -82,11 +82,14 @@ class PlanExecutor:
         uneven: dict[GroupId, int] = {}
         load: dict[KeyspaceId, float] = {}
         calls: dict[KeyspaceId, CallMix] = {}
+
+        # Of the sizes that replicas report, the largest counts. Loads and calls add up.
         for report in self.reports.values():
             sizes.update({number: max(size, sizes.get(number, 0)) for number, size in report.sizes.items()})
             uneven.update({group: max(size, uneven.get(group, 0)) for group, size in report.uneven_sizes.items()})
             load.update({number: rate + load.get(number, 0.0) for number, rate in report.load.items()})
             calls.update({number: mix + calls.get(number, CallMix()) for number, mix in report.calls.items()})
+
         disks = {node: report.disk for node, report in self.reports.items() if report.disk is not None}
         return replace_fields(
             goal_of(plan),
@@ -136,11 +139,13 @@ class PlanExecutor:
                 is_successor = any(isinstance(each, Replace) and each.successor == node.id for each in plan.committed)
                 newcomers = plan.newcomers if is_successor else (*plan.newcomers, node.id)
                 return SetPlan(replace(plan, newcomers=newcomers), (replace(node, standing=MembershipState.UP),))
+
         departing = _departing(metadata)
         held = holders(metadata.ring()) if departing else set()
         if leaving := [node.id for node in departing if node.is_member and node.id in held]:
             for reason in too_few_nodes(metadata.ring(), goal_of(plan))[:1]:
                 self.waits_for.append(f"{', '.join(leaving)} cannot leave: {reason}, or run `cluster cancel`")
+
         for node in departing:
             if node.id not in held and self._may_go(node, down):
                 self.reports.pop(node.id, None)
@@ -152,6 +157,7 @@ class PlanExecutor:
         """A node without replicas may still keep acknowledged writes: as hints, and in its conflict ledger."""
         if node.standing is MembershipState.DEAD:
             return True
+
         report = self.reports.get(node.id)
         if node.id in down:
             self.waits_for.append(f"{node.id} is down: start it, or let it leave again with --force")

@@ -65,10 +65,12 @@ class TaskList:
         """
         ring = metadata.ring()
         self.waits_for = []
+
         busy = {change.group for change in metadata.changes}
         if metadata.hand_over is not None:
             busy |= {metadata.hand_over.source, metadata.hand_over.target}
         copies = Counter(node for each in metadata.changes for node in _copying(ring, each.before, each.after))
+
         for index, task in self._with_indexes():
             groups = {task.group, task.target} if isinstance(task, HandPartitions) else {task.group}
             if busy.isdisjoint(groups):
@@ -79,7 +81,7 @@ class TaskList:
                 self.tasks[index] = rest
                 if (command := self._begin(now, rest, metadata, ring, down, copies)) is not None:
                     return command
-            busy |= groups
+            busy |= groups  # later tasks of these groups wait for this one
         return None
 
     def unfinished(self, ring: Ring) -> list[Task]:
@@ -191,12 +193,15 @@ def _rest_of(task: Task, ring: Ring) -> Task | None:
     present = ring.replica_set(task.group)
     if present is None:
         return None  # its keyspace was dropped, or the group was removed
+
     if isinstance(task, RemoveGroup):
         _expect(not any(group.id == task.group and group.size for group in ring.groups))
         return task
     if isinstance(task, ChangeMembers):
         _expect(present.replicas in (task.before, task.after))
         return task if present.replicas == task.before else None
+
+    # Partitions are handed over in order. The task continues with the first that is neither dropped nor there.
     for done, partition in enumerate(task.partitions):
         carrier = ring.keyspaces.carrier_of(partition)
         if carrier not in (None, task.target):
@@ -239,12 +244,16 @@ def unsafe_because(ring: Ring, task: ChangeMembers, down: Collection[NodeId]) ->
         return "all replicas are lost: drop the keyspace, or run `cluster recover`"
     if kind is not Kind.RAFT:
         return _absent(ring, living, down)
+
+    # A Raft group needs a majority of its old voters and of its new ones.
     if len(set(living).intersection(task.before)) < majority_of(len(task.before)):
         return "the majority is lost: run `cluster recover`"
     for voters in (task.before, task.after):
         missing = [node for node in voters if node in down or node not in living]
         if len(voters) - len(missing) < majority_of(len(voters)):
             return f"no majority is up without {format_names(missing)}"
+
+    # Besides, all must be up, unless the change replaces a node that is absent.
     replaces_absent = task.leaving is not None and (task.leaving in down or task.leaving not in living)
     needed = [node for node in living if node == task.arriving or not replaces_absent]
     return _absent(ring, needed, down)

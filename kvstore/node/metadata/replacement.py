@@ -89,12 +89,14 @@ class AutoReplacement:
         command = _manual_command(metadata, node)
         if not self._is_enabled:
             return Outlook(node, command, "replacement.after_s is not set")
+
         outages = {
             witness: outage
             for witness, (outage, received_at) in self._reports.items()
             if outage is not None and outage.peer == node and now - received_at <= REPORT_AGE_MS_MAX
         }
         due_in_s = max((each.due_in_s for each in outages.values()), default=None)
+
         obstacle = (
             _other_outages(node, down)
             or _work_of_operator(metadata, node)
@@ -183,6 +185,7 @@ def _single_copies(metadata: Metadata, node: NodeId, outages: Mapping[NodeId, Ou
         if keyspace.settings.mode != "leader"
         and any(node in each.replicas or each.group in moving for each in keyspace.partitions)
     ]
+
     risk = "it may have the only copy of writes to"
     if names := [each.name for each in held if each.settings.w == 1]:
         return f"{risk} {format_names(names, NAMES_MAX)}, where the write quorum is 1"

@@ -43,6 +43,8 @@ class ChangeCoordinator:
         target = _group_of(metadata, request.partition)
         if not request.replicas:
             return _cancellation(metadata, target)
+
+        # The command is tried on a copy of the metadata, which shows the change that it would begin.
         begin = BeginChange(target, tuple(map(NodeId, request.replicas)))
         change = change_of(apply_change(metadata, begin).changes, target)
         place = metadata.keyspaces.place_of(target)

@@ -58,6 +58,7 @@ def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig, 
 def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: LimitsConfig, leader_zone: str) -> Change:
     check_not_intents(request.settings.name)
     settings = with_defaults(request.settings, state.nodes)
+
     if (settings.ttl_ms or settings.quota_bytes) and request.home is None:
         require_level(Feature.KEYSPACE_LIMITS, state.level)
     if is_staged(settings.name):
@@ -66,6 +67,8 @@ def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: Limi
         require_level(Feature.HASH_TAGS, state.level)
     if request.home is None and state.keyspaces.get(settings.name) is None:
         check_partition_limits(settings, state, limits)
+
+    # In leader mode the partitions go into shared groups. All others get replicas of their own.
     if Feature.SHARED_GROUPS.is_at(state.level) and settings.mode == "leader" and request.home is None:
         return plan_in_groups(state, settings, leader_zone, if_absent=request.if_absent)
     change = CreateKeyspace(settings, plan_own_replicas(state, settings, leader_zone), request.if_absent, request.home)

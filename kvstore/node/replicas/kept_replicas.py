@@ -37,15 +37,19 @@ class KeptReplicas:
             group = GroupId(kept_id ^ KEPT_BIT)
             if not self._has_recovered(group):
                 continue
+
             replica = self._replicas.touch(group)
             if isinstance(replica, MultileaderPartition) and replica.restore_kept_log(
                 out, kept_id, row.log_start.index
             ):
                 continue
+
+            # If the keyspace was split meanwhile, no replica continues the kept log.
             successor = self._replicas.metadata.keyspaces.successor_of(group)
             if successor is not None and successor.settings.mode == "multileader":
                 children = [each for each in self._replicas_of(successor) if isinstance(each, MultileaderPartition)]
                 set_aside_kept(out, self._replicas.snapshots.engine, group, row, successor, children)
+
             del self._kept[kept_id]
             self._replicas.closed.delete_rows(out.batch, kept_id, row)
 

@@ -122,6 +122,8 @@ class LogCompaction:
         self.is_log_needed = needed is not None and needed < cut
         if needed is not None:
             cut = min(cut, needed)
+
+        # Beyond the limit in bytes the cut advances further. Entries that a follower needs have a higher limit.
         while self._sizes:
             index, appended = self._sizes[0]
             factor = NEEDED_LOG_FACTOR if needed is not None and index > needed else 1
@@ -129,6 +131,7 @@ class LogCompaction:
                 break
             cut = max(cut, index)
             del self._sizes[0]
+
         self.cut(out, Index(cut), whole=whole)
 
     def cut(self, out: StepOutput, cut: Index, *, whole: bool = False) -> None:

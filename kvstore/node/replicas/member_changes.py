@@ -76,10 +76,13 @@ class MemberChanges:
             return None
         if self._raft.is_only_voter and self._raft.voters not in (change.before, change.after):
             return Progress(False, "a recovery has forced this voter, and is incomplete: run `cluster recover` again")
+
+        # Each step has a version of the configuration, which is logged once.
         version = version_of(change)
         if self._raft.configurations.latest.version < version:
             changes, joint = self._changes_of(change, dead)
             self._step_replica(out, ChangeRequested(tuple(changes), joint, version))
+
         waits_for = self._waits_for(change)
         is_abandoned = change.is_last_step and not waits_for and set(self._raft.voters) != set(change.after)
         return Progress(not waits_for, waits_for, value=RAFT_ABANDONED if is_abandoned else b"")
@@ -124,6 +127,7 @@ class MemberChanges:
             if is_switching and (problem := self._lacks_quorum(change)):
                 return problem
             return "the leader cannot log the members yet"
+
         if not membership.is_committed(raft) or raft.configuration.is_joint:
             return f"a quorum has to commit the members ({raft.configuration})"
         if change.is_last_step:

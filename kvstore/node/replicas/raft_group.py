@@ -212,6 +212,7 @@ class RaftGroup:
             self.has_recovered = effects.voter_status == VoterStatus.VOTER
             self.group_metadata = self.group_metadata.with_voter_status(effects.voter_status)
             put_metadata(out.batch, self.group, self.group_metadata)
+
         if effects.append or effects.truncate_from is not None:
             entry_log.append(out.batch, self.group, effects.append, effects.truncate_from)
             for entry in effects.append:
@@ -219,6 +220,7 @@ class RaftGroup:
             if effects.append:
                 last = effects.append[-1]
                 out.log_ends[self.group] = LogPosition(last.term, last.index)
+
         if effects.store_chunk is not None:
             self._store_chunk(out, effects.store_chunk)
         if effects.install is not None:

@@ -325,16 +325,18 @@ class Replicas:
         """
         if self.ring is None:
             raise NotReady("the node does not know the ring yet")
+
         place = self.ring.keyspaces.place_of(partition_id)
-        if place is None and partition_id >= self.metadata.next_group:  # numbers are never used twice
+        if place is not None:
+            return place
+
+        if partition_id >= self.metadata.next_group:  # numbers are never used twice
             raise NotReady(f"the node does not know group {partition_id} yet")
-        if place is None and self.ring.keyspaces.successor_of(partition_id) is not None:
+        if self.ring.keyspaces.successor_of(partition_id) is not None:
             raise WrongPartition.of_split()
-        if place is None:
-            raise UnknownKeyspace(
-                f"there is no partition with group {partition_id}: the keyspace was dropped", group=partition_id
-            )
-        return place
+        raise UnknownKeyspace(
+            f"there is no partition with group {partition_id}: the keyspace was dropped", group=partition_id
+        )
 
     def touch(self, group: GroupId) -> AnyReplica | None:
         """Return the replica of a group for changes: the node will complete the step for it."""

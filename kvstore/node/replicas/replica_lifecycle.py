@@ -335,7 +335,9 @@ class ReplicaLifecycle:
         for group, replica_set in self._groups_here(ring, keyspaces).items():
             if group in closed:
                 continue
-            if (known := self._replicas.by_id(group)) is None and self._has_hint_log(group):
+
+            known = self._replicas.by_id(group)
+            if known is None and self._has_hint_log(group):
                 self._closed.clearing.add(group)
             elif known is None:
                 row = load_metadata(self._engine, group)

@@ -26,6 +26,7 @@ class SpaceReclaimer:
         self._turn = (self._turn + 1) % len(groups)
         if not full:
             groups = [groups[self._turn]]
+
         for group in groups:
             group.reclaim(out, full=full)
             if not isinstance(group, PartitionGroup) or not group.waits_for_time:
@@ -33,6 +34,7 @@ class SpaceReclaimer:
             if is_clock_verified or group.proposals.is_clock_steady(out.now):
                 self._replicas.touch(group.group)
                 group.advance_time(out)
+
         self._reclaim_logs(out, full=full)
         if self._states.has_deletions:
             self._states.delete_some(out.rows)

@@ -57,9 +57,11 @@ def _applied_copy(partition: LeaderPartition, key: bytes, wall: Millis) -> KeyCo
     group_state = partition.carrier.state
     if state is None or group_state is None:
         raise NotReady("it is installing a snapshot, or the partition is moving")
+
     row = state.rows.read(key)
     if row is not None and len(row) > EXPIRES and row[EXPIRES] <= wall:
-        row = None
+        row = None  # it has expired
+
     return KeyCopy(
         value=None if row is None else row[VALUE],
         stamp=0 if row is None else row[STAMP],

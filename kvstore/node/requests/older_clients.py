@@ -123,6 +123,7 @@ class OlderSession:
         place = keyspaces.place_of(write.group)
         if place is None or place.keyspace.name != WATCH_GROUPS:
             return
+
         batch = decode_any(write.commands)
         for command in batch.commands if isinstance(batch, CommandBatch) else ():
             state = parse_state_key(command.key)

@@ -64,7 +64,8 @@ class Redirects:
     def find_replica(self, out: StepOutput, place: Place) -> NodeId | None:
         """Return a replica that is up.
 
-        If there is none, raises QuorumUnreachable in a mode without elections, and NoLeader if all were removed.
+        If there is none, raises QuorumUnreachable in leaderless and multileader mode, and in leader mode NoLeader if
+        all were removed.
         Raises NotReady for the child of a split that this node is about to open: the others are no further.
         """
         if place.partition.group in self._replicas.closed.unwritten:

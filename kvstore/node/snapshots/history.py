@@ -128,6 +128,8 @@ class HistoryReader:
             if entry.payload:
                 found = self._in_entry(entry)
                 yield len(entry.payload) // (1 if found else SKIPPING_SPEED), found
+
+        # Before the start of the log, the archive of each partition continues.
         for partition in list(self._unfinished):
             while not self._archive.is_stored(partition):
                 yield self._part_bytes, []  # ends the part; the disk has it by one of the next

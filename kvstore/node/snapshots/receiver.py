@@ -47,6 +47,7 @@ class SnapshotReceiver:
         if not chunk.cursor or not metadata.staging:
             metadata = self.discard(batch, metadata).with_staging(self._states.new_data_id(), chunk.mark)
             put_metadata(batch, self._group, metadata)
+
         if chunk.cursor.startswith(HISTORY_CURSOR):
             self._history.add(chunk.data)
             if chunk.done and 2 * self._history.size_bytes > self._engine.free_bytes():
@@ -59,6 +60,7 @@ class SnapshotReceiver:
             put_metadata(batch, self._group, metadata)
         else:
             put_rows(batch, metadata.staging, decode_part(chunk.data))
+
         return metadata
 
     def _store_items(self, batch: DiskBatch, staging: int, part: bytes) -> None:

@@ -142,7 +142,8 @@ class RollingSnapshot:
         Raises Corruption, after which the transfer cannot continue.
         """
         if self._last is not None and cursor == self._last.cursor:
-            return self._last
+            return self._last  # the receiver asks for the last part again
+
         items: list[Item] = []
         is_done = False
         self.changed_bytes = 0
@@ -154,6 +155,7 @@ class RollingSnapshot:
             self._round_ends_at = 0
         if self.mark.index < mark_min:
             return None
+
         self._number += 1
         self._last = Part(self.mark, cursor, encode_items(items), b"%b:%d" % (self._prefix, self._number), is_done)
         return self._last
@@ -239,6 +241,8 @@ class RollingSnapshot:
             self.changed_bytes += _size_of(item)
             if self.changed_bytes >= self._size.bytes or len(items) >= ITEMS_PER_PART:
                 return False
+
+        # Rows that were never sent get the room that the changed ones have left.
         enough = self.copied_bytes + min(self._new_bytes_max, self._size.bytes - self.changed_bytes)
         partitions = 0
         partitions_max = LOADED_PARTITIONS if self._engine.prefetcher.is_cold else PARTITIONS_PER_PART

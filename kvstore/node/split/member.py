@@ -113,6 +113,7 @@ class SplitMember:
         state = self._replicas.metadata_group.state
         if state is None or self._replicas.closed.unwritten:
             return
+
         for group, copy in list(self._copies.by_parent.items()):
             record = copy.record
             replica = self._replicas.causal_partition(group)
@@ -130,9 +131,11 @@ class SplitMember:
             replica = self._replicas.causal_partition(partition.group)
             if replica is None:
                 continue
+
             if replica.group not in self._copies.by_parent:
                 self._copies.begin(rows, split, replica, number)
                 self._apply_fence(replica)
+
             copy = self._copies.by_parent[replica.group]
             if copy.record.position.split == split.number and copy.record.position < position:
                 copy.advance(rows, position)

@@ -101,9 +101,11 @@ class Health:
             yield f"waiting for the founding: no message of {', '.join(missing) or 'a peer that knows this node'} yet"
         elif is_being_founded(self._replicas.metadata):
             yield "this node has not received the keyspaces yet, or the cluster is being founded"
+
         for name, peer in self._liveness.peers.items():
             if not peer.up:
                 yield f"{name} is down"
+
         without_leader = sum(replica.raft.leader is None for replica in self._replicas.settled_raft_groups())
         if without_leader:
             yield f"{without_leader} groups have no leader" if without_leader > 1 else "1 group has no leader"
@@ -119,11 +121,13 @@ class Health:
             )
         if recovering := len(incomplete) - merging:
             yield f"{recovering} replicas are recovering from the loss of this node's disk; {RECOVERY_ADVICE}"
+
         if any(
             replica.group_metadata.is_recovering and replica.raft.is_only_voter
             for replica in self._replicas.settled_raft_groups()
         ):
             yield "the lost disk had the only replica of some partitions: kvstore cluster recover lists them"
+
         yield from incomplete_keyspaces_problems(self._replicas.metadata)
         yield from lost_partitions_problems(self._replicas.metadata)
 

@@ -77,6 +77,8 @@ def listed_partitions(metadata: Metadata) -> dict[GroupId, list[Place]]:
     listed: dict[GroupId, list[Place]] = {group.id: [] for group in metadata.groups}
     left = LISTED_PARTITIONS_MAX
     without_entry = {group.id for group in metadata.groups if group.size}
+
+    # Beyond the limit, each group that has partitions still gets one listed.
     for keyspace in metadata.keyspaces:
         if left <= 0 and not without_entry:
             break

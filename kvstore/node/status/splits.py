@@ -44,11 +44,14 @@ class SplitObserver:
     def on_heartbeat(self, now: Millis) -> None:
         if self._replicas.ring is None:
             return
+
         self._now = now
         if not self._paused_keyspace():
             self._paused_since = None
         elif self._paused_since is None:
             self._paused_since = now
+
+        # A split counts only if it ends after this node has caught up, so that a start counts no old ones.
         last = self._replicas.metadata.last_split
         if last is not None and last != self._last and self._has_caught_up:
             self.ended["switched" if last.has_switched else "cancelled"] += 1

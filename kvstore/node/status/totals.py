@@ -22,14 +22,16 @@ def transactions_status(replicas: Replicas, transaction_coordinators: Transactio
     leading = [group for group in replicas.raft_groups() if isinstance(group, PartitionGroup) and group.raft.is_leader]
     states = [group.state_of(number) for group in leading for number in group.with_open_transactions()]
     causal = [partition.replica.writes.transactions for partition in replicas.multileader_partitions()]
+
+    committed = sum(each.admission.committed for each in partitions) + sum(each.committed for each in causal)
+    refused = sum(each.admission.refused for each in partitions) + sum(each.refused for each in causal)
+    active = (partition for group in leading for partition in group.queues.active.values())
     return TransactionsStatus(
-        committed=sum(each.admission.committed for each in partitions) + sum(each.committed for each in causal),
-        refused=sum(each.admission.refused for each in partitions) + sum(each.refused for each in causal),
+        committed=committed,
+        refused=refused,
         recovered=transaction_coordinators.recovered,
         prepared=sum(len(state.open.locks.prepared) for state in states if state is not None),
-        locked_keys=sum(
-            len(partition.admission.locks) for group in leading for partition in group.queues.active.values()
-        ),
+        locked_keys=sum(len(partition.admission.locks) for partition in active),
     )
 
 
@@ -39,6 +41,8 @@ def hints_status(replicas: Replicas) -> HintsStatus:
     all_hints = [partition.replica.hints for partition in replicas.leaderless_partitions()]
     for partition in replicas.leaderless_partitions():
         waiting.update({peer: partition.replica.hints.count(peer) for peer in partition.replica.peers})
+
+    # The hint stores, for partitions without a replica here, count in their common budget.
     budget = replicas.hint_stores.budget
     return HintsStatus(
         waiting={peer: count for peer, count in sorted(waiting.items()) if count},

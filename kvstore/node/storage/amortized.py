@@ -40,6 +40,7 @@ class DeferredFree:
             count = min(entries_max, len(container))
             entries_max -= count
             self._entries -= count
+
             if count == len(container):
                 container.clear()
             elif isinstance(container, list):

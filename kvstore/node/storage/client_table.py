@@ -227,10 +227,12 @@ class ClientTable:
             answer = flushing.get(sequence)
         if answer is not None:
             return answer
+
         answers, replaced = self._row(client, sequence - sequence % ROW_SEQUENCES)
         answer = answers.get(sequence)
         if answer is None or answer[DECIDED] <= stamp:
             return answer
+
         counted = [each for each in replaced.get(sequence, ()) if stamp - WINDOW_STAMPS <= each[DECIDED] <= stamp]
         return max(counted, key=itemgetter(DECIDED), default=answer)
 
@@ -272,6 +274,7 @@ class ClientTable:
         """
         runs: list[tuple[int, int, int, int]] = []
         first_key, end = table_range(OUTCOME, self._data_id)
+
         for key, record in self._engine.scan(first_key + start, end):
             if limit <= 0:
                 return runs, key[len(first_key) :]
@@ -293,32 +296,38 @@ class ClientTable:
     def _row(self, client: int, start: int) -> RowAnswers:
         """Return the answers in both tables to the `ROW_SEQUENCES` operations from the sequence `start` on."""
         key = outcome_key(self._data_id, client, start)
-        if key not in self._rows_read:
-            answers = self._read_runs(client, start) if self._has_run_table else {}
-            replaced: dict[int, list[Answer]] = {}
-            record = self._engine.get(key)
-            for first, more, status, stamp, decided in () if record is None else _parts_in(key, record):
-                if more:
-                    answers.update((first + i, (status, stamp - more + i)) for i in range(more + 1))
-                    continue
-                if first in answers:
-                    replaced.setdefault(first, []).append(answers[first])
-                answers[first] = (status, stamp, decided) if decided != stamp else (status, stamp)
-            if len(self._rows_read) >= ROWS_READ_MAX:
-                self._rows_read = {}
-            self._rows_read[key] = answers, replaced
-        return self._rows_read[key]
+        if key in self._rows_read:
+            return self._rows_read[key]
+
+        # Table `o` counts before `q`, so its answers are added last. Single answers keep those that they replace.
+        answers = self._read_runs(client, start) if self._has_run_table else {}
+        replaced: dict[int, list[Answer]] = {}
+        record = self._engine.get(key)
+        for first, more, status, stamp, decided in () if record is None else _parts_in(key, record):
+            if more:
+                answers.update((first + i, (status, stamp - more + i)) for i in range(more + 1))
+                continue
+            if first in answers:
+                replaced.setdefault(first, []).append(answers[first])
+            answers[first] = (status, stamp, decided) if decided != stamp else (status, stamp)
+
+        if len(self._rows_read) >= ROWS_READ_MAX:
+            self._rows_read = {}
+        self._rows_read[key] = answers, replaced
+        return answers, replaced
 
     def _read_runs(self, client: int, start: int) -> dict[int, Answer]:
         """Return what table `q` has for the sequences of one row of table `o`."""
         answers: dict[int, Answer] = {}
         end = start + ROW_SEQUENCES
+
         for key, record in self._engine.scan(*self._range_of(OUTCOME_RUNS, client, start)):
             for last, count, stamp in _RUN.iter_unpack(verified_body(record, "outcomes")):
-                if last - count + 1 >= end:
+                first = last - count + 1
+                if first >= end:
                     break
                 if last >= start:
-                    for sequence in range(max(start, last - count + 1), min(end, last + 1)):
+                    for sequence in range(max(start, first), min(end, last + 1)):
                         answers[sequence] = (_WRITTEN, stamp - last + sequence)
             if _sequence_of(key) + 1 >= end:
                 break
@@ -354,6 +363,7 @@ class ClientTable:
                 self._run_queue.append((client, 0))
             if recent.single or not self._has_run_table:
                 self._part_queue.append((client, recent.parts(with_runs=not self._has_run_table)))
+
         # Windows are only a cache: the rows have the same. So those of clients that have not written are dropped.
         self._windows = self._dirty if len(self._dirty) <= WINDOWS_MAX else {}
         self._dirty = {}
@@ -464,14 +474,18 @@ class ClientTable:
         horizon = stamp - WINDOW_STAMPS
         previous = b""
         """The previous row, if it is forgotten and was kept."""
+
         for count, (key, record) in enumerate(self._engine.scan(start, end)):
             if count == rows_max:
                 self._sweep_from = previous if previous and count > 1 else key
                 return False
+
             newest = int.from_bytes(record[_ROW_LATEST_STAMP], "big")
             if newest >= horizon or key in self._slice_rows or not _is_undamaged(record):
                 previous = b""  # its latest stamp, at its end, still counts; or it was just written, or is damaged
                 continue
+
+            # A client's last row outlives its forgotten answers, until the client itself is forgotten.
             if previous[_KEY_WITHOUT_SEQUENCE] == key[_KEY_WITHOUT_SEQUENCE]:  # the same client
                 batch.delete(previous)
             previous = key

@@ -72,15 +72,18 @@ class DiskHealth:
         """Rate this node's disk, and tell each Raft group which nodes should not lead it."""
         self._batches.observe(self._writes.oldest_batch, self._heartbeat_ms)
         self._rows.observe(self._writes.oldest_rows, self._heartbeat_ms)
+
         conditions = {name: peer.disk_condition for name, peer in self._liveness.peers.items() if peer.up}
         conditions[self._me] = self._liveness.disk_condition = self._rate()
         before = self._bad
         self._bad = {name: each for name, each in conditions.items() if each is not DiskCondition.GOOD}
+
         self._settled_ms = self._settled_ms + self._heartbeat_ms if self._bad.keys() == before.keys() else 0
         if conditions[self._me] is DiskCondition.STALLED and self._settled_ms < SETTLE_MS:
             return
         if not before and not self._bad:
             return
+
         for group in list(self._replicas.raft_groups()):
             unfit = self._unfit_to_lead(group.raft)
             if unfit != group.unfit_to_lead:
@@ -97,6 +100,7 @@ class DiskHealth:
         group = self._replicas.raft_group(partition)
         if group is None or not group.raft.is_leader:
             return
+
         if not fits_here:
             if self._has_quorum_without(group.raft, {self._me, *self._bad}):
                 raise Overloaded(
@@ -104,6 +108,7 @@ class DiskHealth:
                     retry_after_ms=self._heartbeat_ms,
                 )
             return
+
         full = {name for name in group.raft.voters if name != self._me and self._bad.get(name) is DiskCondition.FULL}
         if full and not self._has_quorum_without(group.raft, full):
             raise StorageFull(
@@ -116,6 +121,8 @@ class DiskHealth:
         self._since_stall_ms = 0 if self.is_stalled else self._since_stall_ms + self._heartbeat_ms
         if self.is_stalled or (self._since_stall_ms < PROBATION_MS and not space.is_full):
             return DiskCondition.STALLED
+
+        # After a lack of space, a disk counts as good again only when it has had room for a while.
         if space.is_full:
             condition = DiskCondition.FULL
         elif space.was_short or space.free_bytes < NEARLY_FULL_BYTES:
@@ -125,6 +132,7 @@ class DiskHealth:
             if self._probation_left_ms:
                 return DiskCondition.DOUBTFUL
             return DiskCondition.GOOD
+
         self._probation_left_ms = PROBATION_MS
         return condition
 

@@ -150,9 +150,11 @@ class FlushScheduler:
                     self._is_active = True  # it may have become urgent
                 elif (is_large := _dirty_rows(replica) >= self._config.flush_rows_max) or group not in self._waiting:
                     self._schedule(replica, is_large=is_large)
+
         now = out.now.monotonic
         if not self._is_active and now < self.wake_at:
             return None
+
         begun = self._slice
         self._advance(out, replicas)
         self._plan_next_step(now)

@@ -85,6 +85,7 @@ def _set_aside(out: StepOutput, branch: LostBranch, keyspace: str, keys: Iterabl
     stem = f"{FOLDER}/{keyspace}-{branch.group}-{branch.end.term}-{branch.end.index}"
     files: list[SetAside] = []
     count = None
+
     if branch.extent == "all":
         files.append(SetAside(f"{stem}-all.jsonl", "", keys))
     elif branch.extent == "written":
@@ -94,5 +95,6 @@ def _set_aside(out: StepOutput, branch: LostBranch, keyspace: str, keys: Iterabl
             files.append(SetAside(f"{stem}.jsonl", keyspace, values))
         if deleted := [each for each in changed if each.value is None]:
             files.append(SetAside(f"{stem}-deleted.jsonl", keyspace, deleted))
+
     out.effects.set_aside += tuple(files)
     return Loss(keyspace, tuple(each.path for each in files), count)

@@ -54,9 +54,11 @@ def check_rows_owner(engine: Engine, identity: Identity, folder: str) -> None:
     """
     if owner_of(engine) in (0, identity.incarnation):
         return
+
     advice = "put this node's own files there, or start it with an empty data directory"
     if identity.me in load_peer_disks(engine):  # no node is its own peer
         raise ForeignData(f"the data file in {folder} belongs to another node than its manifest: {advice}")
+
     listed = identity.member_list
     metadata_replica = load_metadata(engine, METADATA_GROUP)
     if listed is None or metadata_replica is None:

@@ -239,6 +239,8 @@ class QuotaMeter:
     def _follow_keyspaces(self) -> None:
         keyspaces = self._replicas.metadata.keyspaces
         used_before = dict(self.used_bytes)
+
+        # A keyspace has no quota any more, or keeps one, or has got one.
         for before, after in keyspaces.changes_since(self._known):
             if after is None or not quota_of(after.name, after.settings.quota_bytes):
                 if before is not None and before.id in self._sizes:
@@ -247,10 +249,12 @@ class QuotaMeter:
             elif after.id in self._sizes:
                 self._sizes[after.id].keyspace = after
             else:
+                # After a split, the size of the parent counts until the first pass ends.
                 inherited_bytes = sum(used_before.get(ancestor.id, 0) for ancestor in after.ancestors)
                 size = self._sizes[after.id] = KeyspaceSize(after, inherited_bytes)
                 self._changed[size] = None
                 self._passes.append((size, self._measure(size)))
+
         self._known = keyspaces
 
     def _take_turns(self) -> Pass:
@@ -307,9 +311,11 @@ class QuotaMeter:
                 size.reported.add(out.now.monotonic, me, own)
                 size.reported.combine(out.now.monotonic)
                 self._changed[size] = None
+
                 rows = size.keyspace.rows() + (intents.rows() if intents else ())
                 for node in sorted({node for row in rows for node in row} - {me}) if size.replicas else ():
                     reports[node].sizes[size.keyspace.id] = own
+
         for node, report in reports.items():
             if self._liveness.is_up(node):
                 self._notify(out, report, node)

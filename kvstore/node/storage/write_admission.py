@@ -53,15 +53,18 @@ class WriteAdmission:
         space.allocate_for(size_bytes)
         fits = not space.is_full and WRITES_PER_BYTE * size_bytes <= space.free_bytes
         space.was_short |= not fits
-        self._health.check_write(place.partition.group, fits)
+        self._health.check_write(place.partition.group, fits)  # first, because another node may be able to take it
         if not fits:
             raise StorageFull(
                 f"nothing was written: on {self._me} the disk is full or the storage limit "
                 "(storage.map_bytes_max) is reached; delete something or free disk space"
             )
+
         is_at_limit = space.exceeds_unflushed_limit or size_bytes > space.unflushed_bytes_left
         if is_at_limit and not space.is_light(place.partition.carrier or place.partition.group, size_bytes):
             raise Overloaded("applied writes wait for the disk", retry_after_ms=50)
+
+        # The figures are not measured for every write, so each admitted one is counted until the next measurement.
         space.unflushed_bytes_left -= size_bytes
         space.light_bytes_left -= size_bytes
 

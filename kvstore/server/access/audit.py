@@ -62,8 +62,10 @@ _recent: Final = RecentCalls()
 @contextmanager
 def audited(action: str, request: Message, user: str) -> Iterator[None]:
     """Log the result of the call in the block. An attempt that did nothing and will be repeated is left out."""
+    # An empty result means that no line is logged. A refusal for lack of rights always has one.
     is_change = action not in UNAUDITED and (action != "plan" or bool(request.ListFields()))
     result = "unknown" if is_change else ""
+
     try:
         yield
         result = "ok" if is_change and not _recent.is_repeated(action, request, user) else ""
@@ -71,7 +73,8 @@ def audited(action: str, request: Message, user: str) -> Iterator[None]:
         result = error.code
         raise
     except KvError as error:
-        result = "" if error.definite and error.retryable else result and error.code
+        will_be_repeated = error.definite and error.retryable
+        result = error.code if is_change and not will_be_repeated else ""
         raise
     finally:
         if result:

@@ -66,12 +66,14 @@ def parse_authorization(header: str, certificate_name: str = "") -> Credentials:
         return Credentials(certificate_name=certificate_name)
     if scheme.lower() == "bearer" and value:
         return Credentials(token=value.strip(), certificate_name=certificate_name)
+
     try:
         user, colon, password = base64.b64decode(value.strip(), validate=True).partition(b":")
     except ValueError:
         colon = b""
     if scheme.lower() != "basic" or not colon:
         raise Unauthenticated("authorization: expected `Basic` with USER:PASSWORD in base64, or `Bearer` with a token")
+
     name, secret = (part.decode("utf-8", "surrogateescape") for part in (user, password))
     return Credentials(name, secret, certificate_name=certificate_name)
 
@@ -108,9 +110,12 @@ class Authenticator:
             return None
         if not method:
             raise Unauthenticated(MISSING)
+
+        # The check takes time, in which the user may be changed. So the login is compared with the present state.
         login = await self._find_login(access, credentials, host_of(address))
         if login is not None and self._present_access().is_valid(login, self._runtime.wall()):
             return login
+
         self._record_failure(access, credentials, address)
         await asyncio.sleep(min(FAILURE_DELAY_S_MAX, FAILURE_DELAY_S * self._failures.of(host_of(address))))
         raise Unauthenticated(WRONG)
@@ -126,10 +131,13 @@ class Authenticator:
         if credentials.method == "certificate":
             user = access.users.get(credentials.certificate_name)
             return None if user is None else Login(credentials.certificate_name, user.serial)
+
         name = credentials.user
         password = credentials.password
         if not NAME.fullmatch(name) or not 0 < len(password) <= PASSWORD_BYTES_MAX:
             return None
+
+        # An unknown user's password is checked, too, so that the time does not show whether the user exists.
         user = access.users.get(name)
         is_right = await self.passwords.check(name, password, user.password if user else None, host)
         return Login(name, user.serial, user.password) if user is not None and is_right else None
@@ -138,6 +146,8 @@ class Authenticator:
         """Count and log a failure. An unknown name is not logged: it may be a password in the wrong field."""
         self._failures.add(host_of(address))
         self._runtime.metrics.login_failures.labels(credentials.method).inc()
+
+        # The lines of each second are limited. The next line says how many were left out.
         if self._second != (second := int(time.monotonic())):
             self._second = second
             self._lines = 0
@@ -145,6 +155,7 @@ class Authenticator:
         if self._lines > LOG_LINES_PER_S:
             self._unlogged += 1
             return
+
         name = credentials.certificate_name if credentials.method == "certificate" else credentials.user
         skipped = f" not_logged={self._unlogged}" if self._unlogged else ""
         self._unlogged = 0

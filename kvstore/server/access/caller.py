@@ -47,18 +47,21 @@ class Caller:
 
     def _follow(self, access: Access | None) -> None:
         login = self.login
-        before = (self._grants, self._rights)
+        grants_before = self._grants
+        rights_before = self._rights
+
         self._access = access
         self._rights = NO_RIGHTS
         self._grants = None
         self._expires_ms = 0
         self.open_partitions = set()
         self.operations_per_s = self.limits.operations_per_s
+
         if access is not None and not access.enabled:
             self._rights = ALL_RIGHTS
         elif access is not None and login is not None and access.is_valid(login, self.wall_ms()):
             self._grants = access.grants_of(login.user)
-            self._rights = before[1] if before[0] == self._grants else Rights(self._grants)
+            self._rights = rights_before if grants_before == self._grants else Rights(self._grants)
             self._expires_ms = access.tokens[login.token].expires_ms if login.token else 0
 
     @property

@@ -154,6 +154,7 @@ class Connections:
         if self.by_protocol.total() >= self._connections_max and not (is_administrator or self._make_room()):
             self._refusals.node_connections.inc()
             raise _too_many("this node", self._connections_max, " (limits.connections_max)")
+
         if abort is not None:
             self.strangers.add(protocol, address, abort)
         user = self.add_to_user(caller) if caller is not None else ""

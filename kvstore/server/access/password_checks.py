@@ -89,12 +89,15 @@ class PasswordChecks:
         """Return whether the password has the stored hash. Raises Overloaded."""
         parts = (stored.digest if stored else b"", secret_bytes(name), secret_bytes(password))
         digest = hmac.digest(self._key, b"".join(len(part).to_bytes(4) + part for part in parts), "sha256")
+
         is_calm = self._name_misses.of(name) < QUICK_GUESSES_MAX
         if self._valid_at.get((digest, host)) or (is_calm and self._valid.get(digest)):
             self._add_valid(digest, host)
             return True
         if self._wrong.get(digest):
             return False
+
+        # Equal attempts of one host share a hash that is being computed.
         done = self._running.get((digest, host))
         if done is None:
             done = self._running[digest, host] = self._enqueue(host, name, partial(is_password, password, stored))

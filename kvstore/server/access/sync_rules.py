@@ -86,6 +86,7 @@ def _checked_siblings(caller: Caller, groups: Replicas, group: GroupId, message:
                 _check_commit(caller, settings.name, commit)
                 _check_actor(caller, settings.name, commit, message.proof)
         return [change.sibling for commit in commits for change in commit.changes]
+
     if not isinstance(message, Applied | Truncated | FetchState):
         check_offline_leader(caller, settings.name, b"")
     records = message.records if isinstance(message, StateFetched) else ()

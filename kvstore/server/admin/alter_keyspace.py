@@ -55,14 +55,17 @@ class KeyspaceAlteration:
         check_alteration(keyspace, after, self._members)
         if after.function not in ("", before.function):
             await self._check_function(after.function)
+
         if not request.force:
             check_overlap(before, after)
             if quorums_overlap(after) and (after.r < before.r or after.w < before.w):
+                # A quorum shrinks only after all nodes use the larger of the old and new ones, which overlap both.
                 await self._reports()
                 keyspace = await self._set(keyspace, with_larger_quorums(before, after))
                 await self._wait_until_stored(keyspace)
                 if after.r < before.r:
                     await self._repair(keyspace)
+
         return await self._set(keyspace, after)
 
     async def accept(self, request: pb.AcceptKeyspaceRequest) -> None:
@@ -129,6 +132,7 @@ class KeyspaceAlteration:
                 reason = next((p.failed or "keys were being written" for p in pairs if p.failed or p.skipped), "")
                 if not reason or self._left_ms < 2000 * REPAIR_PAUSE_S:
                     break
+
             if reason:
                 raise ChangeIncomplete(
                     f"{_quorums(keyspace)}. A smaller read quorum could miss older writes, because the replicas of "

@@ -115,8 +115,10 @@ class AdminApi(AccessApi, BackupApi):
         if caller is None:  # a node that joins, or the application of an embedded or simulated node
             with audited(name, request, "") if client_address.get() else contextlib.nullcontext():
                 return await getattr(self, name)(request, deadline_ms) or reply_type()
+
         with audited(name, request, caller.name):
             check_admin_call(caller, self._host.node, request)
+            # This node's copy of the rights may be outdated, so they are checked again after it has caught up.
             if name not in WITH_KNOWN_RIGHTS and self._host.node.replicas.metadata.access.users:
                 deadline_ms -= await self._catch_up(name, deadline_ms)
                 check_admin_call(caller, self._host.node, request)
@@ -124,6 +126,7 @@ class AdminApi(AccessApi, BackupApi):
                 reply = await getattr(self, name)(request, deadline_ms) or reply_type()
             except UnknownKeyspace as error:
                 raise unknown_keyspace_for(caller, error) from None
+
         restrict_reply(caller, request, reply)
         return reply
 
@@ -232,13 +235,17 @@ class AdminApi(AccessApi, BackupApi):
         check_founded(self._host.node.replicas.metadata)
         ends_at = now() + deadline_ms / 1000
         await self._wait_for_latest_ring(deadline_ms)
+
         keyspace = self._ring().keyspace(request.name)
         drop = DropKeyspaceRequest(request.name, id=request.id if request.HasField("id") else keyspace.id)
+
+        # The keyspace whose logs decide its transactions must deliver its decisions first.
         decider = self._ring().keyspaces.decider_of(keyspace)
         if decider.settings.mode == "leader" and keyspace.has_had_id(drop.id or 0):
             preparation = DropPreparation(self._host, decider, self._commit, ends_at)
             revision = await preparation.run(self._ring().level, force=request.force)
             drop = msgspec.structs.replace(drop, revision=revision)
+
         deadline_ms = max(1, int((ends_at - now()) * 1000))
         epoch = int(await self._submit(drop, deadline_ms) or 0)  # 0: an older leader
         await self.wait_for_ring(  # the name may be in use again by then

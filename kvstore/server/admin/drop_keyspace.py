@@ -123,6 +123,7 @@ async def _has_delivered(host: NodeHandle, partition: GroupId, revision: int, en
     query = WriteRequest(partition, encode(DecisionForgotten([], revision)), Acks.MAJORITY)
     began = 0  # a stamp after those of all earlier decisions
     pause_s = PAUSE_S_FIRST
+
     while (left_ms := int((ends_at - now()) * 1000)) > 0:
         answer = await host.request(query, left_ms)
         if isinstance(answer, Written):
@@ -136,6 +137,8 @@ async def _has_delivered(host: NodeHandle, partition: GroupId, revision: int, en
             return True  # a leader of the first release does not know the query, and itself drops without it
         elif isinstance(answer, Failure) and not answer.error().retryable:
             break
+
         await asyncio.sleep(pause_s)
         pause_s = min(2 * pause_s, PAUSE_S_MAX)
+
     return False if began else None

@@ -117,6 +117,7 @@ def _repair_jobs(ring: Ring, request: pb.RepairRequest) -> Iterator[RepairJob]:
                     "is nothing to repair"
                 )
             continue
+
         count = len(keyspace.partitions)
         if request.HasField("partition") and request.partition >= count:
             raise InvalidRequest(
@@ -311,6 +312,7 @@ def merge_pages(pages: Mapping[NodeId, LedgerPage], limit: int) -> tuple[list[No
         NodeLedgerEntry(name, entry) for name, page in pages.items() for entry in page.noted if entry.stamp >= upto
     ]
     named.sort(key=lambda value: (-value.noted.stamp, value.noted.lost.reason.is_refusal, value.node))
+
     found: dict[OperationId, NodeLedgerEntry] = {}
     last = 0
     for value in named:
@@ -336,9 +338,11 @@ async def count_conflicts(
             page = await _fetch_page(handle, page_request, int((ends_at - now()) * 1000))
             if page is None:
                 return False
+
             for entry in page.noted:
                 if not entry.lost.reason.is_refusal or entry.lost.id not in reasons:
                     reasons[entry.lost.id] = entry.lost.reason
+
             before = page.upto
             if not before:
                 return True

@@ -84,12 +84,14 @@ class SplitCall:
         keyspace = self._host.node.replicas.metadata.keyspaces.get(self._name)
         if keyspace is None or plan.partitions == plan.partitions_before:
             return plan
+
         count, is_counted = await self._count(keyspace.partitions[0], list(checks))
         parents = Counter(node for row in keyspace.rows() for node in row)
         disks = []
         for node in sorted(parents.keys() & checks.keys()):
             copied_bytes = max(parents[node] * count.size_bytes, checks[node].copied_bytes)
             disks.append(SplitDisk(node, copied_bytes, int(OVERHEAD_MAX * copied_bytes), checks[node].free_bytes))
+
         return replace(
             plan,
             copied_bytes=sum(disk.copied_bytes for disk in disks),

@@ -37,13 +37,15 @@ def stop_obstacles(node: str, ring: Ring, reports: Sequence[Report], failing_dis
     stopping = {name for name in members if node in (name, ring.nodes[name].machine)}
     if not stopping:
         raise InvalidRequest(f"{quoted(node)} is no member of the cluster; members: {format_names(members)}", node=node)
+
     faults = _faults(ring, reports, failing_disks)
     obstacles = []
     for quorum in _quorums(ring):
         others = [name for name in quorum.replicas if name not in stopping]
         causes = [f"{name} {faults[name]}" for name in others if name in faults]
         left = len(others) - len(causes)
-        if len(others) < len(quorum.replicas) and left < quorum.size:
+        is_affected = len(others) < len(quorum.replicas)
+        if is_affected and left < quorum.size:
             lack = f"{quorum.owner} needs {quorum.size} of {len(quorum.replicas)} replicas, and would have {left}"
             obstacles.append(f"{lack}: {', '.join(causes)}" if causes else lack)
     return shortened_list(obstacles)

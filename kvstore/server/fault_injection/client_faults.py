@@ -81,6 +81,8 @@ class FaultySession(ServerSession):
             message = super()._next_message()
             if message is None or self._send_faults.is_idle(self._now_us()):
                 return message
+
+            # Only the replies get faults. The rest of the message is sent at once.
             if message.replies:
                 replies = pb.SessionReply(replies=message.replies, clock_ms=message.clock_ms)
                 message.ClearField("replies")

@@ -158,9 +158,11 @@ class FaultyConnection:
         if self._fault_model.is_idle(now_us):
             self._link.write(frames)
             return
+
         fault = self._fault_model.next(now_us, sum(map(len, frames)))
         if fault.kind:
             self._counts[f"frames {fault.kind}"] += 1
+
         if fault.kind == "reset":
             self._link.abort()
         elif fault.kind == "corrupted":

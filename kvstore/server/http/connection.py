@@ -99,6 +99,8 @@ class HttpConnection(web.RequestHandler):
             self._waiting_bytes += len(data)
             if self._waiting_bytes > HEAD_BYTES_MAX:
                 self._check_input_soon()
+
+        # The first head is collected until it is complete or too large, and is passed on as a whole.
         if self._first_head is not None:
             self._first_head += data
             completed = with_complete_head(self._first_head)
@@ -106,6 +108,7 @@ class HttpConnection(web.RequestHandler):
                 return
             data = completed or self._first_head
             self._first_head = None
+
         super().data_received(data)
 
     def eof_received(self) -> bool:  # type: ignore[override]  # as in asyncio.Protocol

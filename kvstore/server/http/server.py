@@ -113,11 +113,13 @@ class HttpServer:
     async def _route(self, request: Request) -> Response:
         if preflight := self._browsers.preflight(request):
             return preflight
+
         is_page = request.path == "/" and request.accepts("text/html")
         if self.gateway is not None and (is_page or request.path.startswith(GATEWAY_PATHS)):
             if not request.path.startswith(PAGE_FILES):
                 self._browsers.check_origin(request)
             return await self.gateway(request)
+
         route = self._routes.get(request.path)
         if route is None:
             return _error(HTTPStatus.NOT_FOUND)

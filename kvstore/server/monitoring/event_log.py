@@ -128,6 +128,7 @@ class ClusterEventLog:
                 self._log(INFO, "%s, after its replicas had agreed in %d ms", last, last.pause_ms)
             else:
                 self._log(WARNING, "%s", last)
+
         known = self._split
         split = self._split = metadata.split
         if split is None:

@@ -112,14 +112,12 @@ class HomeClusterClient:
         """
         if not self._tasks and not self._runtime.node.readiness.is_serving:
             return  # the rows may have an earlier session than the log
+
         ring = self._runtime.node.ring
-        joined = (
-            {each.name for each in ring.keyspaces.with_own_replicas if each.home is not None}
-            if ring is not None
-            else set()
-        )
-        if self._is_offline:
-            joined = set()
+        joined: set[str] = set()
+        if ring is not None and not self._is_offline:
+            joined = {each.name for each in ring.keyspaces.with_own_replicas if each.home is not None}
+
         for name in joined - self._tasks.keys():
             self._start(name)
         for name in self._tasks.keys() - joined:
@@ -442,6 +440,7 @@ class HomeClusterClient:
         partitions = self._partitions(name)
         is_connected = name in self._tasks and all(each.replica.sources for each in partitions)
         waiting = sum(each.count_waiting_writes() for each in partitions)
+
         error: KvError | None
         if name not in self._tasks:
             error = NotConnected(SET_OFFLINE)
@@ -451,6 +450,7 @@ class HomeClusterClient:
             error = _too_early(early_s)
         else:
             error = self._obstacles[name].divergence
+
         return SyncStatus(
             name=self._keyspace(name)[1].name, connected=is_connected, waiting_writes=waiting, error=error
         )

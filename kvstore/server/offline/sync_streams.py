@@ -125,6 +125,7 @@ class SyncStream:
         """
         self._runtime.sync_streams.begin(self)
         tasks = [asyncio.ensure_future(task) for task in (self._read(read), self._write(write), self._has_ended.wait())]
+
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:

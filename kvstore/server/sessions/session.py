@@ -190,6 +190,7 @@ class ServerSession:
         """
         if self._is_ending or self._is_dismissed:
             return
+
         calls = request.calls
         is_waiting = bool(self._calls)
         try:
@@ -200,9 +201,10 @@ class ServerSession:
         except KvError as error:
             self.end(error)
             return
+
         now = perf_counter()
         self._calls += zip(calls[:], repeat(now))
-        if not is_waiting:
+        if not is_waiting:  # otherwise the session's next turn submits them
             self._submit_calls(now)
         if request.moves:
             self._wants_to_move = True
@@ -366,6 +368,7 @@ class ServerSession:
         self._is_flush_due = False
         stream = self.stream
         was_reading = self.is_reading
+
         while not self._is_closed and stream.writable:
             if self._writing_bytes:
                 self._count_unread(-self._writing_bytes)
@@ -377,6 +380,7 @@ class ServerSession:
                 self.close()
             else:
                 break
+
         if not was_reading and self.is_reading:
             self._resume_reading()
 
@@ -455,17 +459,20 @@ class ServerSession:
         if self._is_closed:
             return
         self._is_ending = self._is_closed = True
+
         self._runtime.unwatch_ring(self._on_ring)
         self._runtime.gate.unwatch(self._on_access_change)
         self._calls.clear()
         if self._lock_requests:
             self._runtime.submit(RequestsAbandoned(tuple(self._lock_requests.values())))
+
         if self._offers is not None and self._offer is not None:
             self._offers.withdraw(self._offer)
         if self._direct is not None:
             self._direct.close(broken)
         if self._older is not None and not self._is_direct:
             self._runtime.node.older_clients.disconnect(self._older, self._runtime.clock.monotonic())
+
         self._count_unread(-self._unread_bytes)
         self._replies.clear()
         for stream in self._streams:
@@ -483,6 +490,7 @@ def check_hello(request: pb.SessionRequest, config: NodeConfig, ring: Ring | Non
     """
     if not request.HasField("hello"):
         raise MalformedFrame("the first message of a session must contain a hello")
+
     hello = request.hello
     cluster = config.cluster.id
     timeline = ring.timeline if ring is not None else 0
@@ -493,5 +501,6 @@ def check_hello(request: pb.SessionRequest, config: NodeConfig, ring: Ring | Non
             f"cluster {cluster!r} was restored or recovered: it is on timeline {timeline:08x}, the client on "
             f"{hello.timeline:08x}; create a new client"
         )
+
     # Clients of 2c0d979 take 0, the timeline of a node without a ring, for that of a restored cluster.
     return pb.SessionWelcome(node=config.node.id, cluster=cluster, timeline=timeline or hello.timeline)

@@ -168,6 +168,7 @@ def verify_directory(path: Path | str, pages: bool = True) -> VerifyReport:
     rows = path / ENGINE_FOLDER
     if not (path / MANIFEST_FILE).exists() and not (rows / DATA_FILE).exists():
         raise ConfigError(f"{path} is not a data directory: it has neither {MANIFEST_FILE} nor {ENGINE_FOLDER}/")
+
     with locked_for_reading(path):
         report = VerifyReport(path)
         _verify_manifest(report, path / MANIFEST_FILE)
@@ -317,6 +318,7 @@ def _verify_logs(report: VerifyReport, reader: Reader, journaled: DiskBatch) -> 
             starts[_group_of(key)] = group_metadata.decode_row(_group_of(key), value).log_start.index
         except KvError:
             continue  # already reported; without the log start, the first index of the log is unknown
+
     expected: dict[int, int] = {group: start + 1 for group, start in starts.items()}
     for key in _log_keys(reader, journaled):
         group = _group_of(key)

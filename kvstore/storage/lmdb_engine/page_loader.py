@@ -127,11 +127,13 @@ class PageLoader(Prefetcher):
         self.update()
         if not self.is_cold:
             return None
+
         items: Items = deque()
         for each in rows:
             items.extend(each.to_rows(each.keys) if isinstance(each, Keys) else [each])
         if not items:
             return None
+
         load = _QueuedLoad(items)
         load.rank = self.faults + load.size
         with self._changed:
@@ -278,6 +280,7 @@ class PageLoader(Prefetcher):
                 queue.turns -= 1
             self.faults += faults
             self._count(faults, reads)
+
             if not (load.turns or load.items) and monotonic() - load.began > SECOND_PASS_S:
                 load.items.extend(load.second_pass)
                 load.second_pass.clear()
@@ -285,6 +288,7 @@ class PageLoader(Prefetcher):
                 (queue or self._slow).add(load)
             if self._pauses:
                 self._changed.notify_all()
+
             load.is_done = not (load.turns or load.has_work)
             return load.is_done
 

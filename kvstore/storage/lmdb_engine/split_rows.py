@@ -73,7 +73,9 @@ def with_pieces(
             yield _SPLIT_KEYS + replaced, None, None
             digest = _digest(replaced, salt)
             yield (_DEAD + digest, b"", None) if page_bytes else (_PIECES + digest, None, _PIECES + digest + b"\xff")
+
         if end is not None:
+            # A range delete leaves out the tables of the pieces.
             yield key, None, min(end, _PRIVATE)
             yield max(key, _PRIVATE_END), None, end
         elif value is not None and page_bytes and needs_consecutive_pages(operation, page_bytes):

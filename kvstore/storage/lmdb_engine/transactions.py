@@ -104,6 +104,7 @@ class WriteTransaction:
         """
         self._check_thread()
         self._engine.on_transaction_write()
+
         try:
             operations: Iterable[Operation] = batch.operations
             if split_at or (self._engine.may_have_split_rows and has_split_rows(self._transaction)):
@@ -112,12 +113,15 @@ class WriteTransaction:
                 _apply(cursor, operations, rows_deleted_max)
             self._live_bytes = self._engine.live_bytes_of(self._transaction)
         except lmdb.BadValsizeError as error:
+            # LMDB does not say which key has a wrong size, so the batch is searched for it.
             for key, value, _ in batch.operations:
                 if value is not None:
                     check_row_key(key)
             raise translated(error, "applying a batch") from error
         except lmdb.Error as error:
             raise translated(error, "applying a batch") from error
+
+        # A batch that does not make the store larger is accepted even above the limit.
         limit = self._engine.capacity(batch.urgent)
         if self._live_bytes > limit and self._live_bytes > self._live_bytes_before:
             message = f"the store would hold {self._live_bytes} bytes, it may hold {limit}: delete something"

@@ -48,9 +48,11 @@ def rows_of(write: QueuedWrite) -> int:
     """Return the work of a write that `may_take_long`."""
     if not isinstance(write.batch, CommandBatch):
         return range_rows([write.batch])
-    rows = 0
+
     addressed = write.partition
-    for partition, part in parts_of(write.batch, write.runs) if write.runs else [(addressed.group, write.batch)]:
+    parts = parts_of(write.batch, write.runs) if write.runs else [(addressed.group, write.batch)]
+    rows = 0
+    for partition, part in parts:
         state = addressed.carrier.state_of(partition)
         for key in [command.key for command in part.commands if command.kind == _UPDATE]:
             rows += UPDATE_ROWS
@@ -105,6 +107,8 @@ class ApplyBudget:
             if may_take_long(write.batch)
         }
         late = self._take_turns({**turns, **commits}) if turns or commits else set()
+
+        # A client's later writes of a key must not pass one that waits.
         if not self._unapplied:
             self._waiting_keys.clear()
         for write in writes if late or self._waiting_keys else ():
@@ -122,10 +126,13 @@ class ApplyBudget:
         if rows_left <= 0:
             self._waiting = list(arrived)
             return set(turns)
+
+        # The clients take turns, one request each.
         queues: dict[int, list[int]] = {}
         for handle in filter(turns.__contains__, arrived):
             queues.setdefault(turns[handle].client, []).append(handle)
         handles = [each for one_round in zip_longest(*queues.values()) for each in one_round if each is not None]
+
         admitted = 0
         while admitted < len(handles) and self._admitted_rows < rows_left:
             self._admitted_rows += turns[handles[admitted]].rows()

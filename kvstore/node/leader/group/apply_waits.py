@@ -46,9 +46,12 @@ class ApplyWaits:
             size += len(entry.payload)
         if not self.entries and not self._prefetcher.is_worth_checking(size):
             return committed
+
         self.entries += committed
         if self._load is not None and not self._load.is_done:
             return []
+
+        # The entries of the last load are ready. Those that have come since begin the next load.
         self._load = self._prefetcher.load(self._rows_of(self.entries[self._loading :]))
         if self._load is None:
             return self.pop_all()

@@ -46,6 +46,7 @@ class LogUsage:
 
         These keep enough of the log after it. `partitions` returns for how many partitions a keyspace needs log.
         """
+        # The counts lose what lies before the cut, so that they describe the log that will remain.
         while self._flushes and self._counted_after < cut:
             self._counted_after, shares, sizes = self._flushes.popleft()
             self._shares -= shares
@@ -53,6 +54,7 @@ class LogUsage:
             self._being_cut.append((self._counted_after, set(shares)))
         while self._being_cut and self._being_cut[0][0] <= start:
             self._being_cut.popleft()
+
         cut_from = {keyspace for _, keyspaces in self._being_cut for keyspace in keyspaces}
         candidates = {keyspace for keyspace in self._shares if self._keeps_enough(keyspace, 1)}
         if len(cut_from) <= FEW_KEYSPACES:

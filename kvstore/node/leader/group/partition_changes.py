@@ -77,6 +77,7 @@ class PartitionChanges:
         """Return the changes that give the open partitions the settings of the metadata."""
         if self._to_alter is None:
             self._to_alter = self._altered(self.metadata.keyspaces)
+
         changes: list[PartitionChange] = []
         for partition in sorted(self._to_alter):
             place = self.metadata.keyspaces.place_of(partition)

@@ -49,6 +49,7 @@ class ReadConfirmation:
         group = self._group
         reads = [(each, *read) for each in self._queues.take_reading() for read in each.take_reads()]
         has_lease = self._lease_reads and group.raft.has_lease(out.now.monotonic)
+
         unconfirmed = []
         for partition, handle, request in self._within_effort(out, reads, out.read_effort + STEP_EFFORT_MAX):
             if partition.serve_unconfirmed(out, handle, request):
@@ -57,6 +58,7 @@ class ReadConfirmation:
                 partition.serve_latest(out, handle, partition.state, request, by_lease=True)
             else:
                 unconfirmed.append((partition, handle, request))
+
         if unconfirmed:
             self._last_round += 1
             self._rounds[self._last_round] = ReadIndexRound(out.now.monotonic, unconfirmed)
@@ -67,11 +69,13 @@ class ReadConfirmation:
         for context in effects.reads_failed:
             for partition, handle, _ in self._rounds.pop(context, NO_ROUND).reads:
                 partition.fail(out, [handle], partition.not_leader())
+
         effort_max = out.read_effort + STEP_EFFORT_MAX
         for context, index in effects.reads_ready:
             begun, reads = self._rounds.pop(context, NO_ROUND)
             age_ms = min(out.now.monotonic - begun, UNPROVEN_MS)
             for partition, handle, request in self._within_effort(out, reads, effort_max):
+                # A round confirms an index, and the read needs a state that has applied it.
                 if (state := self._group.state) is None or state.applied.index < index:
                     partition.fail(out, [handle], partition.not_leader())
                 else:

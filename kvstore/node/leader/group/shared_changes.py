@@ -103,15 +103,20 @@ class SharedPartitionChanges(PartitionChanges):
         state = self._group.state
         hand_over = self.metadata.hand_over
         assert state is not None, "the leader has applied its log"
+
+        # A partition is unsettled while the metadata and the log disagree on whether this group has it.
         if self._unsettled is None:
             self._unsettled = self._carried(self.metadata.keyspaces) ^ self._rows.keys()
         unsettled = self._unsettled = {each for each in self._unsettled if self._owns(each) != (each in self._rows)}
+
+        # One that a hand-over brings is adopted, and must not be opened empty.
         arriving = hand_over.partition if hand_over is not None and hand_over.target == self._group.group else None
         self._opening = {
             each for each in unsettled if self._owns(each) and each > state.partitions.opened and each != arriving
         }
         new = _ranges(sorted(self._opening), self._settings_of)
         gone = sorted(each for each in unsettled if each in self._rows and self._has_left(each, self._rows[each]))
+
         return [
             *(OpenPartitions(first, count, self._settings_of(GroupId(first))) for first, count in new),
             *(DropPartitions(first, count) for first, count in _ranges(gone)),

@@ -72,6 +72,7 @@ class MemoryTable:
             self.committed[place] = committed
         if expires:
             self.expiries[place] = expires
+
         older = self.newest.get(key, place)
         self.keys.append(key)
         self.values.append(value)
@@ -79,6 +80,7 @@ class MemoryTable:
         self.older.append(older)
         self.numbers.append(1 if older == place else self.numbers[older] + 1)
         self.newest[key] = place
+
         if value is None:
             self.deletes += 1
         self.size_bytes += len(key) + len(value or b"") + ROW_OVERHEAD_BYTES

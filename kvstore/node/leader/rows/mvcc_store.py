@@ -238,6 +238,7 @@ class PartitionRows:
         """Return the stamp of the value that a reader would get; 0 if there is none."""
         if key in self._large_stamps and key not in self.dirty.newest:
             return self._large_stamps[key]
+
         try:
             current = self.read(key)
         except Corruption:
@@ -246,6 +247,8 @@ class PartitionRows:
             return DAMAGED_ROW_STAMP
         if current is None:
             return 0
+
+        # The next condition on a large value need not read it again. A row of two fields has no expiry.
         if len(current[VALUE]) > LARGE_VALUE_BYTES and len(current) == 2 and key not in self.dirty.newest:
             self._large_stamps[key] = current[STAMP]
         return current[STAMP]
@@ -271,12 +274,14 @@ class PartitionRows:
             if not self.is_single_replica:
                 raise
             return Refusal(Status.WRONG_TYPE, 0)
+
         value = value_after(current[VALUE] if current is not None else None, update, stamp, self.value_bytes_max)
         if isinstance(value, Refusal):
             if value.status == Status.FAILED_CONDITION and current is not None:
                 return Refusal(value.status, current[STAMP])
             return value
-        if current is not None and len(current) > 2 and keeps_expiry(update):
+
+        if current is not None and len(current) > EXPIRES and keeps_expiry(update):
             return command_for(key, value, current[EXPIRES])
         return Command(0, _DELETE, key) if value is None else Command(0, Kind.PUT.value, key, value)
 
@@ -407,6 +412,8 @@ class PartitionRows:
         in_memory = self._newest_in_memory(start, end)
         waiting = next(in_memory, None)
         prefix_bytes = len(self._prefix)
+
+        # Both sources are sorted. A version in memory hides the row of its key on disk.
         for row, record in self.rows_on_disk(start, end):
             key = row[prefix_bytes:]
             while waiting is not None and waiting[0] < key:
@@ -414,6 +421,7 @@ class PartitionRows:
                 waiting = next(in_memory, None)
             if waiting is None or waiting[0] != key:
                 yield key, read_current(record)
+
         if waiting is not None:
             yield waiting
             yield from in_memory
@@ -433,6 +441,7 @@ class PartitionRows:
         row = self.read(key)
         if row is not None and row[STAMP] <= as_of and len(row) == 2:
             return row  # the usual case: unchanged since then, and it does not expire
+
         newer = 0
         for happened, (stamp, value, expires) in self._versions_with_times(key):
             if happened <= as_of:
@@ -443,6 +452,8 @@ class PartitionRows:
             if newer >= max(self.history.versions, NEWER_VERSIONS_MAX):
                 break
             self.unused_bytes += 2 * ROW_EFFORT + len(value or b"")  # and the row that leads to the next version
+
+        # No version that old was found. The key did not exist, unless the version may have been dropped.
         self._check_kept(as_of, newer)
         return None
 
@@ -475,6 +486,7 @@ class PartitionRows:
                 oldest = table.stamps[place]
                 version = (oldest, table.values[place], table.expiries.get(place, 0))
                 yield table.committed.get(place, oldest), version
+
         record = self._engine.get(self._prefix + key)
         if record is not None and before and read_current(record)[STAMP] >= before:
             record = self._replaced_by(before, key)
@@ -549,6 +561,7 @@ class PartitionRows:
         """
         if not self.is_expiring:
             return
+
         now = self.log_time
         in_memory = []
         self.next_expiry()
@@ -556,9 +569,11 @@ class PartitionRows:
             in_memory += [(at, table.keys[place]) for place, at in table.expiries.items() if time <= at <= now]
         rows = self._engine.scan(expiry_key(self.data_id, time, key), expiry_key(self.data_id, now + 1))
         on_disk = ((expiry_of_row(row), key_of_row(row)) for row, _ in rows)
+
         for found, _ in groupby(merge(sorted([each for each in in_memory if each > (time, key)]), on_disk)):
             if found <= (time, key):
                 continue
+            # An entry of the index counts only if the key's newest version still has that expiry.
             indexed_expiry, found_key = found
             stamp, _, expires = next(self.iter_versions(found_key), (0, None, 0))
             if expires == indexed_expiry:

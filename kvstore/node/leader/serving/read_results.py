@@ -110,9 +110,11 @@ def read_page(
         )
     finally:
         out.read_effort += _unused_bytes(states) - unused_before
+
     page = PageFound(encode_rows(out, rows), bool(upto), receipt, b"" if rows else upto)
     is_due = any(state.rows.is_expiring and state.rows.next_expiry() <= wall for state in states)
-    return None if is_due and any(has_expired(row[PAGE_EXPIRES], wall) for row in rows if len(row) > 3) else page
+    is_late = is_due and any(has_expired(row[PAGE_EXPIRES], wall) for row in rows if len(row) > 3)
+    return None if is_late else page
 
 
 def _unused_bytes(states: Sequence[PartitionState]) -> int:
@@ -147,17 +149,19 @@ def encode_values(
     Raises RequestTooLarge as soon as they exceed the size of a message, or what reading them raises.
     """
     read = partial(_read_past, out, request.as_of) if request.as_of else PartitionRows.read
+
     found = []
     size = 0
     is_late = False
     for row in map(read, sources, request.keys):
         found.append(row)
         if row is not None:
-            size = size + len(row[VALUE])
-            is_late = len(row) > 2 and has_expired(row[EXPIRES], wall)
+            size += len(row[VALUE])
+            is_late = len(row) > EXPIRES and has_expired(row[EXPIRES], wall)
             if is_late or size > REQUEST_BYTES_MAX:
                 break
     out.read_effort += size + ROW_EFFORT * len(found)
+
     if is_late:
         return None
     if size > REQUEST_BYTES_MAX or len(encoded := encode(found)) > REQUEST_BYTES_MAX:

@@ -204,9 +204,10 @@ class LeaderPartitionReads:
         """Serve a read whose level needs no confirmed leader, if this replica may. Return whether it was served."""
         state = self.state
         raft = self.carrier.raft
-        staleness = 0
         if state is None or isinstance(request, OutcomeRequest):
             return False
+
+        staleness = 0
         if request.level == _FOLLOWER:
             staleness = self._staleness_ms(out)
             is_new = raft.recovery is not None and self.carrier.group_metadata.joined  # it may still be empty
@@ -215,6 +216,7 @@ class LeaderPartitionReads:
             may_serve = request.level == _LEADER and raft.is_leader
         if not (may_serve and state.rows.is_consistent and self._has_applied(request)):
             return False
+
         self._serve(out, handle, state, request, staleness_ms=staleness, by_lease=False)
         return True
 
@@ -234,6 +236,8 @@ class LeaderPartitionReads:
         now = out.now.monotonic
         if self.raft.is_leader and self.raft.has_lease(now):
             return 0
+
+        # The replica was current at `fresh_at` if it has applied the entries up to `fresh_index`.
         fresh = self.raft.fresh
         state = self.state
         if fresh is None or state is None:

@@ -105,6 +105,7 @@ class CarriedPartitions:
             return Index(0)
         if has_retained_feed(self._engine, row.data_id):
             self.retained.add(partition)
+
         redo_until = load_meta(self._engine, row.data_id).redo_until
         if (
             self.has_rows(partition, EXPIRY)
@@ -115,7 +116,8 @@ class CarriedPartitions:
             if not state.has_applied(applied):
                 state.advance(self.flushed.applied, self.flushed.stamp, self.flushed.closed_timestamp)
             self.register(partition, state)
-        return Index(redo_until and redo_until - row.offset)
+
+        return Index(redo_until - row.offset if redo_until else 0)
 
     def _load(self, row: PartitionRow) -> PartitionState:
         settings = row.settings

@@ -88,10 +88,12 @@ def as_puts(state: PartitionState, client: int, commands: list[Command]) -> PutB
         if command.kind != _PUT or command.ttl_ms:
             return None
         if command.condition:
-            expected = 0 if command.condition == _ABSENT else command.stamp or -1
+            expected = 0 if command.condition == _ABSENT else (command.stamp or -1)  # no version has the stamp 0
             if state.rows.lasting_stamp(command.key) != expected:
                 return None
         values[command.key] = command.value
+
+    # A `PutBatch` needs different keys and consecutive sequences.
     if not len(values) == len(commands) == commands[-1].sequence - first + 1:
         return None
     return PutBatch(client, 0, first, [*values], [*values.values()])

@@ -71,14 +71,17 @@ class GroupFlush:
             partition, state = self._unfinished[0]
             count = max(rows_max - rows, min(rows_max, UNDIVIDED_ROWS))
             if not self._is_loaded(partition, state, prefetcher, count):
+                # The rows of the next partitions are loaded meanwhile, too.
                 for following in islice(self._unfinished, 1, LOADED_PARTITIONS):
                     self._is_loaded(*following, prefetcher, count)
                 return rows
+
             rows += state.flusher.next_slice(batch, count, free_bytes)
             if not self._in_slice or self._in_slice[-1] is not state:
                 self._in_slice.append(state)
             if not state.flusher.has_slices:
                 self._unfinished.popleft()
+
         if not self._unfinished:
             self.after.put(batch, self._data_id)
             self.is_done = True

@@ -57,11 +57,13 @@ def apply_together(shares: list[JointShare]) -> list[Answer | None]:
         if each.is_ahead or state.is_redoing:
             redone = redone or each
         is_new = is_new and redone is None and state.takes_at_once(each.share)
+
     if redone is not None:
         return _redo_together(shares, redone)
     earlier = None if is_new else _without_validation(shares)
     if earlier is not None:
         return earlier
+
     writes = [validated_writes(each.state, each.share, each.stamp) for each in shares]
     committed = 0 if ValidationFailure in map(type, writes) else shares[0].stamp
     return list(map(_finish_share, shares, writes, repeat(committed)))
@@ -101,6 +103,8 @@ def _redo_together(shares: list[JointShare], decided: JointShare) -> list[Answer
     answer = decided.state.client_table.recorded(decided.share.client, decided.share.sequence, decided.stamp)
     if answer is None or answer[DECIDED] != decided.stamp:
         return [None] * len(shares)  # it had to wait, or was decided before
+
+    # A partition without a trace of the entry applies it with that outcome. A redoing one adds the missing writes.
     committed = shares[0].stamp if answer[STATUS] == _WRITTEN else 0
     for each in shares:
         if each.is_ahead:

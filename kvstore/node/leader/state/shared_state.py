@@ -114,6 +114,7 @@ class SharedState:
                 return None
         elif self._flush is not None or partition in self._buffer.puts:
             self._catch_up(partition)
+
         if state.rows.applied.index < self.applied.index + state.offset:
             state.advance(self.applied, self.stamp, self.closed_timestamp)
         return state

@@ -144,6 +144,7 @@ def apply_decision(state: PartitionState, decision: Decision, stamp: int) -> Ans
     prepared = state.open.locks.prepared.get(transaction)
     if prepared is not None and fingerprints_differ(prepared.fingerprint, decision.fingerprint):
         return (_REUSED, 0, stamp)  # the prepared transaction is another one, and may have committed
+
     state.open.locks.remove(transaction)
     if not decision.committed:
         answer = (_ABORTED, 0, stamp)
@@ -153,9 +154,11 @@ def apply_decision(state: PartitionState, decision: Decision, stamp: int) -> Ans
             # This refuses a share that was sent before the decision and is logged after it.
             state.client_table.window(transaction.client).record_answer(transaction.sequence, answer)
         return answer
+
     if prepared is not None:
         writes = decision.commands
         if state.is_redoing:
+            # An interrupted flush has written the keys whose rows have this stamp, or a later one.
             writes = [command for command in writes if state.rows.row_stamp(command.key) < stamp + command.sequence]
         write_commands(state, writes, stamp, decision.committed)
     return (_WRITTEN, decision.committed, stamp)

@@ -179,6 +179,7 @@ def _try_to_admit(out: StepOutput, shares: Shares, partitions: Partitions) -> bo
     """Admit a transaction of a batch, unless it would wait or get an error. Return whether it was admitted."""
     if not shares.keys() <= partitions.keys() or _must_wait(shares, partitions):
         return False
+
     try:
         for number, share in shares.items():
             state = partitions[number].state
@@ -220,6 +221,7 @@ class JointCommitQueue:
         """
         collected = self.ready
         self.ready = []
+
         writes: list[QueuedWrite] = []
         size = 0
         for joint in collected:
@@ -229,6 +231,7 @@ class JointCommitQueue:
             if joint.handle in late:
                 self.blocked.append(joint)
                 continue
+
             if writes and size + joint.size_bytes > bytes_max:
                 yield writes
                 writes = []

@@ -147,6 +147,7 @@ class TransactionCoordinators:
         """Run a transaction, and answer when it is decided. Raises InvalidRequest, NotReady or OutcomeUnknown."""
         with before_any_change:
             coordinator = Coordinator.of(anchor.group, commit)
+
         known = self._running.get(coordinator.id) or self._queued.get(coordinator.id)
         if known is not None and fingerprints_differ(known.coordinator.fingerprint, coordinator.fingerprint):
             raise NotReady("another transaction with this operation id is running")  # the logs decide which is first
@@ -154,11 +155,13 @@ class TransactionCoordinators:
             raise OutcomeUnknown("the transaction is committed, but not known to be on all replicas")
         if anchor.state is not None and anchor.keyspace.revision < anchor.state.revision:
             self._raise_revision(out, anchor.keyspace, anchor.state.revision)
+
         has_locks = anchor.admission.locks.has(coordinator.id)
         self._queued[coordinator.id] = RunningTransaction(
             coordinator, handle, deadline, has_locks=has_locks, acks=acks, weigh_commit=weigh_commit
         )
         if coordinator.id in self._running:
+            # A retry of a running transaction does not wait in the queue.
             self._start(out, self._queued.pop(coordinator.id))
         self._start_queued(out)
 
@@ -252,12 +255,14 @@ class TransactionCoordinators:
         running = self._running.get(transaction)
         if running is None or not running.coordinator.is_decided:
             return
+
         coordinator = running.coordinator
         result = running.coordinator.result
         if running.handle and result is not None and running.receipt is not None:
             answer = Failure.of(result) if isinstance(result, KvError) else Written(encode([result]), running.receipt)
             out.reply(running.handle, answer)
-            self._running[transaction] = running._replace(handle=0)
+            self._running[transaction] = running._replace(handle=0)  # so that the client is answered once
+
         if coordinator.phase is Phase.DONE:
             del self._running[transaction]
             self._stop_counting(transaction)
@@ -323,11 +328,13 @@ class TransactionCoordinators:
             self._retries = [retry for retry in self._retries if retry.due > now]
             for request in due:
                 self._send(out, request)
+
         while self._answers:
             answers = self._answers
             self._answers = []
             for on_answer, answer in answers:
                 on_answer(out, answer)
+
         if self._queued:
             self._start_queued(out)
 
@@ -406,9 +413,13 @@ class TransactionCoordinators:
     def _finish_overdue(self, out: StepOutput, partition: LeaderPartition) -> None:
         assert partition.state is not None, "only partitions with a state have open transactions"
         until = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
+
+        # As a participant, it asks the anchor for a decision that has not arrived.
         for prepared in list(partition.state.open.locks.prepared.values()):
             if prepared.id not in self._queried and self._is_overdue(out, partition.group, prepared.id, prepared.stamp):
                 self._query_anchor(out, partition.group, prepared)
+
+        # As the anchor, it sends a decision again whose coordinator has not finished.
         for decided in list(partition.state.open.decided.values()):
             if decided.id not in self._running and self._is_overdue(
                 out, partition.group, decided.id, decided.committed

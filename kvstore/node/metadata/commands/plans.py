@@ -55,6 +55,7 @@ def without_group(state: Metadata, group: GroupId) -> Metadata:
     is_moving = change_of(state.changes, group) is not None and group not in lost_empty_groups(state)
     if not is_empty or is_moving or (hand_over and group in (hand_over.source, hand_over.target)):
         raise InvalidRequest(f"group {group} is in use")
+
     return replace(
         state,
         epoch=state.epoch + 1,

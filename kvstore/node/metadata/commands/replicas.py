@@ -82,6 +82,7 @@ def with_next_step(state: Metadata, advance: AdvanceChange) -> Metadata:
     change = next((each for each in state.changes if (each.number, each.step) == (advance.number, advance.step)), None)
     if change is None:
         return state
+
     was_switched = change.present_step.is_switched
     if change.is_last_step:
         if change.kind == Kind.RAFT and RAFT_ABANDONED in advance.values.values():
@@ -97,6 +98,8 @@ def with_next_step(state: Metadata, advance: AdvanceChange) -> Metadata:
         change = replace(change, step=change.step + 1, values=change.values | advance.values)
         state = _replace_change(state, change)
         is_switched = change.present_step.is_switched
+
+    # The ring names the new replicas from the step that switches.
     return with_replicas(state, change.group, change.after) if is_switched and not was_switched else state
 
 
@@ -119,6 +122,8 @@ def with_replicas(state: Metadata, group: GroupId, replicas: tuple[NodeId, ...])
     """Return the state in which the ring names other replicas for a group, and for the partitions that it carries."""
     if group == METADATA_GROUP:
         return replace(state, voters=replicas)
+
+    # A shared group has no place, and may carry partitions of every keyspace.
     place = state.keyspaces.place_of(group)
     table = state.keyspaces
     for keyspace in state.keyspaces if place is None else (place.keyspace,):
@@ -128,5 +133,6 @@ def with_replicas(state: Metadata, group: GroupId, replicas: tuple[NodeId, ...])
         )
         if partitions != keyspace.partitions:
             table = table.with_keyspace(replace(keyspace, partitions=partitions))
+
     groups = (replace(each, replicas=replicas) if each.id == group else each for each in state.groups)
     return replace(state, keyspaces=table, groups=tuple(groups))

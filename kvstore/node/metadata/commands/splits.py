@@ -97,12 +97,14 @@ def guard_split(before: Metadata, after: Metadata) -> Metadata:
     split = after.split
     if split is None or before.split is None:
         return after
+
     keyspace = keyspace_of(before, split)
     present = after.keyspaces.by_id(split.keyspace)
     if present is None:
         return _ended(after, EndedSplit(split, keyspace.name, "the keyspace was dropped"))
     if dead := [node.id for node in after.nodes if node.standing is MembershipState.DEAD]:
         return cancelled_split(after, f"{format_names(dead)} was declared dead: try again when it has been replaced")
+
     if present != keyspace or is_moving(after, keyspace):
         check_not_splitting(before, keyspace)
     if len(after.nodes) > len(before.nodes) and split.is_pausing:
@@ -153,14 +155,17 @@ def _switched(state: Metadata, split: Split, pause_ms: int) -> Metadata:
 
 def _successor(state: Metadata, keyspace: Keyspace, split: Split) -> Keyspace:
     """Return the keyspace after a split. It keeps its revision, which tells that its quorums may have been others."""
+    # Each child begins on the nodes of its parent.
     children_each = split.partitions // len(keyspace.partitions)
     rows = [row for row in keyspace.rows() for _ in range(children_each)]
+
     ring = state.ring()
     replica_sets = [ring.replica_set(partition.group) for partition in keyspace.partitions]
     has_moved = any(each is not None and all(map(each.joined_by, each.replicas)) for each in replica_sets)
     ancestor = Ancestor(
         keyspace.id, keyspace.first_partition, len(keyspace.partitions), split.number, split.attempt, has_moved
     )
+
     return replace(
         keyspace,
         id=KeyspaceId(state.next_keyspace),

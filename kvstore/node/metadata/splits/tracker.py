@@ -72,14 +72,19 @@ class SplitTracker:
         reports = self._valid_reports(up)
         if reason := _obstacle(reports) or self._silence(now, metadata):
             return CancelSplit(self.split.number, reason)
+
+        # Outside the pause, a stage may take any time.
         elapsed_ms = now - self._since
         reasons = self._waits_for(now, metadata, up)
         if not self.split.is_pausing:
             return None if reasons else AdvanceSplit(self.split)
+
+        # A pause ends when all are done. Without that, it ends at its limit or as soon as waiting is futile.
         if not reasons:
             return AdvanceSplit(self.split, elapsed_ms)
         if elapsed_ms < self._pause_ms_max(up) and not self._is_futile(metadata, up):
             return None
+
         if self.split.attempt < ATTEMPTS_MAX:
             return RetrySplit(self.split)
         return CancelSplit(
