@@ -62,7 +62,7 @@ def fork_and_report(connection):
         connection.close()
         return request, streams
 
-    for stream in streams:
+    for stream in (*streams, 0, 1, 2):  # a reader of pytest's output would otherwise wait for a node that was left
         os.close(stream)
     connection.sendall(b"%d\n" % pid)
     _, status = os.waitpid(pid, 0)
