@@ -50,7 +50,9 @@ def _records_of(keys: Sequence[bytes], versions: Sequence[bytes]) -> list[Record
 
 def _put_store(addressed: pb.Addressed, message: Store) -> None:
     to = addressed.store
-    to.id, to.owner, to.tag = message.id, message.owner, message.tag
+    to.id = message.id
+    to.owner = message.owner
+    to.tag = message.tag
     to.keys.extend([key for key, _ in message.records])
     to.versions.extend([versions for _, versions in message.records])
     if message.replaced is not None:
@@ -87,7 +89,8 @@ def _stored_of(it: pb.Stored) -> Stored:
 
 
 def _put_not_stored(addressed: pb.Addressed, message: NotStored) -> None:
-    addressed.not_stored.id, addressed.not_stored.why = message.id, message.why
+    addressed.not_stored.id = message.id
+    addressed.not_stored.why = message.why
 
 
 def _not_stored_of(it: pb.NotStored) -> NotStored:
@@ -96,7 +99,9 @@ def _not_stored_of(it: pb.NotStored) -> NotStored:
 
 def _put_fetch(addressed: pb.Addressed, message: Fetch) -> None:
     to = addressed.fetch
-    to.id, to.digests, to.is_repair = message.id, message.digests, message.is_repair
+    to.id = message.id
+    to.digests = message.digests
+    to.is_repair = message.is_repair
     to.keys.extend(message.keys)
 
 
@@ -106,7 +111,9 @@ def _fetch_of(it: pb.Fetch) -> Fetch:
 
 def _put_fetched(addressed: pb.Addressed, message: Fetched) -> None:
     to = addressed.fetched
-    to.id, to.recovering, to.tag = message.id, message.recovering, message.tag
+    to.id = message.id
+    to.recovering = message.recovering
+    to.tag = message.tag
     to.answers.extend(message.answers)
 
 
@@ -116,8 +123,12 @@ def _fetched_of(it: pb.Fetched) -> Fetched:
 
 def _put_fetch_page(addressed: pb.Addressed, message: FetchPage) -> None:
     to = addressed.fetch_page
-    to.id, to.start, to.end = message.id, message.start, message.end
-    to.limit, to.bytes_max, to.is_repair = message.limit, message.bytes_max, message.is_repair
+    to.id = message.id
+    to.start = message.start
+    to.end = message.end
+    to.limit = message.limit
+    to.bytes_max = message.bytes_max
+    to.is_repair = message.is_repair
 
 
 def _fetch_page_of(it: pb.FetchPage) -> FetchPage:
@@ -126,7 +137,10 @@ def _fetch_page_of(it: pb.FetchPage) -> FetchPage:
 
 def _put_page_fetched(addressed: pb.Addressed, message: PageFetched) -> None:
     to = addressed.page_fetched
-    to.id, to.upto, to.recovering, to.tag = message.id, message.upto, message.recovering, message.tag
+    to.id = message.id
+    to.upto = message.upto
+    to.recovering = message.recovering
+    to.tag = message.tag
     to.keys.extend([key for key, _ in message.records])
     to.versions.extend([versions for _, versions in message.records])
 
@@ -137,7 +151,9 @@ def _page_fetched_of(it: pb.PageFetched) -> PageFetched:
 
 def _put_fetch_operations(addressed: pb.Addressed, message: FetchOperations) -> None:
     to = addressed.fetch_operations
-    to.id, to.bound, to.start = message.id, message.bound, message.start
+    to.id = message.id
+    to.bound = message.bound
+    to.start = message.start
 
 
 def _fetch_operations_of(it: pb.FetchOperations) -> FetchOperations:
@@ -146,7 +162,10 @@ def _fetch_operations_of(it: pb.FetchOperations) -> FetchOperations:
 
 def _put_operations_fetched(addressed: pb.Addressed, message: OperationsFetched) -> None:
     to = addressed.operations_fetched
-    to.id, to.upto, to.stamp, to.actor = message.id, message.upto, message.stamp, message.actor
+    to.id = message.id
+    to.upto = message.upto
+    to.stamp = message.stamp
+    to.actor = message.actor
     numbers = [number for run in message.runs for number in run]
     differences = (number - before for number, before in zip(numbers, [0, 0, 0, 0, *numbers], strict=False))
     to.runs.extend([(each + (1 << 63)) % (1 << 64) - (1 << 63) for each in differences])
@@ -169,7 +188,9 @@ def _check_digests(keys: Sequence[bytes], digests: Sequence[int]) -> None:
 
 def _put_compare_trees(addressed: pb.Addressed, message: CompareTrees) -> None:
     to = addressed.compare_trees
-    to.id, to.bits, to.root = message.id, message.bits, message.root
+    to.id = message.id
+    to.bits = message.bits
+    to.root = message.root
 
 
 def _compare_trees_of(it: pb.CompareTrees) -> CompareTrees:
@@ -178,8 +199,11 @@ def _compare_trees_of(it: pb.CompareTrees) -> CompareTrees:
 
 def _put_trees_compared(addressed: pb.Addressed, message: TreesCompared) -> None:
     to = addressed.trees_compared
-    to.id, to.bits, to.equal = message.id, message.bits, message.equal
-    to.busy, to.recovering = message.busy, message.recovering
+    to.id = message.id
+    to.bits = message.bits
+    to.equal = message.equal
+    to.busy = message.busy
+    to.recovering = message.recovering
     to.hashes.extend(message.hashes)
 
 
@@ -189,7 +213,9 @@ def _trees_compared_of(it: pb.TreesCompared) -> TreesCompared:
 
 def _put_fetch_hashes(addressed: pb.Addressed, message: FetchHashes) -> None:
     to = addressed.fetch_hashes
-    to.id, to.depth, to.below = message.id, message.depth, message.below
+    to.id = message.id
+    to.depth = message.depth
+    to.below = message.below
     to.nodes.extend(message.nodes)
 
 
@@ -209,7 +235,9 @@ def _hashes_fetched_of(it: pb.HashesFetched) -> HashesFetched:
 
 def _put_list_leaves(addressed: pb.Addressed, message: ListLeaves) -> None:
     to = addressed.list_leaves
-    to.id, to.start, to.limit = message.id, message.start, message.limit
+    to.id = message.id
+    to.start = message.start
+    to.limit = message.limit
     to.leaves.extend(message.leaves)
 
 
@@ -219,7 +247,8 @@ def _list_leaves_of(it: pb.ListLeaves) -> ListLeaves:
 
 def _put_leaves_listed(addressed: pb.Addressed, message: LeavesListed) -> None:
     to = addressed.leaves_listed
-    to.id, to.upto = message.id, message.upto
+    to.id = message.id
+    to.upto = message.upto
     to.keys.extend(message.keys)
     to.digests.extend(message.digests)
 
@@ -231,7 +260,8 @@ def _leaves_listed_of(it: pb.LeavesListed) -> LeavesListed:
 
 def _put_pull(addressed: pb.Addressed, message: Pull) -> None:
     to = addressed.pull
-    to.id, to.young = message.id, message.young
+    to.id = message.id
+    to.young = message.young
     to.keys.extend(message.keys)
     to.digests.extend(message.digests)
 
@@ -243,7 +273,8 @@ def _pull_of(it: pb.Pull) -> Pull:
 
 def _put_pulled(addressed: pb.Addressed, message: Pulled) -> None:
     to = addressed.pulled
-    to.id, to.tag = message.id, message.tag
+    to.id = message.id
+    to.tag = message.tag
     to.records.extend(message.records)
 
 
@@ -253,7 +284,8 @@ def _pulled_of(it: pb.Pulled) -> Pulled:
 
 def _put_repair(addressed: pb.Addressed, message: Repair) -> None:
     to = addressed.repair
-    to.id, to.tag = message.id, message.tag
+    to.id = message.id
+    to.tag = message.tag
     to.keys.extend([key for key, _ in message.records])
     to.versions.extend([versions for _, versions in message.records])
 
@@ -263,7 +295,8 @@ def _repair_of(it: pb.Repair) -> Repair:
 
 
 def _put_repaired(addressed: pb.Addressed, message: Repaired) -> None:
-    addressed.repaired.id, addressed.repaired.changed = message.id, message.changed
+    addressed.repaired.id = message.id
+    addressed.repaired.changed = message.changed
 
 
 def _repaired_of(it: pb.Repaired) -> Repaired:
@@ -280,7 +313,8 @@ def _check_keys(keys: Sequence[bytes], digests: Sequence[bytes]) -> None:
 
 def _put_propose(addressed: pb.Addressed, message: Propose) -> None:
     to = addressed.propose
-    to.id, to.round = message.id, message.round
+    to.id = message.id
+    to.round = message.round
     to.keys.extend(message.keys)
     to.digests.extend(message.digests)
 
@@ -292,7 +326,9 @@ def _propose_of(it: pb.Propose) -> Propose:
 
 def _put_voted(addressed: pb.Addressed, message: Voted) -> None:
     to = addressed.voted
-    to.id, to.round, to.why = message.id, message.round, message.why
+    to.id = message.id
+    to.round = message.round
+    to.why = message.why
     to.agreed.extend(message.agreed)
 
 
@@ -329,7 +365,8 @@ def _gc_floor_request_of(it: pb.GcFloorRequest) -> GcFloorRequest:
 
 
 def _put_gc_floor_reply(addressed: pb.Addressed, message: GcFloorReply) -> None:
-    addressed.gc_floor_reply.id, addressed.gc_floor_reply.round = message.id, message.round
+    addressed.gc_floor_reply.id = message.id
+    addressed.gc_floor_reply.round = message.round
 
 
 def _gc_floor_reply_of(it: pb.GcFloorReply) -> GcFloorReply:

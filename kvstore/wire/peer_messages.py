@@ -57,7 +57,8 @@ def _put_append_request(addressed: pb.Addressed, message: raft.AppendRequest) ->
     to = addressed.append_request
     to.term = message.term
     to.previous_term, to.previous_index = message.previous
-    to.commit, to.sent_at = message.commit, message.sent_at
+    to.commit = message.commit
+    to.sent_at = message.sent_at
     for entry in message.entries:
         to.terms.append(entry[0])
         to.payloads.append(entry[2])
@@ -68,7 +69,9 @@ def _put_append_request(addressed: pb.Addressed, message: raft.AppendRequest) ->
 
 
 def _append_request_of(it: pb.AppendRequest) -> raft.AppendRequest:
-    index, terms, payloads = it.previous_index, it.terms[:], it.payloads[:]
+    index = it.previous_index
+    terms = it.terms[:]
+    payloads = it.payloads[:]
     if len(terms) != len(payloads):
         raise MalformedFrame(f"an append has {len(payloads)} payloads for {len(terms)} terms")
     previous = _new_tuple(LogPosition, (it.previous_term, index))
@@ -84,7 +87,10 @@ def _append_request_of(it: pb.AppendRequest) -> raft.AppendRequest:
 
 def _put_append_reply(addressed: pb.Addressed, message: raft.AppendReply) -> None:
     to = addressed.append_reply
-    to.term, to.match, to.sent_at, to.at = message.term, message.match, message.sent_at, message.at
+    to.term = message.term
+    to.match = message.match
+    to.sent_at = message.sent_at
+    to.at = message.at
     if message.rejected:
         to.rejected = message.rejected
         to.hint_term, to.hint_index = message.hint
@@ -110,8 +116,12 @@ def _append_reply_of(it: pb.AppendReply) -> raft.AppendReply:
 
 def _put_heartbeat(addressed: pb.Addressed, message: raft.Heartbeat) -> None:
     to = addressed.heartbeat
-    to.term, to.commit, to.sent, to.sent_at = message.term, message.commit, message.sent, message.sent_at
-    to.context, to.quiesce = message.context, message.quiesce
+    to.term = message.term
+    to.commit = message.commit
+    to.sent = message.sent
+    to.sent_at = message.sent_at
+    to.context = message.context
+    to.quiesce = message.quiesce
     if message.echo is not None:
         to.echo = message.echo
 
@@ -125,9 +135,16 @@ def _heartbeat_of(it: pb.Heartbeat) -> raft.Heartbeat:
 
 def _put_heartbeat_reply(addressed: pb.Addressed, message: raft.HeartbeatReply) -> None:
     to = addressed.heartbeat_reply
-    to.term, to.sent_at, to.at, to.context = message.term, message.sent_at, message.at, message.context
-    to.received, to.persisted, to.commit = message.received, message.persisted, message.commit
-    to.missing, to.quiesced, to.recovering = message.missing, message.quiesced, message.recovering
+    to.term = message.term
+    to.sent_at = message.sent_at
+    to.at = message.at
+    to.context = message.context
+    to.received = message.received
+    to.persisted = message.persisted
+    to.commit = message.commit
+    to.missing = message.missing
+    to.quiesced = message.quiesced
+    to.recovering = message.recovering
     to.lease_ms = message.lease_ms
     if message.needs_snapshot is not None:
         to.needs_snapshot = message.needs_snapshot
@@ -155,7 +172,9 @@ def _heartbeat_reply_of(it: pb.HeartbeatReply) -> raft.HeartbeatReply:
 
 def _put_vote_request(addressed: pb.Addressed, message: raft.VoteRequest) -> None:
     to = addressed.vote_request
-    to.term, to.pre, to.transfer = message.term, message.pre, message.transfer
+    to.term = message.term
+    to.pre = message.pre
+    to.transfer = message.transfer
     to.log_end.term, to.log_end.index = message.log_end
 
 
@@ -165,7 +184,9 @@ def _vote_request_of(it: pb.VoteRequest) -> raft.VoteRequest:
 
 def _put_vote_reply(addressed: pb.Addressed, message: raft.VoteReply) -> None:
     to = addressed.vote_reply
-    to.term, to.granted, to.pre = message.term, message.granted, message.pre
+    to.term = message.term
+    to.granted = message.granted
+    to.pre = message.pre
 
 
 def _vote_reply_of(it: pb.VoteReply) -> raft.VoteReply:
@@ -185,17 +206,24 @@ def _timeout_now_of(it: pb.TimeoutNow) -> raft.TimeoutNow:
 
 def _put_snapshot_chunk(addressed: pb.Addressed, message: raft.SnapshotChunk) -> None:
     to = addressed.snapshot_chunk
-    to.term, to.sent_at, to.done = message.term, message.sent_at, message.done
+    to.term = message.term
+    to.sent_at = message.sent_at
+    to.done = message.done
     to.mark.term, to.mark.index = message.mark
-    to.cursor, to.data, to.next_cursor = message.cursor, message.data, message.next_cursor
-    to.configuration, to.is_on_quorum = message.configuration, message.is_on_quorum
+    to.cursor = message.cursor
+    to.data = message.data
+    to.next_cursor = message.next_cursor
+    to.configuration = message.configuration
+    to.is_on_quorum = message.is_on_quorum
     for each in message.landmarks:
         position = to.landmarks.add(checksum=each.checksum).position
         position.term, position.index = each.position
 
 
 def _snapshot_chunk_of(it: pb.SnapshotChunk) -> raft.SnapshotChunk:
-    term, mark, sent_at = Term(it.term), _end_of(it.mark), Millis(it.sent_at)
+    term = Term(it.term)
+    mark = _end_of(it.mark)
+    sent_at = Millis(it.sent_at)
     landmarks = [raft.Landmark(_end_of(each.position), each.checksum) for each in it.landmarks]
     return raft.SnapshotChunk(
         term, mark, it.cursor, it.data, it.next_cursor, it.done, sent_at, it.configuration, it.is_on_quorum, landmarks
@@ -204,13 +232,18 @@ def _snapshot_chunk_of(it: pb.SnapshotChunk) -> raft.SnapshotChunk:
 
 def _put_snapshot_reply(addressed: pb.Addressed, message: raft.SnapshotReply) -> None:
     to = addressed.snapshot_reply
-    to.term, to.cursor, to.done = message.term, message.cursor, message.done
+    to.term = message.term
+    to.cursor = message.cursor
+    to.done = message.done
     to.mark.term, to.mark.index = message.mark
-    to.sent_at, to.at, to.recovering = message.sent_at, message.at, message.recovering
+    to.sent_at = message.sent_at
+    to.at = message.at
+    to.recovering = message.recovering
 
 
 def _snapshot_reply_of(it: pb.SnapshotReply) -> raft.SnapshotReply:
-    sent_at, at = Millis(it.sent_at), Millis(it.at)
+    sent_at = Millis(it.sent_at)
+    at = Millis(it.at)
     return raft.SnapshotReply(Term(it.term), _end_of(it.mark), it.cursor, it.done, sent_at, at, it.recovering)
 
 
@@ -223,7 +256,8 @@ def _term_query_of(it: pb.TermQuery) -> raft.TermQuery:
 
 
 def _put_term_reply(addressed: pb.Addressed, message: raft.TermReply) -> None:
-    addressed.term_reply.term, addressed.term_reply.nonce = message.term, message.nonce
+    addressed.term_reply.term = message.term
+    addressed.term_reply.nonce = message.nonce
 
 
 def _term_reply_of(it: pb.TermReply) -> raft.TermReply:
@@ -231,7 +265,8 @@ def _term_reply_of(it: pb.TermReply) -> raft.TermReply:
 
 
 def _put_recovery_query(addressed: pb.Addressed, message: raft.RecoveryQuery) -> None:
-    addressed.recovery_query.term, addressed.recovery_query.nonce = message.term, message.nonce
+    addressed.recovery_query.term = message.term
+    addressed.recovery_query.nonce = message.nonce
 
 
 def _recovery_query_of(it: pb.RecoveryQuery) -> raft.RecoveryQuery:
@@ -240,7 +275,9 @@ def _recovery_query_of(it: pb.RecoveryQuery) -> raft.RecoveryQuery:
 
 def _put_recovery_reply(addressed: pb.Addressed, message: raft.RecoveryReply) -> None:
     to = addressed.recovery_reply
-    to.term, to.nonce, to.commit = message.term, message.nonce, message.commit
+    to.term = message.term
+    to.nonce = message.nonce
+    to.commit = message.commit
 
 
 def _recovery_reply_of(it: pb.RecoveryReply) -> raft.RecoveryReply:
@@ -256,11 +293,19 @@ def _end_of(it: pb.LogEnd) -> LogPosition:
 
 def _put_node_heartbeat(addressed: pb.Addressed, message: NodeHeartbeat) -> None:
     to = addressed.node_heartbeat
-    to.incarnation, to.boot, to.wall = message.incarnation, message.boot, message.wall
-    to.formed, to.recorded, to.position = message.formed, message.recorded, message.position
+    to.incarnation = message.incarnation
+    to.boot = message.boot
+    to.wall = message.wall
+    to.formed = message.formed
+    to.recorded = message.recorded
+    to.position = message.position
     to.starts.extend(chain.from_iterable(message.starts))
-    to.extra, to.newest_level, to.holds_level = message.extra, message.newest_level, message.holds_level
-    to.members_epoch, to.has_recovered, to.timeline = message.members_epoch, message.has_recovered, message.timeline
+    to.extra = message.extra
+    to.newest_level = message.newest_level
+    to.holds_level = message.holds_level
+    to.members_epoch = message.members_epoch
+    to.has_recovered = message.has_recovered
+    to.timeline = message.timeline
     to.disk_condition = message.disk_condition
     to.monotonic = message.monotonic
     to.echo = message.echo
@@ -312,7 +357,8 @@ def _disk_seen_of(it: pb.DiskSeen) -> DiskSeen:
 
 def _put_forward(addressed: pb.Addressed, message: Forward) -> None:
     to = addressed.forward
-    to.id, to.deadline_ms = message.id, min(message.deadline_ms, _UINT32_LIMIT - 1)
+    to.id = message.id
+    to.deadline_ms = min(message.deadline_ms, _UINT32_LIMIT - 1)
     if isinstance(message.request, _DATA):
         to.call.CopyFrom(encode_call(message.id, to.deadline_ms, message.request))
     else:

@@ -437,12 +437,14 @@ class RaftReplica:
                 append.on_heartbeat_reply(self, now, sender, message, out)
             case Heartbeat():
                 append.on_heartbeat(self, now, sender, message, out)
+
             case SnapshotReply():
                 snapshot.on_snapshot_reply(self, now, sender, message, out)
                 if self.leader_state is not None:
                     append.send_more(self, now, self.leader_state, self.leader_state.progress[sender], out)
             case SnapshotChunk():
                 snapshot.on_snapshot_chunk(self, now, sender, message, out)
+
             case TimeoutNow():
                 election.on_timeout_now(self, now, out)
             case RecoveryQuery():
