@@ -718,14 +718,16 @@ class OperationsFetched(_message.Message):
     def __init__(self, id: _Optional[int] = ..., runs: _Optional[_Iterable[int]] = ..., upto: _Optional[bytes] = ..., stamp: _Optional[int] = ..., actor: _Optional[int] = ...) -> None: ...
 
 class Commits(_message.Message):
-    __slots__ = ("id", "commits", "proof")
+    __slots__ = ("id", "commits", "proof", "is_deferred")
     ID_FIELD_NUMBER: _ClassVar[int]
     COMMITS_FIELD_NUMBER: _ClassVar[int]
     PROOF_FIELD_NUMBER: _ClassVar[int]
+    IS_DEFERRED_FIELD_NUMBER: _ClassVar[int]
     id: int
     commits: _containers.RepeatedScalarFieldContainer[bytes]
     proof: int
-    def __init__(self, id: _Optional[int] = ..., commits: _Optional[_Iterable[bytes]] = ..., proof: _Optional[int] = ...) -> None: ...
+    is_deferred: bool
+    def __init__(self, id: _Optional[int] = ..., commits: _Optional[_Iterable[bytes]] = ..., proof: _Optional[int] = ..., is_deferred: _Optional[bool] = ...) -> None: ...
 
 class Applied(_message.Message):
     __slots__ = ("id", "vector", "wants_reply", "catching_up", "actor", "stable", "offline_digest", "progress")

@@ -34,12 +34,15 @@ MESSAGE_BYTES = 1 << 20
 
 
 def _put_commits(addressed: pb.Addressed, message: Commits) -> None:
-    addressed.commits.id, addressed.commits.proof = message.id, message.proof
-    addressed.commits.commits.extend(message.commits)
+    to = addressed.commits
+    to.id = message.id
+    to.proof = message.proof
+    to.is_deferred = message.is_deferred
+    to.commits.extend(message.commits)
 
 
 def _commits_of(it: pb.Commits) -> Commits:
-    return Commits(it.id, list(it.commits), it.proof)
+    return Commits(it.id, it.commits[:], it.proof, it.is_deferred)
 
 
 def _put_applied(addressed: pb.Addressed, message: Applied) -> None:

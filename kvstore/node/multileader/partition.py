@@ -72,6 +72,7 @@ from kvstore.placement.ring import Ring
 from kvstore.replication.attempts import Attempt
 from kvstore.replication.events import PeerDown, Received, TimePassed
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
+from kvstore.replication.multileader.deferred_commits import WriteLoad
 from kvstore.replication.multileader.effects import (
     Answer,
     CommitsAwaited,
@@ -119,6 +120,7 @@ class MultileaderPartition(CausalPartition):
         services: PartitionServices,
         *,
         settings: MultileaderSettings,
+        write_load: WriteLoad,
         rng: Random,
         now: Millis,
     ) -> None:
@@ -148,6 +150,7 @@ class MultileaderPartition(CausalPartition):
             offline_relations=offline_leaders.relations_of(self._place),
             is_new_actor=group_metadata.disk not in ("", self._disk),
             missing_keys=group_metadata.missing_keys,
+            write_load=write_load,
         )
         self.replica.tombstone_collector.on_collected(group_metadata.collected_stamp)
         self.replica.down.update(filter(self._liveness.is_down, self.replica.links))

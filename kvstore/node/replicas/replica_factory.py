@@ -44,6 +44,7 @@ from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.settings import BATCH_BYTES, ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.multileader.conflict_policies import policy_of
+from kvstore.replication.multileader.deferred_commits import WriteLoad
 from kvstore.replication.multileader.settings import MultileaderSettings
 from kvstore.replication.raft.effects import Damaged
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
@@ -93,6 +94,7 @@ class ReplicaFactory:
         self._causal_services = PartitionServices(
             engine, Millis(config.limits.clock_ahead_ms_max), liveness, functions, OrderlyStops(liveness)
         )
+        self._write_load = WriteLoad()
         self.hedging = Hedging(config.leaderless.hedged_reads_percent, Millis(config.leaderless.retry_ms))
 
         # What the Raft groups share: the limits of their logs, their archives, and the throttle of moves.
@@ -259,7 +261,14 @@ class ReplicaFactory:
         settings = settings.for_one_of(len(keyspace.partitions), is_offline_leader=keyspace.home is not None)
 
         return MultileaderPartition(
-            group, group_metadata, ring, self._causal_services, now=now.monotonic, rng=rng, settings=settings
+            group,
+            group_metadata,
+            ring,
+            self._causal_services,
+            now=now.monotonic,
+            rng=rng,
+            write_load=self._write_load,
+            settings=settings,
         )
 
     def create_metadata(

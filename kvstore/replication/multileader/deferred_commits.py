@@ -1,63 +1,84 @@
-"""Deferred commits: a busy leader ships its log every few milliseconds, instead of after each fsync.
+"""Deferred commits: a busy leader replicates every few milliseconds, instead of after each fsync.
 
-A message with one small write costs its receiver a step, an fsync and a reply, nearly as much as one with twenty.
-Batching them gives 16 synchronous workers a fifth more puts. The same gained nothing in leaderless mode.
+A message with one small write costs its receiver a step, an fsync and a reply, nearly as much as one with twenty. So
+while a node is busy, its leaders save each of these:
 
-A leader is *busy* when writes of several clients have queued up, so a single client never makes it busy. It still ships
-at once whenever a client waits for that: if a write needs the disks of other leaders, and if another leader asks for
-this one's vector, which it does when a request there depends on writes that it lacks.
+* The sender ships its log once in each interval, in a message that is marked as *deferred*.
+* The receiver does not acknowledge such a message. A later acknowledgement covers it (`log_shipping.py`).
+* A busy receiver applies it together with its next own writes, in their fsync, or at the end of its interval.
 
-Safety does not depend on this module: a deferred message is like one that the network delays.
+A node is *busy* when writes of several clients overlap, so a single client never makes it busy. A leader still ships at
+once whenever a client waits for that: if a write needs the disks of other leaders, and if another leader asks for this
+one's vector, which it does when a request there depends on writes that it lacks.
+
+Safety does not depend on this module: it acts like a network that delays commits and loses acknowledgements.
 """
 
-from collections.abc import Set
 from typing import Final
 
 from kvstore.core.ids import NEVER, Index, Instant, Millis
+from kvstore.replication.multileader.writes import OpenWrites
 
 BUSY_INTERVALS: Final = 3
-"""A leader stays busy for this many intervals after writes have queued up."""
+"""A node stays busy for this many intervals after writes have overlapped."""
+
+
+class WriteLoad:
+    """Detects overlapping writes. All leaders of a node share it, because they share frames and fsyncs."""
+
+    def __init__(self) -> None:
+        self.overlapped_at = Millis(-NEVER)
+        self._last_client = 0
+        self._last_writes = OpenWrites()
+        """Those of the leader that got the last write."""
+
+    def before_write(self, now: Millis, client: int, writes: OpenWrites) -> None:
+        """Record that a client adds a write to these."""
+        if client != self._last_client and self._last_writes.has_unpersisted:
+            self.overlapped_at = now
+        self._last_client = client
+        self._last_writes = writes
 
 
 class DeferredCommits:
-    """The end of a leader's log that is not shipped yet. With an interval of 0 nothing is deferred."""
+    """The timer of a leader, and the end of its log that is not shipped yet. With an interval of 0 nothing waits."""
 
-    def __init__(self, interval_ms: int) -> None:
+    def __init__(self, interval_ms: int, load: WriteLoad) -> None:
         self._interval_ms = interval_ms
-        self._busy_until = Millis(0)
-        self._after: Index | None = None
-        """The entries after this one are deferred; None: no entry is."""
+        self.load = load
+        self.after: Index | None = None
+        """The entries after this one are not shipped yet; None: each is shipped when it is on disk."""
         self.due_at = NEVER
-        """When they have to be shipped."""
+        """When the log is shipped, and received commits are applied."""
+        self.is_awaited = False
+        """Whether that is due early, because a client waits for it."""
 
-    def before_writes(self, now: Instant, clients: Set[int], last: Index) -> None:
-        """Defer the entries after `last`, if the leader is busy. The next one has writes of these clients."""
-        if len(clients) > 1:
-            self._busy_until = Millis(now.monotonic + BUSY_INTERVALS * self._interval_ms)
-        if self._after is None and now.monotonic < self._busy_until:
-            self._after = last
-            # Intervals follow the wall clock, so that partitions share frames, and senders share a receiver's fsync.
+    def is_busy(self, now: Instant) -> bool:
+        return now.monotonic - self.load.overlapped_at < BUSY_INTERVALS * self._interval_ms
+
+    def defer_after(self, now: Instant, last: Index) -> None:
+        """Keep the entries after `last` until the end of the interval."""
+        if self.after is None:
+            self.after = last
+            self.start_timer(now)
+
+    def start_timer(self, now: Instant) -> None:
+        if self.due_at == NEVER:
+            # Intervals follow the wall clock, so that partitions share frames, and senders share a receiver's step.
             self.due_at = Millis(now.monotonic + self._interval_ms - now.wall % self._interval_ms)
 
-    def last_to_send(self, persisted: Index) -> Index:
-        """Return the last entry that may be shipped now, if the log is on disk up to `persisted`."""
-        return persisted if self._after is None else min(persisted, self._after)
-
     def expire(self) -> None:
-        """Make the deferred entries due in the present step."""
-        if self._after is not None:
+        """End the interval in the present step."""
+        if self.due_at != NEVER:
             self.due_at = Millis(0)
+            self.is_awaited = True
 
-    def release_if_due(self, now: Millis) -> bool:
-        """Return whether deferred entries may be shipped from now on."""
-        if now < self.due_at:
-            return False
-        self._after = None
+    def end_interval(self) -> None:
+        self.after = None
         self.due_at = NEVER
-        return True
+        self.is_awaited = False
 
     def disable(self) -> None:
-        """Make the deferred entries due, and defer no more, because the node stops."""
+        """End the interval, and begin no other, because the node stops."""
         self._interval_ms = 0
-        self._busy_until = Millis(0)
         self.expire()

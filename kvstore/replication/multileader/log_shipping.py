@@ -42,6 +42,7 @@ from kvstore.placement.keyspaces import ALL_TO_ALL, RING, STAR
 from kvstore.replication.multileader.change_sets import decode_commit, encode_commit
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.messages import Applied, Commits, Truncated
+from kvstore.replication.multileader.settings import MESSAGE_BYTES_MIN
 
 if TYPE_CHECKING:
     from kvstore.replication.multileader.replica import MultileaderReplica
@@ -153,6 +154,8 @@ class Link:
         self._stuck: dict[int, _Standstill] = {}
         """By the actors whose writes it lacks."""
         self._sent_id = self._answered_id = 0
+        self._has_acknowledged = False
+        """Whether it is a replica, and has acknowledged commits since the last tick."""
         self.sent_commits = 0
         self.has_more = False
         """Whether more can be sent, but this turn was long enough."""
@@ -190,9 +193,12 @@ class Link:
         return self._state_fetch is not None if self.peer in replica.down else self._is_behind(replica)
 
     def _is_behind(self, replica: "MultileaderReplica") -> bool:
-        """Return whether it lacks commits, or needs this leader's vector to find a source while it is catching up."""
-        is_unknown = not self.has_sent_vector or self.is_vector_outdated
-        return is_unknown or self.catching_up or not descends(self.vector, replica.vector)
+        return self._needs_exchange or not descends(self.vector, replica.vector)
+
+    @property
+    def _needs_exchange(self) -> bool:
+        """Whether its vector is unknown, or it needs this leader's to find a source while it is catching up."""
+        return not self.has_sent_vector or self.is_vector_outdated or self.catching_up
 
     def needs_from(self, replica: "MultileaderReplica", upto: Index) -> Index:
         """Return the entry after which it needs the log, at most `upto`. Raise Corruption."""
@@ -242,6 +248,7 @@ class Link:
         self.vector = decode_context(message.vector)
         self.catching_up = message.catching_up
         self._answered_id = max(self._answered_id, message.id)
+        self._has_acknowledged |= message.id > 0 and self.offline_relation is None
         self._offline_digest = message.offline_digest
         self.progress = message.progress
         if message.stable:
@@ -281,9 +288,15 @@ class Link:
 
     # ── sending ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def send(self, replica: "MultileaderReplica", out: Effects) -> None:
-        """Send the next commits that it lacks, up to the limit of unacknowledged messages."""
+    def send(self, replica: "MultileaderReplica", out: Effects, *, is_deferred: bool = False) -> None:
+        """Send the next commits that it lacks, up to the limit of unacknowledged messages.
+
+        `is_deferred`: no client waits for them.
+        """
         self.has_more = False
+        deferred_after = replica.deferred_commits.after
+        if deferred_after is not None and replica.log.start_index <= deferred_after <= self._position:
+            return
         if (
             not self.has_sent_vector
             or self._is_truncated
@@ -298,7 +311,9 @@ class Link:
             self._restart(replica, out)
             if self._is_truncated:
                 return
-        upto = replica.deferred_commits.last_to_send(self._may_send_upto(replica))
+        upto = self._may_send_upto(replica)
+        if deferred_after is not None:
+            upto = min(upto, deferred_after)
         if self._position >= upto:
             return
 
@@ -337,7 +352,7 @@ class Link:
 
             self.has_more = self._position >= turn_ends
             if size >= settings.batch_bytes or (commits and (self._position >= upto or self.has_more)):
-                self._send_commits(replica, commits, out)
+                self._send_commits(replica, commits, out, is_deferred=is_deferred and self._may_skip_ack(replica, size))
                 commits = []
                 size = 0
             if self.has_more:
@@ -345,13 +360,24 @@ class Link:
 
         assert not commits, "collected commits are sent when the log, the message or the turn ends"
 
-    def _send_commits(self, replica: "MultileaderReplica", commits: list[tuple[int, bytes]], out: Effects) -> None:
+    def _may_skip_ack(self, replica: "MultileaderReplica", size: int) -> bool:
+        """Return whether the next message may stay unacknowledged, until the answer to a later one covers it."""
+        if self.offline_relation is not None or self._forwarded_actors or size >= MESSAGE_BYTES_MIN:
+            return False
+
+        # The answer has to arrive before the limit of unacknowledged messages is reached.
+        ack_interval = max(1, replica.settings.messages_max // 2)
+        return (self._sent_id + 1) % ack_interval != 0
+
+    def _send_commits(
+        self, replica: "MultileaderReplica", commits: list[tuple[int, bytes]], out: Effects, *, is_deferred: bool = False
+    ) -> None:
         """Send commits, given as (actor, bytes). A message has one proof, so each proof begins a new one."""
         proofs = {actor: former.proof for actor, former in replica.log.former_actors.items()}
         self.sent_commits += len(commits)
         for proof, run in groupby(commits, lambda commit: proofs.get(commit[0], replica.proof)):
             self._sent_id += 1
-            out.send.append((self.peer, Commits(self._sent_id, [data for _, data in run], proof)))
+            out.send.append((self.peer, Commits(self._sent_id, [data for _, data in run], proof, is_deferred)))
 
     def _actors(self, replica: "MultileaderReplica") -> set[int]:
         """Return the actors whose writes are sent to it, if not all are."""
@@ -407,8 +433,13 @@ class Link:
             if now.monotonic - self._down_since >= _FETCH_KEPT_MS:
                 self._state_fetch = None
             return
-        if self._is_behind(replica):
+
+        # A busy leader gets vectors anyway, with the acknowledgements of its commits.
+        is_informed = self._has_acknowledged and replica.deferred_commits.is_busy(now) and not self._needs_exchange
+        self._has_acknowledged = False
+        if self._is_behind(replica) and not is_informed:
             self.request_vector(replica, out)
+
         stuck = self._find_stuck(replica, now.monotonic, out) if self.has_sent_vector else set()
         if stuck:
             self._answered_id = self._sent_id

@@ -24,6 +24,8 @@ class Commits(msgspec.Struct, frozen=True, gc=False):
     id: int
     commits: list[bytes]
     proof: int = 0
+    is_deferred: bool = False
+    """Whether no client waits for them, so that they need no acknowledgement (`deferred_commits.py`)."""
 
     def __repr__(self) -> str:
         return f"Commits(id={self.id}, commits={self.commits})"  # the proof is secret
@@ -32,10 +34,10 @@ class Commits(msgspec.Struct, frozen=True, gc=False):
 class Applied(msgspec.Struct, frozen=True, gc=False):
     """What the sender has applied, all of it on its disk.
 
-    Sent for each `Commits`, whose `id` it repeats, and repeatedly while some leader lacks something. `wants_reply`:
-    respond with the same message. `catching_up`: the sender's state is not causally consistent yet, see
-    `state_transfer.py`. `actor`: the actor as which the sender writes. `stable`, for an offline leader: once it has
-    applied `vector`, it can receive no more writes whose leaders had not applied `stable`.
+    Sent for each `Commits` that is not deferred, whose `id` it repeats, and repeatedly while some leader lacks
+    something. `wants_reply`: respond with the same message. `catching_up`: the sender's state is not causally
+    consistent yet, see `state_transfer.py`. `actor`: the actor as which the sender writes. `stable`, for an offline
+    leader: once it has applied `vector`, it can receive no more writes whose leaders had not applied `stable`.
     """
 
     id: int

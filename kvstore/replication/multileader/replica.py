@@ -21,7 +21,7 @@ from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, Ro
 from kvstore.replication.multileader.actors import draw_actor
 from kvstore.replication.multileader.causal_buffer import COMMITS_PER_STEP, CausalBuffer
 from kvstore.replication.multileader.change_sets import RecordTable, decode_commit, is_ready
-from kvstore.replication.multileader.deferred_commits import DeferredCommits
+from kvstore.replication.multileader.deferred_commits import DeferredCommits, WriteLoad
 from kvstore.replication.multileader.effects import (
     CommitsAwaited,
     Effects,
@@ -32,6 +32,7 @@ from kvstore.replication.multileader.effects import (
     ReadDone,
     ReadRequested,
     Refused,
+    WriteRequested,
     WritesRequested,
 )
 from kvstore.replication.multileader.local_reads import LocalReads
@@ -78,12 +79,13 @@ class MultileaderReplica:
         offline_relations: Mapping[NodeId, OfflineRelation] | None = None,
         is_new_actor: bool = False,
         missing_keys: Iterable[bytes] = (),
+        write_load: WriteLoad | None = None,
     ) -> None:
         """Create a leader whose table contains everything in its log. `recovering`: its disk was lost, or it stopped
         during a state transfer.
 
         `offline_relations`: the offline leaders, or the home cluster. `is_new_actor`: the disk is a copy, so another
-        leader may write as the actor in its log. `missing_keys`: see `RowRepair`.
+        leader may write as the actor in its log. `missing_keys`: see `RowRepair`. `write_load`: that of the node.
         """
         self.me = me
         self.membership = membership
@@ -109,7 +111,7 @@ class MultileaderReplica:
         """Number of this leader's latest write, including this step."""
 
         self.log_shipper = LogShipper()
-        self.deferred_commits = DeferredCommits(settings.defer_ms)
+        self.deferred_commits = DeferredCommits(settings.defer_ms, write_load or WriteLoad())
         self._requested_with: Context | None = None
         """This leader's vector when it last asked for the deferred commits of the others."""
         self.causal_buffer = CausalBuffer(settings.inbox_bytes_max)
@@ -315,10 +317,7 @@ class MultileaderReplica:
                 elif sender == self.me and isinstance(message, Commits):  # of a log that was put aside
                     self._accept(message)
             case WritesRequested(writes=writes):
-                if self._may_defer_commits:
-                    self.deferred_commits.before_writes(now, {write.client for write in writes}, self.log.last)
-                for request in writes:
-                    self.writes.on_write_requested(self, now, request, out)
+                self._on_writes_requested(now, writes, out)
             case ReadRequested():
                 self._on_read_requested(event, out)
             case PageRequested():
@@ -336,6 +335,7 @@ class MultileaderReplica:
                     self.links[peer].on_down(now.monotonic)
                 self.writes.on_replicated(self, out)
             case CommitsAwaited():
+                self._apply_buffered()
                 self.request_deferred_commits(out)
             case HomeRefused():
                 self._is_refused = True
@@ -347,6 +347,12 @@ class MultileaderReplica:
                 self._set_membership(event, out)
             case _:
                 assert_never(event)
+
+        if self.writes.has_unreplicated:
+            self.deferred_commits.expire()
+        is_interval_over = self.deferred_commits.due_at <= now.monotonic
+        if is_interval_over:
+            self._apply_buffered()
 
         # The vector is never changed in place, so its identity shows whether the event has applied anything.
         if self.vector is not before:
@@ -360,7 +366,8 @@ class MultileaderReplica:
         if self.membership.step is not None:
             self._restrict(out)
         self.log_shipper.update_shares(self, out)
-        self._ship_due_commits(now, out)
+        if is_interval_over:
+            self._ship_deferred_commits(now, out)
         self.step_log.end_step(self, out)
 
         out.damaged = self._damage
@@ -374,17 +381,30 @@ class MultileaderReplica:
             out.wake_at = self.deferred_commits.due_at
         return out
 
-    @property
-    def _may_defer_commits(self) -> bool:
-        """In a ring or a star, a leader forwards the writes of others, and cannot know whether their clients wait."""
-        return self.settings.topology == ALL_TO_ALL and self.membership.step is None
+    def _on_writes_requested(self, now: Instant, writes: list[WriteRequested], out: Effects) -> None:
+        self._apply_buffered()
+        for request in writes:
+            self.deferred_commits.load.before_write(now.monotonic, request.client, self.writes)
+            self.writes.on_write_requested(self, now, request, out)
 
-    def _ship_due_commits(self, now: Instant, out: Effects) -> None:
-        if self.writes.has_unreplicated:
-            self.deferred_commits.expire()
-        if self.deferred_commits.release_if_due(now.monotonic):
-            for link in self.links.values():
-                link.send(self, out)
+        if self._may_defer(now):
+            self.deferred_commits.defer_after(now, self.log.last)
+
+    def _may_defer(self, now: Instant) -> bool:
+        """In a ring or a star, a leader forwards the writes of others, and cannot know whether their clients wait."""
+        is_direct = self.settings.topology == ALL_TO_ALL and self.membership.step is None
+        return is_direct and self.deferred_commits.is_busy(now)
+
+    def _ship_deferred_commits(self, now: Instant, out: Effects) -> None:
+        deferred = self.deferred_commits
+        is_deferred = not deferred.is_awaited
+        deferred.end_interval()
+
+        # Writes that are still on their way to the disk would otherwise follow in a message of their own.
+        if is_deferred and self.writes.has_unpersisted and self._may_defer(now):
+            deferred.defer_after(now, self.persisted)
+        for link in self.links.values():
+            link.send(self, out, is_deferred=is_deferred)
 
     def request_deferred_commits(self, out: Effects) -> None:
         """Ask the other leaders for what they defer, unless nothing was applied here since they were last asked."""
@@ -407,8 +427,12 @@ class MultileaderReplica:
     def _on_message(self, now: Instant, sender: NodeId, message: Message, out: Effects) -> None:
         match message:
             case Commits():
-                self._on_commits(sender, message, out)
+                if message.is_deferred:
+                    self._on_deferred_commits(now, message)
+                else:
+                    self._on_commits(sender, message, out)
             case Applied():
+                self._apply_buffered()  # this may be the answer for which a request waits
                 self._detect_old_disk(decode_context(message.vector))
                 self.links[sender].on_applied(self, message, out)
                 self._replace_unproven_actor()
@@ -569,7 +593,18 @@ class MultileaderReplica:
             out.send_after_fsync.append((sender, self.applied(message.id)))
             notify_origins(self, sender, self.step_log.origins, out)
 
-    def _accept(self, message: Commits) -> bool:
+    def _on_deferred_commits(self, now: Instant, message: Commits) -> None:
+        """Keep the commits for the next own write if one is likely, so that both share an fsync."""
+        if self.is_closed:
+            return
+
+        is_awaited = self.vector is self._requested_with or self.state_transfer is not None
+        may_wait = self._may_defer(now) and not is_awaited
+        self._accept(message, may_wait=may_wait)
+        if may_wait:
+            self.deferred_commits.start_timer(now)
+
+    def _accept(self, message: Commits, *, may_wait: bool = False) -> bool:
         """Return False if a commit is invalid, perhaps one from a newer node."""
         for data in message.commits:
             try:
@@ -578,12 +613,13 @@ class MultileaderReplica:
                 return False  # the next acknowledgement shows the sender what arrived before it
             if self.vector.get(commit.origin, 0) >= commit.last:
                 self.repeated_commits += 1
-            elif is_ready(commit, self.vector) and not self._is_fetching_state:
+            elif not may_wait and is_ready(commit, self.vector) and not self._is_fetching_state:
                 self.step_log.apply(self, commit, data)
                 self.applied_commits += 1
             else:
                 self.causal_buffer.put(commit, data)
-        self._apply_buffered()
+        if not may_wait:
+            self._apply_buffered()
         return True
 
     def _apply_buffered(self) -> None:
