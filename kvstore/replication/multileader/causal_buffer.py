@@ -1,4 +1,4 @@
-"""Commits of other leaders that arrive before something they depend on, and wait until that is applied."""
+"""Commits of other leaders that wait: for commits that they depend on, or for the next fsync of a busy leader."""
 
 from typing import Final
 
@@ -21,7 +21,7 @@ class CausalBuffer:
         self._bytes_max = bytes_max
         self._waiting: dict[int, dict[int, _Arrived]] = {}
         """By actor and first number."""
-        self._bytes = 0
+        self.size_bytes = 0
         self._dropped_up_to: Context = {}
         self.dropped = 0
 
@@ -33,14 +33,15 @@ class CausalBuffer:
         waiting = self._waiting.setdefault(commit.origin, {})
         if commit.first in waiting:
             return
-        if self._bytes + len(data) > self._bytes_max:
+        if self.size_bytes + len(data) > self._bytes_max:
             self.dropped += 1
             return
         waiting[commit.first] = (commit, data)
-        self._bytes += len(data)
+        self.size_bytes += len(data)
 
     def clear(self) -> None:
-        self._waiting, self._bytes = {}, 0
+        self._waiting = {}
+        self.size_bytes = 0
 
     def pop_ready(self, vector: Context) -> _Arrived | None:
         """Remove and return a commit that can be applied now; None if there is none."""
@@ -48,7 +49,9 @@ class CausalBuffer:
             found = waiting.get(vector.get(origin, 0) + 1)
             if found is not None and is_ready(found[0], vector):
                 del waiting[found[0].first]
-                self._bytes -= len(found[1])
+                if not waiting:
+                    del self._waiting[origin]
+                self.size_bytes -= len(found[1])
                 return found
         return None
 
@@ -62,6 +65,6 @@ class CausalBuffer:
             if done == before.get(origin, 0):
                 continue
             for first in [first for first in waiting if first <= done]:
-                self._bytes -= len(waiting.pop(first)[1])
+                self.size_bytes -= len(waiting.pop(first)[1])
             if not waiting:
                 del self._waiting[origin]

@@ -13,8 +13,7 @@ def log_needed_from(replica: "MultileaderReplica", flushed: Index) -> Index:
     """Return the first entry that the log must keep if the state on disk contains everything up to `flushed`.
 
     Entries that some leader lacks are kept up to a size limit. Two kinds are kept in any case: writes that no other
-    leader has, and entries that a leader will need after fetching the state; otherwise a large state would be
-    outdated whenever its transfer ends. Raise Corruption.
+    leader has, and entries that a leader will need after fetching the state (`fetch_hold.py`). Raise Corruption.
     """
     keep = min(flushed, replica.persisted)
     if not replica.links:
@@ -29,7 +28,7 @@ def log_needed_from(replica: "MultileaderReplica", flushed: Index) -> Index:
         # A leader that is further behind than the limit has to fetch the state.
         unreplicated = _unreplicated_from(replica, keep)
         within_limit = log.position_of_last(bytes_max, keep)
-        after_fetches = [link.log_needed_after_fetch(keep) for link in replica.links.values()]
+        after_fetches = [link.log_needed_after_fetch(replica, keep) for link in replica.links.values()]
         needed = min(unreplicated, within_limit, *after_fetches)
     elif replica.is_offline_leader:
         # A node that is behind the log needs none of it, but cannot fetch the state here.

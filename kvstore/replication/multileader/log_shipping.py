@@ -41,6 +41,7 @@ from kvstore.core.ranges import range_after
 from kvstore.placement.keyspaces import ALL_TO_ALL, RING, STAR
 from kvstore.replication.multileader.change_sets import decode_commit, encode_commit
 from kvstore.replication.multileader.effects import Effects
+from kvstore.replication.multileader.fetch_hold import FetchHold
 from kvstore.replication.multileader.messages import Applied, Commits, Truncated
 from kvstore.replication.multileader.settings import MESSAGE_BYTES_MIN
 
@@ -50,8 +51,6 @@ _STEPS_PER_READ = 64
 """Log entries that are read together."""
 _STEPS_PER_TURN = 1_024
 """Log entries that are scanned before other work gets a turn: most may contain nothing that the other leader lacks."""
-_FETCH_KEPT_MS = 60_000
-"""The log for a leader that fetches the state is kept for this long after it became unreachable."""
 _COPY_PATIENCE = 30
 """A leader that copies its first state counts as stuck after this many times `stuck_ms`."""
 
@@ -140,11 +139,8 @@ class Link:
         """Whether it may have got writes since its last vector that their writer has lost (`tombstone_gc.py`)."""
         self._is_truncated = False
         """Whether it lacks writes that are not in the log any more."""
-        self._state_fetch: tuple[Index, Context] | None = None
-        """Set while it fetches the state: it needs the log from this entry on, until it has applied this vector and
-        serves again.
-        """
-        self._down_since = Millis(0)
+        self._fetch_hold: FetchHold | None = None
+        """Set while it fetches the state."""
         self._sent: Context = {}
         """What it has, or what was sent to it."""
         self._position = Index(0)
@@ -190,7 +186,7 @@ class Link:
 
     def needs_ticks(self, replica: "MultileaderReplica") -> bool:
         """Return whether it is up and, as far as known, lacks something; or is down, and the log is kept for it."""
-        return self._state_fetch is not None if self.peer in replica.down else self._is_behind(replica)
+        return self._fetch_hold is not None if self.peer in replica.down else self._is_behind(replica)
 
     def _is_behind(self, replica: "MultileaderReplica") -> bool:
         return self._needs_exchange or not descends(self.vector, replica.vector)
@@ -210,7 +206,7 @@ class Link:
             place = log.find_position(self.vector, replica.own_actors_for(self.vector), upto)
         if place is None:
             place = upto  # the log is of no use to it
-        return min(place, self._state_fetch[0]) if self._state_fetch is not None else place
+        return min(place, self.log_needed_after_fetch(replica, upto))
 
     # ── receiving ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -253,8 +249,8 @@ class Link:
         self.progress = message.progress
         if message.stable:
             self.stable = (decode_context(message.stable), self.vector)
-        if self._state_fetch is not None and not self.catching_up and descends(self.vector, self._state_fetch[1]):
-            self._state_fetch = None
+        if self._fetch_hold is not None and not self.catching_up and descends(self.vector, self._fetch_hold.vector):
+            self._fetch_hold = None
 
         # In these cases what was sent so far does not show what the peer has, so shipping begins again at its vector.
         has_copied = was_copying and not self._copies_first_state
@@ -271,20 +267,24 @@ class Link:
             out.send_after_fsync.append((self.peer, self._vector_message(replica)))
         self.send(replica, out)
 
-    def on_fetch(self, replica: "MultileaderReplica") -> None:
-        """Record that it begins to fetch the state, or starts again from the beginning."""
-        if self._state_fetch is None:
-            self._state_fetch = (replica.log.last, replica.vector)
+    def on_fetch(self, replica: "MultileaderReplica", start: bytes) -> None:
+        """Record that it fetches the state from this key on."""
+        hold = self._fetch_hold
+        if start and hold is not None:
+            hold.next_key = max(hold.next_key, start)
 
-    def log_needed_after_fetch(self, default: Index) -> Index:
-        """Return the entry after which it will need the log when it has fetched the state; `default` if it is not
-        fetching.
-        """
-        return self._state_fetch[0] if self._state_fetch is not None else default
+        # A transfer that begins again needs only later entries. Its tree and its first page share one hold.
+        if not start and (hold is None or hold.next_key):
+            self._fetch_hold = FetchHold(replica.log.last, replica.vector)
 
-    def on_down(self, now: Millis) -> None:
-        """Handle that it is unreachable."""
-        self._down_since = now
+    def log_needed_after_fetch(self, replica: "MultileaderReplica", upto: Index) -> Index:
+        """Return the entry, at most `upto`, after which it needs the log for a state transfer. Raise Corruption."""
+        if self._fetch_hold is None:
+            return upto
+
+        # After its merge it applies the log, perhaps for long, before it serves again.
+        applied = replica.log.find_position(self.vector, replica.vector, upto)
+        return min(upto, max(self._fetch_hold.entry, applied or Index(0)))
 
     # ── sending ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -429,9 +429,11 @@ class Link:
 
     def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         """Exchange vectors while it lacks something, and send again what has not arrived."""
+        if self._fetch_hold is not None:
+            writes_of_others = sum(self.vector.values()) - self.vector.get(self.actor, 0)
+            if self._fetch_hold.is_stalled(now.monotonic, writes_of_others):
+                self._fetch_hold = None
         if self.peer in replica.down:
-            if now.monotonic - self._down_since >= _FETCH_KEPT_MS:
-                self._state_fetch = None
             return
 
         # A busy leader gets vectors anyway, with the acknowledgements of its commits.

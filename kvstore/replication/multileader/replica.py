@@ -269,6 +269,9 @@ class MultileaderReplica:
 
     def check_reachable(self, needed: int) -> None:
         """Raise QuorumUnreachable if fewer than `needed` leaders are up."""
+        if needed == 1 and self.membership.step is None:
+            return
+
         nodes, needed = self.membership.quorum(needed)
         names = [self.me, *(peer for peer in self.links if peer in nodes and peer not in self.down)]
         if len(names) < needed:
@@ -332,7 +335,6 @@ class MultileaderReplica:
             case PeerDown(peer=peer):
                 if peer in self.links:
                     self.down.add(peer)
-                    self.links[peer].on_down(now.monotonic)
                 self.writes.on_replicated(self, out)
             case CommitsAwaited():
                 self._apply_buffered()
@@ -505,11 +507,15 @@ class MultileaderReplica:
         self.writes.on_applied(self, now, out)
 
     def _on_persisted(self, end: LogPosition, out: Effects) -> None:
+        deferred_after = self.deferred_commits.after
+        may_ship_more = deferred_after is None or deferred_after > self.persisted
         self.persisted = max(self.persisted, end.index)
+
         self.writes.on_persisted(self, out)
         self.reads.on_persisted(self.persisted, out)
-        for link in self.links.values():
-            link.send(self, out)
+        if may_ship_more:
+            for link in self.links.values():
+                link.send(self, out)
 
     def _on_time_passed(self, now: Instant, out: Effects) -> None:
         if self.wake_at is None or now.monotonic < self.wake_at:
@@ -529,21 +535,37 @@ class MultileaderReplica:
 
     def _set_alarm(self, now: Instant) -> None:
         """Set the next wake-up: every `retry_ms` while a leader lacks something or work is open."""
-        has_work = len(self.tree_build) or (self.state_transfer is not None and self.state_transfer.needs_step)
-        if not self._applies_left or has_work or any(link.has_more for link in self.links.values()):
+        if self._has_work_left():
             self.wake_at = Millis(now.monotonic + 2) if self.table.is_cold else now.monotonic
             return
-        busy = self.writes.has_timeouts or len(self.row_repair) or self.state_transfer is not None
-        if busy or any(link.needs_ticks(self) for link in self.links.values()):
-            retry_at = Millis(now.monotonic + self.settings.retry_ms)
-            if self.wake_at is None or self.wake_at > retry_at:
-                self.wake_at = retry_at
+
+        retry_at = Millis(now.monotonic + self.settings.retry_ms)
+        wake_at = NEVER if self.wake_at is None else self.wake_at
         if self.is_recovering:
             due_at = self.state_transfer.throttled_until if self.state_transfer is not None else None
-        else:
+        elif wake_at > retry_at:
             due_at = self.tombstone_collector.wake_at(now)
-        if due_at is not None and (self.wake_at is None or self.wake_at > due_at):
-            self.wake_at = due_at
+        else:
+            return  # as in most steps under load; tombstones can wait for the alarm that is set
+
+        if due_at is not None:
+            wake_at = min(wake_at, due_at)
+        if wake_at > retry_at and self._needs_ticks():
+            wake_at = retry_at
+        self.wake_at = None if wake_at == NEVER else wake_at
+
+    def _has_work_left(self) -> bool:
+        """Return whether work was cut short to keep the step brief."""
+        for link in self.links.values():
+            if link.has_more:
+                return True
+        is_transferring = self.state_transfer is not None and self.state_transfer.needs_step
+        return is_transferring or not self._applies_left or len(self.tree_build) > 0
+
+    def _needs_ticks(self) -> bool:
+        if self.writes.has_timeouts or len(self.row_repair) or self.state_transfer is not None:
+            return True
+        return any(link.needs_ticks(self) for link in self.links.values())
 
     # ── client reads ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -624,11 +646,10 @@ class MultileaderReplica:
 
     def _apply_buffered(self) -> None:
         """Apply buffered commits that are ready, up to the limit for one step; the next step continues."""
-        while (
-            not self._is_fetching_state
-            and self._applies_left
-            and (found := self.causal_buffer.pop_ready(self.vector)) is not None
-        ):
+        if not self.causal_buffer.size_bytes or self._is_fetching_state:
+            return
+
+        while self._applies_left and (found := self.causal_buffer.pop_ready(self.vector)) is not None:
             self.step_log.apply(self, *found)
             self.applied_commits += 1
             self._applies_left -= 1
@@ -649,8 +670,7 @@ class MultileaderReplica:
             self.on_damage(key)
         damaged = self.row_repair.damaged_keys(start, upto)
         selected = in_leaves(records, frozenset(request.leaves))
-        if request.start == b"":
-            self.links[sender].on_fetch(self)
+        self.links[sender].on_fetch(self, request.start)
         vector = encode_context(self.vector)
         goal = encode_context(joined(self.vector, self.merged_vector)) if self.is_recovering and self.vector else b""
         collected_stamp = self.tombstone_collector.collected_stamp

@@ -524,7 +524,7 @@ class HashTreeBuild:
         hashes = _offered_hashes(replica, tree) if tree is not None else []
         vector = encode_context(replica.vector)
         for sender, request in self._requests.items():
-            replica.links[sender].on_fetch(replica)
+            replica.links[sender].on_fetch(replica, b"")
             out.send_after_fsync.append((sender, TreeFetched(request.id, hashes, vector, replica.is_recovering)))
         self._requests = {}
 

@@ -9,7 +9,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry
-from kvstore.replication.multileader.change_sets import Change, Commit, LoggedCommit, Record, RecordTable, encode_commit
+from kvstore.replication.multileader.change_sets import Change, Commit, LoggedCommit, Record, encode_commit
 from kvstore.replication.multileader.conflict_policies import (
     LAST_WRITER_WINS,
     concurrent,
@@ -180,7 +180,7 @@ class StepLog:
             return
 
         # Only the last entry has the new vector, so the log never claims writes whose records it does not have yet.
-        while _size(records) > RECORDS_PER_ENTRY_BYTES and len(records) > 1:
+        while len(records) > 1 and _size(records) > RECORDS_PER_ENTRY_BYTES:
             half = len(records) // 2
             _log(replica, [], records[:half], lacks, before, out)
             records = records[half:]
@@ -218,27 +218,36 @@ def observe_writes(replica: "MultileaderReplica", siblings: Iterable[Sibling]) -
 
 def _remember_all(replica: "MultileaderReplica", changes: list[Change]) -> None:
     """Remember the operations in runs: consecutive changes are mostly consecutive operations of one client."""
-    table, client, first, stamp, count = replica.table, 0, 0, 0, 0
+    if not changes:
+        return
+
+    first = changes[0].sibling
+    count = 0
     for change in changes:
         one = change.sibling
-        if one.client == client and one.sequence == first + count and one.stamp == stamp + count:
-            count += 1
-            continue
-        _remember(table, client, first, count, stamp)
-        client, first, stamp, count = one.client, one.sequence, one.stamp, 1
-    _remember(table, client, first, count, stamp)
+        if one.client != first.client or one.sequence != first.sequence + count or one.stamp != first.stamp + count:
+            _remember_run(replica, first, count)
+            first = one
+            count = 0
+        count += 1
+    _remember_run(replica, first, count)
+
     for change in changes:
         if change.sibling.fingerprint:
-            table.remember_fingerprint(change.sibling)
-    replica.clock.observe(Stamp(max((change.sibling.stamp for change in changes), default=0)))
+            replica.table.remember_fingerprint(change.sibling)
 
 
-def _remember(table: RecordTable, client: int, first: int, count: int, stamp: int) -> None:
-    if client and table.is_new(client, first):
-        table.remember_all(client, first, count, stamp)
-    elif client:
+def _remember_run(replica: "MultileaderReplica", first: Sibling, count: int) -> None:
+    table = replica.table
+    replica.clock.observe(Stamp(first.stamp + count - 1))
+    if not first.client:
+        return
+
+    if count > 1 and table.is_new(first.client, first.sequence):
+        table.remember_all(first.client, first.sequence, count, first.stamp)
+    else:
         for offset in range(count):
-            table.remember(client, first + offset, stamp + offset)
+            table.remember(first.client, first.sequence + offset, first.stamp + offset)
 
 
 def _is_in_fetched_state(replica: "MultileaderReplica", sibling: Sibling) -> bool:
@@ -258,8 +267,12 @@ def _log(
     out: Effects,
 ) -> None:
     log = replica.log
-    position = log.step.position + sum(len(commit.data) for commit in commits) + _size(records)
-    position += ACTOR_BYTES * len(vector)
+    position = log.step.position + ACTOR_BYTES * len(vector)
+    for commit in commits:
+        position += len(commit.data)
+    if records:
+        position += _size(records)
+
     whole_from = log.last + 1 if lacks else log.step.whole_from
     step = LoggedStep(
         replica.actor, vector, position, whole_from, commits, records, replica.merged_vector, replica.proof
