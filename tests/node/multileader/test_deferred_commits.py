@@ -10,7 +10,7 @@ ALL = {"n1", "n2", "n3"}
 
 
 class Writers(SteppedCluster):
-    """Clients that write through n1. Time passes only in `run`."""
+    """Clients that write through n1 by default. Time passes only in `run`."""
 
     def __init__(self, **settings):
         super().__init__()
@@ -20,7 +20,7 @@ class Writers(SteppedCluster):
         self.partition = self.group_of(b"", "notes")
         self.write(b"first", clients=[1])
 
-    def write(self, key, clients=(1, 2), value=b"v", **options):
+    def write(self, key, clients=(1, 2), value=b"v", at="n1", **options):
         """Let each client put the key, in one step. Return the last one's answer, if it has come."""
         events = []
         for client in clients:
@@ -29,7 +29,7 @@ class Writers(SteppedCluster):
             batch = batch_of(client, 0, [Command(self.sequence, Kind.PUT.value, key, value)])
             request = WriteRequest(self.partition, encode(batch), **options)
             events.append(ClientRequest(self.handles, request, self.now + 5_000))
-        self.step("n1", events)
+        self.step(at, events)
         self.settle()
         return self.answers.get(self.handles)
 
@@ -49,6 +49,67 @@ def test_other_leaders_get_several_writes_as_one_entry():
     cluster.run(10)
     assert cluster.holders(b"a") == cluster.holders(b"c") == ALL
     assert cluster.replica("n3").state.applied.index == entries + 1
+
+
+def test_only_some_messages_are_acknowledged_and_the_leader_learns_the_rest_later():
+    cluster = Writers()
+    replica = cluster.replica("n1").replica
+    link = replica.links["n3"]
+    known_counts = set()
+    for number in range(12):
+        cluster.write(b"%d" % number)
+        cluster.run(10)
+        assert cluster.holders(b"%d" % number) == ALL
+        known_counts.add(link.vector[replica.actor])
+    assert 3 <= len(known_counts) <= 5
+
+    cluster.run(400)
+    assert link.lag(replica) == 0
+
+
+def busy_receiver():
+    """Return a cluster in which n3 has received the key a, and waits for a write of its own."""
+    cluster = Writers()
+    cluster.write(b"own", clients=(3, 4), at="n3")
+    cluster.run(10)
+    cluster.write(b"a")
+    cluster.run(10)
+    assert cluster.holders(b"a") == {"n1", "n2"}
+    return cluster
+
+
+def test_a_busy_leader_stores_deferred_commits_with_its_next_write():
+    cluster = busy_receiver()
+    entries = cluster.replica("n3").state.applied.index
+    cluster.write(b"b", clients=[3], at="n3")
+    assert cluster.holders(b"a") == ALL
+    assert cluster.replica("n3").state.applied.index == entries + 1
+
+
+def test_a_busy_leader_without_further_writes_stores_them_after_an_interval():
+    cluster = busy_receiver()
+    cluster.run(10)
+    assert cluster.holders(b"a") == ALL
+
+
+def test_a_busy_leader_stores_them_at_once_for_a_session():
+    cluster = busy_receiver()
+    position = cluster.answer("n1", ReadRequest(cluster.partition, [b"a"]), ms=0).receipt.position
+    assert isinstance(cluster.answer("n3", ReadRequest(cluster.partition, [b"a"], after=position), ms=0), Found)
+    assert cluster.holders(b"a") == ALL
+
+
+def test_a_busy_leader_stores_them_at_once_for_a_write_to_all_replicas():
+    cluster = busy_receiver()
+    assert cluster.write(b"b", acks=Acks.ALL).receipt.on_disk == 3
+    assert cluster.holders(b"a") == ALL
+
+
+def test_a_busy_leader_stores_them_when_it_stops():
+    cluster = busy_receiver()
+    cluster.step("n3", [Stopping()])
+    cluster.settle()
+    assert cluster.holders(b"a") == ALL
 
 
 def test_a_single_client_is_not_deferred_once_the_others_have_left():

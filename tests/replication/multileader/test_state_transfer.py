@@ -8,7 +8,7 @@ from kvstore.placement.keyspaces import TOPOLOGIES
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
 from kvstore.replication.multileader.log_shipping import Link
-from kvstore.replication.multileader.messages import Commits, FetchState, Message
+from kvstore.replication.multileader.messages import Commits, FetchState, Message, StateFetched
 from kvstore.replication.multileader.state_transfer import LEAVES
 from tests.support.multileader.cluster import MultileaderCluster
 from tests.support.multileader.steps import join, run_until, same_rows
@@ -85,6 +85,45 @@ def test_the_source_keeps_its_log_for_a_transfer_during_a_short_partition(cut_ms
     cluster.run(cut_ms)
     cluster.flush(source)
     assert (log.start_index <= began_at) == is_kept
+
+
+@pytest.mark.detects("stalled-fetches-lose-the-log")
+@pytest.mark.parametrize("is_stalled", [True, False])
+def test_the_source_keeps_its_log_for_a_connected_leader_only_while_the_transfer_advances(is_stalled) -> None:
+    cluster = MultileaderCluster(log_bytes_max=100, page_records=1)
+    for number in range(20):
+        cluster.write(N1, b"%d" % number, b"old")
+    cluster.run(500)
+    cluster.wipe(N3)
+    cluster.start(N3)
+    run_until(cluster, lambda: cluster.tables[N3].rows)
+    source = cluster.replicas[N3].state_transfer._peer
+    log = cluster.replicas[source].log
+    began_at = log.last
+
+    # As on a full disk, n3 drops the pages and requests them again.
+    for turn in range(14):
+        cluster.write(source, b"new%d" % turn, b"new")
+        cluster.now += 5_000
+        for name in cluster.names:
+            cluster.handle_event(name, TimePassed())
+
+        pages_left = 0 if is_stalled else 1
+        while cluster.in_flight:
+            _, _, message = cluster.in_flight[0]
+            pages_left -= isinstance(message, StateFetched)
+            if isinstance(message, StateFetched) and pages_left < 0:
+                del cluster.in_flight[0]
+            else:
+                cluster.deliver()
+            for name in cluster.names:
+                cluster.sync(name)
+
+    cluster.flush(source)
+    assert cluster.replicas[N3].is_recovering
+    assert (log.start_index > began_at) == is_stalled
+    cluster.run(40_000)
+    assert same_rows(cluster)
 
 
 def test_a_leader_does_not_wait_for_ever_for_writes_that_were_lost_with_a_disk() -> None:
