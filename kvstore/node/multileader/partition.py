@@ -132,12 +132,15 @@ class MultileaderPartition(CausalPartition):
         """Where the disk is now. If the log was written elsewhere, this is a copy, and the original may have written
         more. Then this leader takes another actor, so that no number is used twice.
         """
+
         self.state: MultileaderState = MultileaderState(self._engine, group_metadata.data_id, settings.policy)
         log = open_log(self._engine, partition_id, Index(group_metadata.log_start.index), self.state)
         self._is_new_child = log.last > 0 and not log.step.actor
         """Whether the log has only the entry of a split. No peer can have writes of the actor that is drawn now."""
+
         self._clock.observe(Stamp(max(self.state.stamp, group_metadata.collected_stamp)))
         observe_clocks(self._clock, self.replica_set.change)
+
         self.replica: MultileaderReplica = MultileaderReplica(
             me=self._me,
             membership=Membership.of(self.replica_set),
@@ -154,18 +157,22 @@ class MultileaderPartition(CausalPartition):
         )
         self.replica.tombstone_collector.on_collected(group_metadata.collected_stamp)
         self.replica.down.update(filter(self._liveness.is_down, self.replica.links))
+
         self.home_clock = HomeClock()
         self._opened_at = now
+        self._on_opened(now, self._load_summary())
+        self._kept_log = KeptLogReader(self._engine, partition_id, self.replica)
+
         self.reader_hold = ReaderHold(self.replica.log.start_index)
         self._is_log_held = False
         self.announces_watch_at = Millis(0)
         """From when on the next request of a watch is reported to the other leaders."""
-        self._on_opened(now, self._load_summary())
-        self._kept_log = KeptLogReader(self._engine, partition_id, self.replica)
+
         self.session_waits = SessionWaits()
         self.lagging_peers = LaggingPeers()
         self._checks_lags_at = now
         self._delayed_answers = DelayedAnswers()
+
         self._persisted_vector = self.replica.vector
         """The vector of the log on disk. It is the one in receipts, since a crash could undo the rest."""
         self._pending_vectors: deque[_VectorAt] = deque()
@@ -204,10 +211,11 @@ class MultileaderPartition(CausalPartition):
 
     def _store_confirmed_writes(self, out: StepOutput) -> None:
         """Let an offline leader count its waiting writes after a restart, too."""
-        if (
-            self.keyspace.home is not None
-            and (confirmed := self._confirmed_writes()) != self.group_metadata.confirmed_writes
-        ):
+        if self.keyspace.home is None:
+            return
+
+        confirmed = self._confirmed_writes()
+        if confirmed != self.group_metadata.confirmed_writes:
             self._store_metadata(out, self.group_metadata.with_confirmed_writes(confirmed))
 
     def _checked_time(self, now: Instant) -> Instant:
@@ -233,9 +241,13 @@ class MultileaderPartition(CausalPartition):
         """Handle that the metadata has other replicas for the partition, or another step of their change."""
         super().follow_replicas(out, replica_set)
         observe_clocks(self._clock, replica_set.change)
-        linked = set(self.replica.links)
+
+        earlier_peers = set(self.replica.links)
         self.step_replica(out, Membership.of(replica_set)._replace(is_current=self.replica.membership.is_current))
-        for peer in [peer for peer in self.replica.links if peer not in linked and self._liveness.is_down(peer)]:
+
+        # The protocol takes a new peer to be up.
+        new_peers = [peer for peer in self.replica.links if peer not in earlier_peers]
+        for peer in filter(self._liveness.is_down, new_peers):
             self.step_replica(out, PeerDown(peer))
 
     def deactivate(self) -> None:
@@ -253,13 +265,16 @@ class MultileaderPartition(CausalPartition):
 
     def step_replica(self, out: StepOutput, event: Event) -> None:
         super().step_replica(out, event)
+
         if len(self.session_waits):
             self.session_waits.on_applied(out, self.replica.vector)
-            times_out_at = self.session_waits.wake_at
-            if times_out_at is not None and (self.wake_at is None or times_out_at < self.wake_at):
-                self.wake_at = times_out_at
+            self._wake_by(self.session_waits.wake_at)
         if self._delayed_answers.due_at or out.now.monotonic >= self._checks_lags_at:
             self._pace_writers(out)
+
+    def _wake_by(self, when: Millis | None) -> None:
+        if when is not None and (self.wake_at is None or when < self.wake_at):
+            self.wake_at = when
 
     def _pace_writers(self, out: StepOutput) -> None:
         """Measure the lags of the other leaders, and send the delayed answers that need not wait any longer."""
@@ -269,7 +284,7 @@ class MultileaderPartition(CausalPartition):
 
         self._release_answers(out, until=now if self.lagging_peers.slows_writers else NEVER)
         if self._delayed_answers.due_at:
-            self.wake_at = min(self._delayed_answers.wake_at, NEVER if self.wake_at is None else self.wake_at)
+            self._wake_by(self._delayed_answers.wake_at)
 
     def _release_answers(self, out: StepOutput, *, until: Millis) -> None:
         if answers := self._delayed_answers.release(until):
@@ -281,23 +296,29 @@ class MultileaderPartition(CausalPartition):
         super()._send_replies(out, replies)
 
     def _persist(self, out: StepOutput, effects: Effects) -> None:
-        if effects.append:
-            end = LogPosition(LOG_TERM, self.replica.log.last)
-            self._append(out, effects.append, end)
-            self._pending_vectors.append(_VectorAt(end.index, self.replica.vector))
-        # The row on disk repeats four facts of the protocol, and is written if any of them has changed.
+        """Write the new log entries, and the metadata row if one of the protocol's facts in it has changed."""
+        replica = self.replica
         group_metadata = self.group_metadata
-        voter_status = VoterStatus.RECOVERING if self.replica.is_recovering else VoterStatus.VOTER
+
+        if effects.append:
+            end = LogPosition(LOG_TERM, replica.log.last)
+            self._append(out, effects.append, end)
+            self._pending_vectors.append(_VectorAt(end.index, replica.vector))
+            if group_metadata.disk != self._disk:  # the log has the new actor from now on
+                group_metadata = group_metadata.with_disk(self._disk)
+
+        voter_status = VoterStatus.RECOVERING if replica.is_recovering else VoterStatus.VOTER
         if group_metadata.voter_status != voter_status:
             group_metadata = group_metadata.with_voter_status(voter_status)
-        if effects.append and group_metadata.disk != self._disk:  # the log has the new actor from now on
-            group_metadata = group_metadata.with_disk(self._disk)
-        missing_keys = self.replica.row_repair.missing_keys
+
+        missing_keys = replica.row_repair.missing_keys
         if (missing_keys or group_metadata.missing_keys) and missing_keys != {*group_metadata.missing_keys}:
             group_metadata = group_metadata.with_missing_keys(missing_keys)
-        collected_stamp = self.replica.tombstone_collector.collected_stamp
+
+        collected_stamp = replica.tombstone_collector.collected_stamp
         if group_metadata.collected_stamp != collected_stamp:
             group_metadata = group_metadata.with_collected_stamp(collected_stamp)
+
         if group_metadata is not self.group_metadata:
             self._store_metadata(out, group_metadata)
 
@@ -314,10 +335,12 @@ class MultileaderPartition(CausalPartition):
         self.replica.deferred_commits.disable()
         self._release_answers(out, until=NEVER)
         self.step_replica(out, TimePassed())
+
         self._store_confirmed_writes(out)
         super().on_stopping(out)
         if len(self.voters) <= 1:
             return
+
         may_lack_writes = self._is_starting and not self._have_all_peers_confirmed()
         if self._previous_actor.is_undecided or not may_lack_writes:  # an unused mark is passed on
             self.finish(out, may_propose=True)
@@ -325,13 +348,15 @@ class MultileaderPartition(CausalPartition):
 
     def on_time(self, out: StepOutput) -> None:
         """Handle the time `wake_at`. To keep steps short, only the first partition that is due continues its merge."""
-        if (transfer := self.replica.state_transfer) is not None and transfer.is_merging:
+        transfer = self.replica.state_transfer
+        if transfer is not None and transfer.is_merging:
             if out.has_merged:
                 return
             out.has_merged = True
-        self.session_waits.fail_timed_out(
-            out, out.now.monotonic, f"{self._me} has not yet applied everything that this session has seen"
-        )
+
+        if len(self.session_waits):
+            why = f"{self._me} has not yet applied everything that this session has seen"
+            self.session_waits.fail_timed_out(out, out.now.monotonic, why)
         super().on_time(out)
 
     # ── requests ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -346,12 +371,14 @@ class MultileaderPartition(CausalPartition):
         super().check_can_serve()
         if not self._is_starting:
             return
+
         replica = self.replica
         unconfirmed = self._unconfirmed_peers()
         self._check_not_awaiting([peer for peer in replica.up if peer in unconfirmed])
+        self._is_starting = False
+
         stop_mark = self._previous_actor.pop_confirmed()
         may_keep_actor = stop_mark is not None or self._have_all_peers_confirmed()
-        self._is_starting = False
         if replica.counter and not may_keep_actor:
             replica.write_as_another()
 
@@ -361,12 +388,12 @@ class MultileaderPartition(CausalPartition):
 
     def _unconfirmed_peers(self) -> list[NodeId]:
         """Return the cluster's leaders that have yet to send their vector, or to check this disk for a rollback."""
-        return [
-            peer
-            for peer, link in self.replica.links.items()
-            if link.offline_relation is None
-            and not ((link.ever_sent_vector or self._is_new_child) and self._liveness.has_checked_disk(peer))
-        ]
+        unconfirmed = []
+        for peer, link in self.replica.links.items():
+            is_vector_known = link.ever_sent_vector or self._is_new_child
+            if link.offline_relation is None and not (is_vector_known and self._liveness.has_checked_disk(peer)):
+                unconfirmed.append(peer)
+        return unconfirmed
 
     def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: WriteBatch, deadline: Millis) -> None:
         """Accept a checked batch.
@@ -379,11 +406,16 @@ class MultileaderPartition(CausalPartition):
             out, handle, request, deadline, lambda later: self.write(later, handle, request, batch, deadline)
         ):
             return
-        offline_leaders.check_prefix(self.keyspace, batch.keys)
-        offline_leaders.check_admitted(self.keyspace, self.replica.settings.policy)
+
+        keyspace = self.keyspace
+        if keyspace.home is not None:
+            offline_leaders.check_prefix(keyspace, batch.keys)
+            offline_leaders.check_admitted(keyspace, self.replica.settings.policy)
         self.state.operations.check_age(batch)
+
         commands = batch if isinstance(batch, PutBatch) else batch.commands
-        needed = required_disks(request, self.keyspace.settings, len(self.replica_set.replicas))
+        transactions = batch.transactions if isinstance(batch, CausalCommits) else ()
+        needed = required_disks(request, keyspace.settings, len(self.replica_set.replicas))
         attempt = Attempt.arriving(out.now, request.expires_at, request.age_ms)
         event = WriteRequested(
             handle,
@@ -395,11 +427,13 @@ class MultileaderPartition(CausalPartition):
             request.divisible,
             attempt,
             batch.fingerprint,
-            batch.transactions if isinstance(batch, CausalCommits) else (),
+            transactions,
         )
-        self._collected_writes.add(event, len(request.commands))
+
+        size_bytes = len(request.commands)
+        self._collected_writes.add(event, size_bytes)
         if self.lagging_peers.slows_writers:
-            self._delayed_answers.add_write(handle, len(request.commands), out.now.monotonic, deadline)
+            self._delayed_answers.add_write(handle, size_bytes, out.now.monotonic, deadline)
 
     @property
     def has_proposed(self) -> bool:
@@ -414,27 +448,35 @@ class MultileaderPartition(CausalPartition):
         """Serve a checked read. Raises ConsistencyNotSupported or MergeFunctionMissing."""
         self.check_not_fenced()
         if isinstance(request, OutcomeRequest):
-            outcome = self.state.operations.known_outcome(request.client, request.sequence)
-            if outcome is None:
-                open_for_ms = out.now.monotonic - self._opened_at
-                late_joiners.check_remembers_operations(
-                    self.keyspace, self.replica_set, self.group_metadata.joined, open_for_ms
-                )
-            encoded = self.state.operations.encode_outcome(request.client, request.sequence, outcome)
-            out.reply(handle, OutcomeFound(encoded, self._receipt()))
+            self._answer_outcome(out, handle, request)
             return
+
         self.check_can_serve()
         check_read_level(request)
         if self._defer_if_early(
             out, handle, request, deadline, lambda later: self.read(later, handle, request, deadline)
         ):
             return
+
         if isinstance(request, ReadRequest):
             offline_leaders.check_prefix(self.keyspace, request.keys)
             self.step_replica(out, ReadRequested(handle, request.keys, request.digests))
         else:
             limit, bytes_max = page_limits(request)
             self.step_replica(out, PageRequested(handle, request.start, request.end, limit, bytes_max))
+
+    def _answer_outcome(self, out: StepOutput, handle: int, request: OutcomeRequest) -> None:
+        operations = self.state.operations
+        outcome = operations.known_outcome(request.client, request.sequence)
+
+        # An unknown operation counts as not executed only if this replica is old enough to know.
+        if outcome is None:
+            open_for_ms = out.now.monotonic - self._opened_at
+            joined = self.group_metadata.joined
+            late_joiners.check_remembers_operations(self.keyspace, self.replica_set, joined, open_for_ms)
+
+        encoded = operations.encode_outcome(request.client, request.sequence, outcome)
+        out.reply(handle, OutcomeFound(encoded, self._receipt()))
 
     def continues_feed_in_merge(self, cursor: bytes) -> bool:
         """Return whether a merge is going on, and the cursor is from this leader's feed. Raises InvalidRequest."""
@@ -466,17 +508,24 @@ class MultileaderPartition(CausalPartition):
         after = decode_seen(request.after, self.replica.actor, self.replica.counter)
         if descends(self.replica.vector, after):
             return False
+
+        now = out.now.monotonic
+        wait_ms = self._session_wait_ms(request, left_ms=deadline - now)
+        self.session_waits.add(handle, after, Millis(now + wait_ms), serve)
+        self.step_replica(out, CommitsAwaited())
+        return True
+
+    def _session_wait_ms(self, request: WriteRequest | ReadRequest | PageRequest, left_ms: int) -> int:
+        """Return how long a request waits for the writes that its client has seen."""
         wait_ms: int = self.replica.settings.context_timeout_ms
         if request.after.startswith(BRIEF_WAIT):
             # A transaction waits longer, because another leader would not check it against the others.
             is_patient = not isinstance(request, PageRequest) and request.to_first_leader and not self.replica.down
             expected_ms = wait_ms if is_patient else self._liveness.longest_round_trip_ms(self.voters)
-            wait_ms = brief_wait_ms(expected_ms, deadline - out.now.monotonic)
+            wait_ms = brief_wait_ms(expected_ms, left_ms)
+
         # The refusal has to arrive before the deadline, or the client would report a timeout without its cause.
-        wait_ms = min(wait_ms, (deadline - out.now.monotonic) // 2)
-        self.session_waits.add(handle, after, Millis(out.now.monotonic + wait_ms), serve)
-        self.step_replica(out, CommitsAwaited())
-        return True
+        return min(wait_ms, left_ms // 2)
 
     def _convert_answer(self, out: StepOutput, answer: Answer, now: Millis) -> NodeAnswer:
         match answer:
@@ -540,6 +589,7 @@ class MultileaderPartition(CausalPartition):
         replica = self.replica
         flushed = Index(self.state.flushed.index)
         self.reader_hold.advance(out.now.monotonic, replica.log.last)
+
         try:
             first_kept = min(log_needed_from(replica, flushed), self._feed_log_start(flushed, full=full))
             if not full:
@@ -547,28 +597,35 @@ class MultileaderPartition(CausalPartition):
         except Corruption as error:
             out.damaged.append((self.group, str(error)))
             return
-        if first_kept > max(1, replica.log.start_index):
-            replica.log.truncate(first_kept)
-            if self.feed_history is not None:
-                self.feed_history.on_log_cut(first_kept)
-            before = Index(first_kept - 1)
-            self._store_metadata(out, self.group_metadata.with_log_start(LogPosition(LOG_TERM, before)))
-            entry_log.compact(out.batch, self.group, before)
+        if first_kept <= max(1, replica.log.start_index):
+            return
+
+        replica.log.truncate(first_kept)
+        if self.feed_history is not None:
+            self.feed_history.on_log_cut(first_kept)
+
+        last_dropped = Index(first_kept - 1)
+        self._store_metadata(out, self.group_metadata.with_log_start(LogPosition(LOG_TERM, last_dropped)))
+        entry_log.compact(out.batch, self.group, last_dropped)
 
     def _feed_log_start(self, flushed: Index, *, full: bool) -> Index:
         """Return the first entry that is kept for change feeds. Clients that were away for longer cannot continue."""
         log = self.replica.log
         limit = self.replica.settings.log_bytes_max
-        kept = limit if self.group_metadata.is_watched and not full else limit // FEED_LOG_DIVISOR
+        kept_bytes = limit if self.group_metadata.is_watched and not full else limit // FEED_LOG_DIVISOR
         self._is_log_held = False
-        start = log.start_index if log.bytes_kept <= kept else log.position_of_last(kept, flushed)
+        start = log.start_index if log.bytes_kept <= kept_bytes else log.position_of_last(kept_bytes, flushed)
+
         held = Index(max(self.reader_hold.index, log.start_index))
         if full or self.reader_hold.is_idle or held >= start:
             return start
+
+        # A reader that is still at work keeps its entries, up to a multiple of the limit.
         self._is_log_held = True
-        if log.bytes_kept <= HELD_FACTOR * limit:
+        held_bytes_max = HELD_FACTOR * limit
+        if log.bytes_kept <= held_bytes_max:
             return held
-        return max(held, log.position_of_last(HELD_FACTOR * limit, flushed))
+        return max(held, log.position_of_last(held_bytes_max, flushed))
 
     def restore_kept_log(self, out: StepOutput, kept: GroupId, begins_after: Index) -> bool:
         """Apply some more of the log that was put aside because the disk was an older one. Return False at its end."""
