@@ -35,11 +35,12 @@ from kvstore.replication.multileader import (
 )
 from kvstore.replication.multileader.change_sets import Commit, decode_commit
 from kvstore.replication.multileader.effects import Answer, Effects
+from kvstore.replication.multileader.fetch_hold import FetchHold
 from kvstore.replication.multileader.lagging_peers import LaggingPeers
 from kvstore.replication.multileader.local_reads import LocalReads
 from kvstore.replication.multileader.log import Log
 from kvstore.replication.multileader.log_shipping import Link
-from kvstore.replication.multileader.messages import Commits
+from kvstore.replication.multileader.messages import Applied, Commits
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.row_repair import RowRepair
 from kvstore.replication.multileader.state_transfer import LEAVES, TREE_BITS, StateTransfer
@@ -153,6 +154,14 @@ def _take_sender_for_source(on_truncated: Callable[..., None]) -> Callable[..., 
     def broken(self: MultileaderReplica, now: Any, sender: Any, *arguments: Any) -> None:
         with replaced(self.links[sender], "catching_up", False):  # type: ignore[arg-type]
             on_truncated(self, now, sender, *arguments)
+
+    return broken
+
+
+def _take_any_vector(on_applied: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: Link, leader: MultileaderReplica, message: Applied, out: Effects) -> None:
+        on_applied(self, leader, message, out)
+        self._probe_id = 0
 
     return broken
 
@@ -348,6 +357,16 @@ RULES = (
             wrap_with(MultileaderReplica, "applied", _ignore_kept_log),
             replace_with(kept_log, "_may_undo_delete", return_false),  # a second guard
         ),
+    ),
+    _multileader_rule(
+        "new-vectors-answer-a-probe",
+        "A vector counts as new only if it answers a probe, because any other may have been delayed.",
+        wrap_with(Link, "on_applied", _take_any_vector),
+    ),
+    _multileader_rule(
+        "stalled-fetches-lose-the-log",
+        "A log does not grow without limit for a leader whose state transfer has stalled.",
+        replace_with(FetchHold, "is_stalled", return_false),
     ),
     Rule(
         "lagging-leaders-slow-writers",

@@ -155,7 +155,9 @@ def needs_disk_space(message: PeerMessage) -> bool:
         return any(_has_value(record) for _, record in message.records)
     if isinstance(message, Pulled):
         return any(map(_has_value, filter(None, message.records)))
-    return isinstance(message, Commits | StateFetched)
+    if isinstance(message, Commits):
+        return bool(message.commits)  # an empty one asks for the vector, without which no tombstone is collected
+    return isinstance(message, StateFetched)
 
 
 def _has_value(record: bytes) -> bool:

@@ -68,7 +68,7 @@ class ExpiredCrdts:
         self._round_began = now.wall
         self._awaited = None
         for link in replica.links.values():
-            link.is_vector_outdated = True
+            link.require_new_vector(replica)
             if link.peer not in replica.down:
                 link.request_vector(replica, out)
 

@@ -135,8 +135,10 @@ class Link:
         """Whether that is all writes and the log has all that it needs."""
         self.has_sent_vector = self.ever_sent_vector = False
         """Whether it has sent its vector since it came up, or ever. The vector shows where to continue."""
-        self.is_vector_outdated = False
-        """Whether it may have got writes since its last vector that their writer has lost (`tombstone_gc.py`)."""
+        self._probe_id = 0
+        """The id of the empty message whose answer has the vector that is required; 0: none is required."""
+        self._probed_vector: Context = {}
+        """The vector in the last such answer."""
         self._is_truncated = False
         """Whether it lacks writes that are not in the log any more."""
         self._fetch_hold: FetchHold | None = None
@@ -174,7 +176,21 @@ class Link:
 
     def has_reliable_vector(self, replica: "MultileaderReplica") -> bool:
         """Return whether its vector is recent, and it knows of no writer that this leader would overlook."""
-        return self.has_sent_vector and not self.is_vector_outdated and not self.knows_other_leaders(replica)
+        # An older vector may have arrived after the answer to the probe.
+        is_recent = self.has_sent_vector and not self._probe_id and descends(self.vector, self._probed_vector)
+        return is_recent and not self.knows_other_leaders(replica)
+
+    @property
+    def is_vector_outdated(self) -> bool:
+        return self._probe_id != 0
+
+    def require_new_vector(self, replica: "MultileaderReplica") -> None:
+        """Rely only on a vector that it sends from now on.
+
+        The next one to arrive may have been delayed for any time. So the peer gets a *probe*: an empty `Commits`
+        with a unique id, which its acknowledgement repeats.
+        """
+        self._probe_id = replica.next_number()
 
     def lag(self, replica: "MultileaderReplica") -> int:
         """Return the number of writes that this leader has applied and the peer has not."""
@@ -213,6 +229,8 @@ class Link:
     def request_vector(self, replica: "MultileaderReplica", out: Effects) -> None:
         """Send it this leader's vector and request its own."""
         out.send_after_fsync.append((self.peer, self._vector_message(replica, wants_reply=True)))
+        if self._probe_id:
+            out.send.append((self.peer, Commits(self._probe_id, [])))
 
     def _vector_message(self, replica: "MultileaderReplica", *, wants_reply: bool = False) -> Applied:
         """Return the vector message; for an offline leader, it includes what all leaders have applied."""
@@ -238,15 +256,15 @@ class Link:
         """Handle the message with its vector."""
         if self.actor != message.actor and (self.actor or self.offline_relation is None):  # perhaps on another disk
             replica.tombstone_collector.on_writer_ended(replica, self)
+            self._probed_vector = {}
 
         was_copying = self._copies_first_state
-        self.is_vector_outdated = False
         self.vector = decode_context(message.vector)
         self.catching_up = message.catching_up
-        self._answered_id = max(self._answered_id, message.id)
-        self._has_acknowledged |= message.id > 0 and self.offline_relation is None
         self._offline_digest = message.offline_digest
         self.progress = message.progress
+        if message.id:
+            self._on_acknowledged(message.id)
         if message.stable:
             self.stable = (decode_context(message.stable), self.vector)
         if self._fetch_hold is not None and not self.catching_up and descends(self.vector, self._fetch_hold.vector):
@@ -266,6 +284,14 @@ class Link:
             replica.deferred_commits.expire()
             out.send_after_fsync.append((self.peer, self._vector_message(replica)))
         self.send(replica, out)
+
+    def _on_acknowledged(self, message_id: int) -> None:
+        if message_id == self._probe_id:
+            self._probe_id = 0
+            self._probed_vector = self.vector
+        elif message_id <= self._sent_id:  # a larger one is that of an earlier probe
+            self._answered_id = max(self._answered_id, message_id)
+            self._has_acknowledged = self.offline_relation is None
 
     def on_fetch(self, replica: "MultileaderReplica", start: bytes) -> None:
         """Record that it fetches the state from this key on."""
@@ -370,7 +396,12 @@ class Link:
         return (self._sent_id + 1) % ack_interval != 0
 
     def _send_commits(
-        self, replica: "MultileaderReplica", commits: list[tuple[int, bytes]], out: Effects, *, is_deferred: bool = False
+        self,
+        replica: "MultileaderReplica",
+        commits: list[tuple[int, bytes]],
+        out: Effects,
+        *,
+        is_deferred: bool = False,
     ) -> None:
         """Send commits, given as (actor, bytes). A message has one proof, so each proof begins a new one."""
         proofs = {actor: former.proof for actor, former in replica.log.former_actors.items()}

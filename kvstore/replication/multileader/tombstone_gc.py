@@ -197,6 +197,7 @@ class TombstoneCollector:
         self._floor_requires = None
         for link in replica.links.values():
             link.has_sent_vector = False
+            link.require_new_vector(replica)
 
     def on_writer_ended(self, replica: "MultileaderReplica", ended: "Link") -> None:
         """Handle that a leader was removed, or may have lost its disk. Writes that it announced may never arrive.
@@ -204,8 +205,8 @@ class TombstoneCollector:
         """
         self._floor_requires = None
         for link in replica.links.values():
-            if link.offline_relation is None or ended.offline_relation is None:
-                link.is_vector_outdated = True
+            if link is not ended and (link.offline_relation is None or ended.offline_relation is None):
+                link.require_new_vector(replica)
 
     def _update_stable(self, replica: "MultileaderReplica") -> None:
         if self._floor_requires is not None and descends(replica.vector, self._floor_requires):

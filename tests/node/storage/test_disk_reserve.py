@@ -41,6 +41,7 @@ def logged(kind: Kind) -> bytes:
         (Pulled(1, [b"", TOMBSTONE]), False),
         (Stored(1), False),
         (Commits(1, [b""]), True),
+        (Commits(1, []), False),
     ],
 )
 def test_votes_and_deletes_pass_and_data_does_not(message: PeerMessage, brings: bool) -> None:
