@@ -410,8 +410,9 @@ class MultileaderConfig(Section):
     defer_commits_ms: Annotated[int, Meta(ge=0, le=100)] = 10
     """A busy leader collects writes for up to this time before it sends them to the other leaders; 0: never.
 
-    It is busy when writes of several clients queue up. Writes for which a quorum or a session waits are sent at once.
-    Other writes stay on one disk for this much longer, and reads and watches at other leaders see them that late.
+    A node is busy when writes of several clients overlap. A busy receiver keeps such writes until its next own write,
+    for the same time at most. So they reach a second disk, and the reads and watches there, up to twice this time
+    later. Writes for which a quorum or a session waits are sent and stored at once.
     """
 
 

@@ -19,7 +19,7 @@ from typing import Final
 from kvstore.core.ids import NEVER, Index, Instant, Millis
 from kvstore.replication.multileader.writes import OpenWrites
 
-BUSY_INTERVALS: Final = 3
+BUSY_INTERVALS: Final = 10
 """A node stays busy for this many intervals after writes have overlapped."""
 
 
