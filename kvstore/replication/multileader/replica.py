@@ -115,6 +115,8 @@ class MultileaderReplica:
         self._requested_with: Context | None = None
         """This leader's vector when it last asked for the deferred commits of the others."""
         self.causal_buffer = CausalBuffer(settings.inbox_bytes_max)
+        self._has_blocked_commits = False
+        """Whether commits that a client may wait for lack others. A deferred message could bring those."""
         self._applies_left = COMMITS_PER_STEP
         self.writes = OpenWrites()
         self.reads = LocalReads()
@@ -429,7 +431,7 @@ class MultileaderReplica:
     def _on_message(self, now: Instant, sender: NodeId, message: Message, out: Effects) -> None:
         match message:
             case Commits():
-                if message.is_deferred:
+                if message.is_deferred and not self._has_blocked_commits:
                     self._on_deferred_commits(now, message)
                 else:
                     self._on_commits(sender, message, out)
@@ -614,6 +616,7 @@ class MultileaderReplica:
         if not self.is_closed and self._accept(message):
             out.send_after_fsync.append((sender, self.applied(message.id)))
             notify_origins(self, sender, self.step_log.origins, out)
+        self._has_blocked_commits = self.causal_buffer.size_bytes > 0
 
     def _on_deferred_commits(self, now: Instant, message: Commits) -> None:
         """Keep the commits for the next own write if one is likely, so that both share an fsync."""
