@@ -23,11 +23,14 @@ BOUNDS = {
     ("leaderless", "put"): {3: (8.5, 4.4, 3.1), 9: (13, 8, 3.1)},
     ("leaderless", "get"): {3: (3.7, 2.2, 0), 9: (4.4, 2.4, 0)},
     ("multileader", "put"): {3: (8.3, 4.5, 3.1), 9: (13.5, 8.5, 3.1)},
-    ("multileader", "get"): {3: (1.3, 0.3, 0), 9: (2.6, 1.2, 0)},
+    ("multileader", "get"): {3: (1.2, 0.2, 0), 9: (1.4, 0.4, 0)},
 }
 CLIENTS = 32
 TURNS = 8
-CONCURRENT_LEADERLESS_BOUNDS = {"put": (1.6, 0.65, 0.42, 245), "get": (1.15, 1.1, 0.02, 195)}
+CONCURRENT_BOUNDS = {
+    "leaderless": {"put": (1.6, 0.65, 0.42, 245), "get": (1.15, 1.1, 0.02, 195)},
+    "multileader": {"put": (1.15, 0.25, 0.3, 220), "get": (0.7, 0.06, 0.03, 125)},
+}
 """Steps, frames, fsyncs, and calls of Python functions within steps, on three nodes."""
 
 
@@ -52,6 +55,8 @@ def test_calls_of_one_client_stay_within_their_bounds(nodes):
         costs = {}
         for mode, space in spaces.items():
             costs[mode, "put"] = cost_of(cluster, idle, lambda key, space=space: space.put(key, b"value"))
+            if mode == "multileader":
+                cluster.sleep(0.4)  # its leaders exchange vectors after the last put
             costs[mode, "get"] = cost_of(cluster, idle, space.get)
 
     for call, cost in costs.items():
@@ -59,7 +64,8 @@ def test_calls_of_one_client_stay_within_their_bounds(nodes):
         assert cost.steps <= steps and cost.frames <= frames and cost.fsyncs <= fsyncs, (call, cost)
 
 
-def test_concurrent_leaderless_calls_stay_within_their_bounds(monkeypatch):
+@pytest.mark.parametrize("mode", CONCURRENT_BOUNDS)
+def test_concurrent_calls_stay_within_their_bounds(mode, monkeypatch):
     function_calls = 0
 
     def count_call(frame, event, argument):
@@ -80,7 +86,7 @@ def test_concurrent_leaderless_calls_stay_within_their_bounds(monkeypatch):
 
         await asyncio.gather(*(repeat(number, space) for number, space in enumerate(spaces)))
 
-    with SimCluster(seed=1, mode="leaderless", conflicts="lww") as cluster:
+    with SimCluster(seed=1, mode=mode, conflicts="lww") as cluster:
         spaces = [cluster.async_client() for _ in range(CLIENTS)]
         cluster.run(call_from_all(spaces, lambda space, key: space.put(key, b"old")))
         monkeypatch.setattr(Node, "step", counted_step)
@@ -93,4 +99,4 @@ def test_concurrent_leaderless_calls_stay_within_their_bounds(monkeypatch):
             cost = meter.work.divided_by(CLIENTS * TURNS)
 
             counts = (cost.steps, cost.frames, cost.fsyncs, function_calls / (CLIENTS * TURNS))
-            assert all(map(operator.le, counts, CONCURRENT_LEADERLESS_BOUNDS[name])), (name, counts)
+            assert all(map(operator.le, counts, CONCURRENT_BOUNDS[mode][name])), (name, counts)
