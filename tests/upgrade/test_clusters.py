@@ -17,7 +17,7 @@ from tests.upgrade.fixtures import FACTS, FEATURES
 from tests.upgrade.make_cluster_fixtures import CLUSTERS, LAST_KEYS
 from tests.upgrade.make_fixture import ENDS
 
-SINGLE_GROUPS = {"2c0d979": [16], "57729df9-held": [16], "57729df9-migrating": range(1, 16), "57729df9-level-2": [0]}
+SINGLE_GROUPS = {"2c0d979": [16], "57729df9-held": [16], "57729df9-level-2": [0], "57729df9-migrating": range(1, 16)}
 """The possible numbers of partitions that have not migrated."""
 
 

@@ -75,9 +75,16 @@ class Section:
 
     def __post_init__(self) -> None:
         """Check all fields. Raises ConfigError."""
-        for key, form in field_types(type(self)).items():  # type: ignore[arg-type]  # a class is hashable
+        for key, form in self.field_types().items():  # type: ignore[arg-type]  # a class is hashable
             check_value(f"{self.TABLE}.{key}", getattr(self, key), form)
         self.check_section()
+
+    @classmethod
+    @cache
+    def field_types(cls) -> Mapping[str, Any]:
+        """Return the type, with limits, of each plain field. Nested sections check themselves."""
+        hints = get_type_hints(cls, include_extras=True)
+        return {part.name: hints[part.name] for part in fields(cls) if get_origin(hints[part.name]) is not tuple}
 
     def check_section(self) -> None:
         """Check rules that concern several fields. Raises ConfigError."""
@@ -89,7 +96,7 @@ S = TypeVar("S", bound=Section)
 def build(kind: type[S], table: Mapping[str, Any], where: str) -> S:
     """Build a section from the table at `where` in its file. Raises ConfigError, also for unknown keys."""
     check_known(where, table, [part.name for part in fields(kind)])
-    shapes = field_types(kind)  # type: ignore[arg-type]  # a class is hashable
+    shapes = kind.field_types()  # type: ignore[arg-type]  # a class is hashable
     for part in fields(kind):
         if part.name in table:
             if part.name in shapes:
@@ -106,13 +113,6 @@ def check_known(where: str, table: Mapping[str, Any], known: Sequence[str]) -> N
             near = get_close_matches(str(key), known, n=1, cutoff=0.5)
             hint = f"did you mean {near[0]}?" if near else f"expected one of {', '.join(known)}"
             raise ConfigError(f"{where + '.' if where else ''}{key}: there is no such key; {hint}")
-
-
-@cache
-def field_types(kind: type[Section]) -> Mapping[str, Any]:
-    """Return the type, with limits, of each plain field of a section. Nested sections check themselves."""
-    hints = get_type_hints(kind, include_extras=True)
-    return {name: hints[name] for name in (part.name for part in fields(kind)) if get_origin(hints[name]) is not tuple}
 
 
 def check_value(where: str, value: Any, form: Any) -> None:

@@ -23,7 +23,6 @@ from kvstore.node.requests.messages import Receipt, Written
 from kvstore.node.split.copies import SplitCopies
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
-from tests.support.seeds import heavy_after
 
 ONE_SPLIT = {500: SplitKeyspace(KEYSPACE, 2, hash_tags=True)}
 
@@ -80,7 +79,7 @@ def test_hash_tags_are_drawn_at_creation_and_with_a_split():
     assert config_of(0, "tags").keyspace.hash_tags
 
 
-@pytest.mark.parametrize(("mode", "seed"), heavy_after(1, [("split-leaderless", 26), ("split-multileader", 52)]))
+@pytest.mark.parametrize(("mode", "seed"), [("split-leaderless", 26), ("split-multileader", 52)])
 def test_the_summary_counts_the_splits(mode, seed):
     result = CliRunner().invoke(sim, ["--mode", mode, "--seed", str(seed)])
     assert result.exit_code == 0, result.output
