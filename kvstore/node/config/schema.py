@@ -75,7 +75,7 @@ class Section:
 
     def __post_init__(self) -> None:
         """Check all fields. Raises ConfigError."""
-        for key, form in self.field_types().items():  # type: ignore[arg-type]  # a class is hashable
+        for key, form in self.field_types().items():
             check_value(f"{self.TABLE}.{key}", getattr(self, key), form)
         self.check_section()
 
@@ -96,7 +96,7 @@ S = TypeVar("S", bound=Section)
 def build(kind: type[S], table: Mapping[str, Any], where: str) -> S:
     """Build a section from the table at `where` in its file. Raises ConfigError, also for unknown keys."""
     check_known(where, table, [part.name for part in fields(kind)])
-    shapes = kind.field_types()  # type: ignore[arg-type]  # a class is hashable
+    shapes = kind.field_types()
     for part in fields(kind):
         if part.name in table:
             if part.name in shapes:
