@@ -256,15 +256,19 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
     newest = max(answered, key=lambda report: int(report["epoch"]), default={})
     partitions = tuple(_partitions(answered))
     committed = {partition.group: partition.commit for partition in partitions}
+
     members = newest.get("members", {})
     dead = [NodeView(name, "DOWN") for name in members.keys() - {report.get("node") for report in reports}]
     nodes = [*(_node(report, committed, answered) for report in reports), *dead]
+
     current = [report for report in answered if report["epoch"] == newest["epoch"]]
     moves = [report.get("moves", ()) for report in current]
     splits = [msgspec.convert(report["split"], SplitProgress) for report in current if report.get("split")]
     cancelled = [report["cancelled_split"] for report in current if report.get("cancelled_split")]
+
     quotas = dict(sorted(each for report in answered for each in report.get("quotas", {}).items()))
     backups = [report["backups"] for report in answered if report.get("backups")]
+
     return ClusterView(
         cluster=str(newest.get("cluster", "?")),
         healthy=healthy,

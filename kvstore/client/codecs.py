@@ -144,11 +144,13 @@ class Structured(Generic[V]):
             ) from None
         except (TypeError, ValueError, RecursionError) as error:
             raise self._refusal(value, error) from None
+
         if self.name == "json" and b"null" in data and not _is_finite(plain):  # msgspec writes nan as null
             found = _describe_first(plain, _is_not_finite)
             raise CodecError(
                 f"{found} cannot be stored as json, whose numbers are finite: use msgpack, or store None or text"
             )
+
         if self._kind is not Any:
             read = self.decode(data)  # encoding does not check the types of fields
             try:
@@ -213,13 +215,10 @@ def _is_finite(value: Any) -> bool:
 
 def _describe_first(value: Any, is_wrong: Callable[[Any], bool]) -> str:
     """Describe the first number that cannot be represented, with its position in the value; empty if there is none."""
-    found = (
-        (number, place)
-        for number, place in _numbers(msgspec.to_builtins(value, enc_hook=dump_model), "")
-        if is_wrong(number)
-    )
-    number, place = next(found, (None, ""))
-    return "" if number is None else f"{number} at value{place}" if place else str(number)
+    for number, place in _numbers(msgspec.to_builtins(value, enc_hook=dump_model), ""):
+        if is_wrong(number):
+            return f"{number} at value{place}" if place else str(number)
+    return ""
 
 
 def _numbers(value: Any, place: str) -> Iterator[tuple[int | float, str]]:

@@ -101,6 +101,7 @@ def parse_url(url: str, options: Options = OPTIONS_DEFAULT) -> Target:
     if not isinstance(url, str):
         raise InvalidRequest(f"a URL must be text, got {type(url).__name__}; {_EXPECTED_FORM}")
     url, credentials = split_credentials(url)
+
     # Not with urllib.parse.urlsplit: it accepts one host only, and refuses a list with an IPv6 address.
     scheme, mark, place = url.strip().partition("://")
     if not mark:
@@ -108,14 +109,16 @@ def parse_url(url: str, options: Options = OPTIONS_DEFAULT) -> Target:
         place = url.strip()
     place, _, query = place.partition("#")[0].partition("?")
     hosts, _, path = place.partition("/")
-    if scheme.lower() not in ("kv", "kvs") or (
-        not mark and place.lower().startswith(("kv:/", "kv//", "kvs:/", "kvs//"))
-    ):
+
+    is_mistyped = not mark and place.lower().startswith(("kv:/", "kv//", "kvs:/", "kvs//"))
+    if scheme.lower() not in ("kv", "kvs") or is_mistyped:
         raise InvalidRequest(f"{url!r}: the scheme is {scheme if mark else place[:4]!r}; {_EXPECTED_FORM}")
+
     endpoints = tuple(dict.fromkeys(endpoint_of(part) for part in hosts.split(",") if part.strip()))
     if not endpoints:
         raise InvalidRequest(f"{url!r} names no host; {_EXPECTED_FORM}")
     keyspace = unquote(path.strip("/")) or KEYSPACE_DEFAULT
+
     settings = _settings(url, query)
     files = TlsFiles(*(settings.get(name, "") for name in _TLS_SETTINGS))
     if scheme.lower() == "kv" and files != TlsFiles():
@@ -245,14 +248,17 @@ def configured_target(
         wanted = given
         name = profile_url
     chosen = _profile(wanted, config_path(environment))
+
     bound = None if name else _cluster_of_url(environment)
     found = bound or _resolve_name(name or environment.get("KVSTORE_URL") or chosen.url, config_path(environment))
     url, local = (found, None) if isinstance(found, str) else (found.url, found)
+
     try:
         target = parse_url(url, chosen.apply_to(Options()))
         options = _from_environment(environment).apply_to(target.options)
     except InvalidRequest as error:
         raise ConfigError(f"invalid connection setting: {error}") from None
+
     keyspace = environment.get("KVSTORE_KEYSPACE") or chosen.keyspace or target.keyspace
     zone = environment.get("KVSTORE_ZONE") or target.zone
     credentials = target.credentials.or_else(ClientCredentials.from_environment(environment))
@@ -338,12 +344,15 @@ def _resolve_name(name: str, path: Path) -> str | RunningCluster:
         raise ConfigError(f"a cluster is given as kv://HOST:PORT or by its name, got {name!r}")
     if ":" in name:
         return name
+
+    # A cluster that runs is preferred to one that has stopped.
     known = sorted(registered(), key=lambda cluster: not is_alive(cluster.pid))
     for cluster in known:
         if name in ("", cluster.name):
             return cluster
     if not name:
         return URL_DEFAULT
+
     names = ", ".join(cluster.name for cluster in known if is_alive(cluster.pid)) or "none"
     raise ConfigError(
         f"no cluster called {name!r} runs on this machine (running: {names}); to give an address, write kv://HOST:PORT"

@@ -104,12 +104,14 @@ def stored_path(info: Type, path: str) -> str | None:
             return stored_path(inner, path)
         case UnionType(types=types):
             return next(filter(None, (stored_path(each, path) for each in types)), None)
+
     first, dot, rest = path.partition(".")
     fields = {each.name: (each.encode_name, each.type) for each in getattr(info, "fields", ())}
     if isinstance(info, DictType):
         fields[first] = (first, info.value_type)
     if first not in fields or not isinstance(info, OBJECT_TYPES) or getattr(info, "array_like", False):
         return None
+
     name, inner = fields[first]
     if not dot:
         return str(name)

@@ -168,11 +168,19 @@ class CopyComparison(Generic[V]):
         if node not in self._versions:
             answer = self._answers[node]
             return replace(copy, problem=answer if isinstance(answer, str) else "it has not opened the partition")
+
         lacks = [other for other in self._versions if not self._has_all_of(node, other)]
         behind = tuple(other for other in lacks if self._has_all_of(other, node))
+        if behind:
+            state = CopyState.STALE
+        elif lacks:
+            state = CopyState.CONCURRENT
+        else:
+            state = CopyState.CURRENT
+
         return replace(
             self._with_content(copy),
-            state=CopyState.STALE if behind else CopyState.CONCURRENT if lacks else CopyState.CURRENT,
+            state=state,
             behind=behind,
             concurrent_with=tuple(other for other in lacks if other not in behind),
         )
@@ -199,6 +207,7 @@ class CopyComparison(Generic[V]):
             reply = self._replies[other]
             is_same = (own.stamp, own.value) == (reply.stamp, reply.value)
             return is_same or own.applied_index >= reply.applied_index
+
         ours = self._versions[node]
         theirs = self._versions[other]
         if ours.is_deleted and theirs.is_deleted and not (ours.siblings and theirs.siblings):

@@ -343,6 +343,8 @@ class Options:
             options = replace(options, sloppy=flag_of(sloppy, "sloppy"))
         if resolver is not None:
             options = replace(options, resolver=resolver_of(resolver))
+
+        # The order matters: `as_of` resets the consistency, which in turn decides whether `max_staleness` is valid.
         if as_of is not None:
             options = replace(options, snapshot=snapshot_time_of(as_of), consistency=None, max_staleness_ms=0)
         if consistency is not None:
@@ -351,10 +353,12 @@ class Options:
             options = replace(options, consistency=consistency_of(consistency))
             if options.consistency is not Consistency.FOLLOWER:
                 options = replace(options, max_staleness_ms=0)  # it applies to follower reads only
+
         if acks is not None:
             options = replace(options, acks=acks_of(acks))
         if timeout is not None:
             options = replace(options, timeout_s=seconds_of(timeout))
+
         if max_staleness is not None:
             if options.consistency is not Consistency.FOLLOWER:
                 raise InvalidRequest(

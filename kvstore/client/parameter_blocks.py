@@ -69,12 +69,15 @@ class Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise InvalidRequest(f"these rows have the shape {positions.shape}, the amounts {amounts.shape}")
         if not numpy.isfinite(amounts).all():
             raise NotANumber("the push has a NaN or an infinity; nothing was written")
+
+        # A row may be named several times. Its amounts are summed, so that each number is in one edit once.
         flat, places = numpy.unique(positions.ravel(), return_inverse=True)
         sums = numpy.bincount(places, amounts.ravel().astype("float64"), len(flat))
         if (abs(sums) > AMOUNT_MAX).any():
             raise NumberOutOfRange(f"a push adds at most {AMOUNT_MAX:g} to a parameter; nothing was written")
         flat = flat[sums != 0]
         sums = sums[sums != 0]
+
         edits = {}
         for block, places in self.by_block(flat):
             numbers = sums[places].astype(_STORED[self.dtype])

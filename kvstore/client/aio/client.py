@@ -286,6 +286,7 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         if unknown:
             raise unknown_argument("create_keyspace", unknown)
+
         request = build_message(
             admin_pb2.CreateKeyspaceRequest,
             name=name,
@@ -306,6 +307,7 @@ class AsyncClient(AsyncSpace[bytes]):
             ttl_ms=ttl_ms_of(ttl),
             quota_bytes=check_count("quota_bytes", quota_bytes, 64),
         )
+
         if acks and not write_quorum:
             check_acks_apply(request.mode)
         if request.ttl_ms or request.quota_bytes:
@@ -314,16 +316,19 @@ class AsyncClient(AsyncSpace[bytes]):
             await self._require(Feature.HASH_TAGS, self._view.deadline(timeout))
         if request.transactions == SERIALIZABLE:
             await self._require(Feature.LEADERLESS_TRANSACTIONS, self._view.deadline(timeout))
+
         if history_versions is not None:
             request.history_versions = check_count("history_versions", history_versions)
         if history_seconds is not None:
             request.history_seconds = check_count("history_seconds", history_seconds)
+
         try:
             made = await self._request(request, timeout, repeatable=if_absent)
         except KeyspaceExists as error:
             # A note stays out of the message, which the command line and the gateways show with their own remedy.
             error.add_note("create_keyspace(name, if_absent=True) accepts an existing keyspace")
             raise
+
         self._runtime.cluster_map.add_keyspace(made)
         info = KeyspaceInfo.of(made)
         if info.has_intents:  # the reply lacks their keyspace
@@ -407,8 +412,10 @@ class AsyncClient(AsyncSpace[bytes]):
         for field, count in counts.items():
             if count is not None:
                 setattr(request, field, check_count(field, count))
+
         if partitions is not None:
             return await self._split(request, partitions, hash_tags, None if timeout is ALTER_TIMEOUT_S else timeout)
+
         deadline = self._view.deadline(timeout)
         if acks and not write_quorum:
             check_acks_apply((await self.describe_keyspace(name, timeout=timeout)).mode)
@@ -416,6 +423,7 @@ class AsyncClient(AsyncSpace[bytes]):
             await self._require(Feature.HASH_TAGS, deadline)
         if request.transactions == SERIALIZABLE:
             await self._require(Feature.LEADERLESS_TRANSACTIONS, deadline)
+
         changed = await call_admin(self._runtime, request, deadline, repeatable=True)
         await fetch_ring(self._runtime, deadline, latest=True)
         return KeyspaceInfo.of(changed)
@@ -480,12 +488,14 @@ class AsyncClient(AsyncSpace[bytes]):
         request = build_message(admin_pb2.DropKeyspaceRequest, name=name, force=force)
         deadline = self._view.deadline(timeout)
         await pin_drop(self._runtime, request, deadline)
+
         dropped = self._runtime.cluster_map.id_of(name)
         try:
             await call_admin(self._runtime, request, deadline, repeatable=if_exists)
         except UnknownKeyspace:
             if not if_exists:
                 raise
+
         if self._runtime.cluster_map.id_of(name) != dropped:
             return  # it may be a newer keyspace of that name, and no delta of the ring would repeat it
         route = self._runtime.cluster_map.remove_keyspace(name)

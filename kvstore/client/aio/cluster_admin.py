@@ -233,6 +233,7 @@ class AsyncClusterAdmin:
             hand_overs = f" and {last.hand_overs} hand-overs" if last.hand_overs else ""
             reasons = "; ".join(obstacles(last)) or f"{len(last.running) + len(last.moves)} moves{hand_overs} remain"
             raise ChangeIncomplete(f"the change continues after the timeout: {last.split or reasons}")
+
         await sleep(max(POLL_INTERVAL_S, min(self._pause_s, ends_at - self._runtime.clock())))
         began = self._runtime.clock()
         try:
@@ -241,6 +242,7 @@ class AsyncClusterAdmin:
             if not error.retryable:
                 raise
             return msgspec.structs.replace(last, waits_for=(f"the plan cannot be read: {error}",))
+
         self._pause_s = min(POLL_INTERVAL_S_MAX, POLL_PAUSE_FACTOR * (self._runtime.clock() - began))
         return plan
 

@@ -737,6 +737,7 @@ class AsyncDataSpace(AsyncEditableSpace[V]):
                 writes.values.extend(values)
         except DeadlineExceeded as error:
             raise combined_error(dict.fromkeys(wanted, error), {}) from None
+
         if ttl_ms:
             writes.special_fields.update(dict.fromkeys(range(len(given)), (_PUT, 0, 0, b"", ttl_ms)))
 

@@ -136,10 +136,13 @@ class PartitionAssignment:
         """
         await self._rows.put(f"member/{self._consumer}", b"", ttl=self._lease_s)
         found = await _read_rows(self._rows)
-        members = sorted({key.removeprefix("member/") for key in found if key.startswith("member/")} | {self._consumer})
         records = {group: found.get(f"partition/{group}") for group in self._groups}
         leases = records | await self._inherited_rows([group for group in self._groups if records[group] is None])
+
+        # Each consumer deals the partitions out among the sorted members, so all that see the same members agree.
+        members = sorted({key.removeprefix("member/") for key in found if key.startswith("member/")} | {self._consumer})
         ours = self._groups[members.index(self._consumer) :: len(members)]
+
         handled = self._handled_positions()
         kept = {group: self.owned[group] for group in ours if group in self.owned}
         taken: dict[GroupId, tuple[Positions, Renewal]] = {}
@@ -152,6 +155,7 @@ class PartitionAssignment:
                 self.unreported[group] = timeline
             else:
                 positions = self._positions_in(group, leases[group]) or await self._start_position(group)
+
             before = None if record is None else record.version
             if renewal := await self._write(group, self._consumer, positions, before):
                 taken[group] = positions, renewal
@@ -169,6 +173,7 @@ class PartitionAssignment:
             given_up |= {group: handled.get(group, {}) for group in released}
             self.owned = dict(kept)
             leave(released)
+
         # The rows of all others are observed, so that the lease of a failed consumer ends with its membership.
         free = {group for group in self._groups if group not in kept and self._is_free(group, leases[group])}
         claimed = free.intersection(ours)
@@ -177,6 +182,7 @@ class PartitionAssignment:
             for group, positions in given_up.items()
             if group not in claimed and (version := self._own_version(records[group]))
         }
+
         claims = (claim(group, records[group]) for group in ours if group in claimed)
         starts = map(self._write_start, sorted(group for group in free - claimed if leases[group] is None))
         try:

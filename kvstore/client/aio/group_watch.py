@@ -83,20 +83,23 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._runtime.check_not_forked(self._client, "member of a group")
         if self._assignment is not None:
             return
+
         route = await self._first_route()
         claims = self._assign(route)
         await self._create_state_keyspace()
         if route.info.hash_tags:
             await self._bind_to_tag(route)
+
         try:
             while not await self._join(claims):
                 await self._leave(claims)
                 claims = self._assign(route.latest)
-        # cancelled, for example: release the partitions, so that others need not wait for the lease
         except BaseException:
+            # The call was cancelled, for example. With a release, other consumers need not wait for the lease.
             self._stop_renewing()
             self._runtime.run_cleanup(self._release(claims))
             raise
+
         self._assignment = claims
         self._keep_renewing(claims, self._runtime.clock())
 
@@ -114,11 +117,13 @@ class AsyncGroupWatch(AsyncWatch[V]):
         polls = self._polls_of(route, [])
         if self._since is not None:
             self._since_positions = by_partition(self._fitted(self._since, route).positions)
+
         self._route_found = route
         self._polls = polls
         self._cursor = Cursor(route.timeline, route.info.id, {})
         self._scanned.clear()
         self._stop_scan()
+
         return PartitionAssignment(
             self._group_state,
             route,
@@ -165,11 +170,13 @@ class AsyncGroupWatch(AsyncWatch[V]):
         await asyncio.shield(asyncio.gather(self._renewal, return_exceptions=True))
         if heartbeat is not None and heartbeat.is_stopped:
             return
+
         self._drop_overdue(claims)
         if claims.restarted and (cursor := self._cursor) is not None:
             claims.restarted.clear()
             self._events.append(Event(EventKind.COMPACTED, place=lambda: cursor))
             self._recovery = self._events[-1], list(claims.unreported)
+
         self._renewal.result()
 
     async def _write_leases(self, claims: PartitionAssignment, after: asyncio.Task[None] | None) -> None:
@@ -243,9 +250,11 @@ class AsyncGroupWatch(AsyncWatch[V]):
         owned = {source[0] for source in self._polls.sources}
         positions = _merged(taken.values())
         self._scanned |= {group: positions.pop((group, SCANNED)) for group in taken if (group, SCANNED) in positions}
+
         handled = (each for group, each in self._handled_positions().items() if group in owned)
         self._base_positions = _merged(handled) | positions
         self._last_handled = None
+
         self._cursor = self._cursor._replace(positions=self._cursor.positions | positions)
         for group in taken:
             self._polls.add_partition(group)
@@ -256,6 +265,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._polls.remove_partitions(groups)
         left = {source: at for source, at in self._cursor.positions.items() if source[0] not in groups}
         self._cursor = self._cursor._replace(positions=left)
+
         group_of = self._route_found.group_of
         kept = [
             each
@@ -264,6 +274,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         ]
         self._events.clear()
         self._events.extend(kept)
+
         self._recent_writes.forget(lambda key: group_of(key) in groups)
         self._scanned = {group: key for group, key in self._scanned.items() if group not in groups}
         self._update_snapshot()
@@ -294,6 +305,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         oldest = await polls.positions_after_gap(group)
         if all(owned != group for owned, _ in polls.sources):
             return  # the next owner reports the gap
+
         polls.remove_partitions({group})  # cancels the requests from other positions
         polls.add_partition(group)
         others = {source: at for source, at in self._cursor.positions.items() if source[0] != group}
@@ -302,6 +314,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._stop_scan()
             self._scanned[group] = b""
             self._update_snapshot()
+
         cursor = self._cursor
         self._events.append(Event(EventKind.COMPACTED, place=lambda: cursor))
 
@@ -321,6 +334,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         scan = self._scan or self._begin_scan(cursor._replace(scanned=scanned), partial(_PartitionScan, group))
         self._scan = None  # an interrupted scan is restarted from the last key
         rows = await scan.chunk()
+
         if self._cursor is not cursor:  # a renewal has changed the partitions
             scan.close()
         elif rows:
@@ -369,6 +383,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._last_event = None
         if self._client != self._runtime.operation_ids.client:
             return  # the parent of this process is still a member
+
         self._stop_renewing()
         if self._assignment is not None:
             leaving = self._runtime.run_cleanup(self._release(self._assignment))

@@ -308,6 +308,7 @@ class AsyncLock:
                 raise held_error(holder)
             await sleep(wait_s)
             await turn.wait(deadline)
+
             left_s = self._view.seconds_until(deadline)
             try:
                 holder = await self._keys.read(self._name, timeout=left_s)

@@ -128,6 +128,7 @@ class AsyncSplitAdmin:
         if left_s < POLL_TIMEOUT_S_MIN:
             state = "; ".join(known.waits_for) or known.activity
             raise ChangeIncomplete(f"the split of {known.name} continues after the timeout: {state}")
+
         try:
             return await self._read_progress(known, min(POLL_TIMEOUT_S, left_s))
         except SplitCancelled:

@@ -7,6 +7,10 @@ It reads one chunk ahead, so that the cursor of its last row can mark the end of
 
 When the keyspace is split, the new partitions inherit the positions of the former ones (`core.change_feed`). The same
 happens to a stored cursor from before a split.
+
+A *source* is one feed of changes: that of a partition, or in leaderless mode that of one of its replicas. A *cursor*
+has a position in each source, and during a snapshot the last key that was `scanned`. The `place` of an event computes
+its cursor, which most events never need.
 """
 
 from asyncio import get_running_loop
@@ -89,6 +93,7 @@ class AsyncWatch(ViewHolder[V]):
             warn_once("as_of has no effect on watches, which begin now or at the cursor `since`")
         if undecodable not in get_args(Undecodable):
             raise InvalidRequest(f'undecodable must be "raise", "skip" or "report", got {undecodable!r}')
+
         self._undecodable = undecodable
         self._failure: CodecError | None = None
         """The error of the value before which the watch has stopped."""
@@ -100,6 +105,7 @@ class AsyncWatch(ViewHolder[V]):
         self._timeout_s = inf if timeout is None else seconds_of(timeout)
         self._progress_s = inf if progress is None else seconds_of(progress)
         self._outage_s = OUTAGE_TIMEOUT_S if outage is None else seconds_of(outage)
+
         self._has_short_polls = False
         self._polls: LongPolls | None = None
         self._client = self._runtime.operation_ids.client
@@ -108,6 +114,7 @@ class AsyncWatch(ViewHolder[V]):
         """Position after all events that were queued."""
         self._inherited_positions: Positions = {}
         """The positions from before a split, with which the new partitions began."""
+
         self._events: deque[Event[V]] = deque()
         self._last_event: Event[V] | None = None
         self._scan: ScanCursor | None = None
@@ -120,6 +127,7 @@ class AsyncWatch(ViewHolder[V]):
         """Keys that the snapshot skips, because they have changed."""
         self._lagging: set[Source] = set()
         self._recent_writes = RecentWrites()
+
         self._early_error: KvError | None = None
         """The error of `begin_early`, which `begin` raises."""
         self._is_late = False
@@ -168,10 +176,12 @@ class AsyncWatch(ViewHolder[V]):
         if (error := self._early_error) is not None:
             self._early_error = None
             raise error
+
         client = self._runtime.operation_ids.client
         self._is_closed = False
         if self._polls is not None and self._client == client:
             return
+
         route = await self._first_route()
         if self._cursor is not None and self._client != client:
             self._scan = None  # after a fork both processes continue from the parent's position
@@ -252,17 +262,21 @@ class AsyncWatch(ViewHolder[V]):
                 "a watch begins only now and lacks the changes since watch() was called: enter it with `async with`"
             )
         await self.begin()
+
         began = self._runtime.clock()
         while not self._events:
             if self._is_closed:
                 return False
             if self._failure is not None:
                 raise self._failure
+
             polls = self._polls
             assert polls is not None and self._cursor is not None, "it has begun"
             if polls.has_ended_at_split:
                 await self._follow_split(polls)
                 continue
+
+            # During a snapshot, rows and changes take turns.
             polls.request_all(self._cursor)
             is_scanning = self._cursor.scanned is not None
             if is_scanning and self._is_scan_next:
@@ -270,8 +284,10 @@ class AsyncWatch(ViewHolder[V]):
             else:
                 await self._queue_changes(polls, self._cursor)
             self._is_scan_next = not self._is_scan_next
+
             if not self._events and not is_scanning:
                 await self._wait_for_response(polls, self._runtime.clock() - began)
+
         self._is_end_unmarked = False
         return True
 
@@ -281,6 +297,7 @@ class AsyncWatch(ViewHolder[V]):
         limit_s = min(notice_s, self._timeout_s)
         if await polls.wait(None if limit_s == inf else limit_s - waited_s):
             return
+
         if self._timeout_s < notice_s:
             raise DeadlineExceeded(f"the watch had no event within {self._timeout_s:g} s: iterate again to wait longer")
         assert self._cursor is not None, "it has begun"
@@ -303,8 +320,10 @@ class AsyncWatch(ViewHolder[V]):
             return
         if answered is None:
             return
+
         source, page = answered
         if page is None:
+            # The source must be read from its beginning, so the cursor forgets its position.
             left = {each: position for each, position in cursor.positions.items() if each != source}
             self._cursor = cursor._replace(positions=left)
         else:
@@ -346,17 +365,22 @@ class AsyncWatch(ViewHolder[V]):
         elif source not in self._lagging:
             self._lagging.add(source)
             events.append(Event(EventKind.LAGGING, behind=page.behind_s, place=partial(_return_cursor, cursor)))
+
+        _, replica = source  # set only in leaderless mode, where several replicas report the same write
         before = cursor.positions.get(source, b"")
         for position, rows in page.feed:
             after = polls.for_cursor(source, position)
-            new_rows = [(key, row) for key, row in rows if not source[1] or self._is_new(key, row)]
+            new_rows = [(key, row) for key, row in rows if not replica or self._is_new(key, row)]
+
             first = len(events)
-            for left, (key, row) in zip(range(len(new_rows) - 1, -1, -1), new_rows, strict=True):
-                place = partial(cursor.with_position, source, before if left else after)
-                if event := self._event(key, row, place, more=left > 0):
+            for number, (key, row) in enumerate(new_rows, start=1):
+                more = number < len(new_rows)
+                place = partial(cursor.with_position, source, before if more else after)
+                if event := self._event(key, row, place, more=more):
                     events.append(event)
-                elif not left and len(events) > first:  # the previous event now ends the write
+                elif not more and len(events) > first:  # the previous event now ends the write
                     events[-1] = replace(events[-1], more=False, place=place)
+
                 if cursor.scanned is not None and key > cursor.scanned:
                     self._changed_keys.add(key)
             before = after
@@ -400,6 +424,7 @@ class AsyncWatch(ViewHolder[V]):
     ) -> Event[W]:
         key = stored[len(self._view.prefix) :]
         route = self._route_found
+
         if isinstance(row, FeedChange):
             version = Version(route.timeline, route.group_of(stored), Stamp(row.stamp))
             operation = OperationId(ClientId(row.client), row.sequence) if row.client else None
@@ -410,10 +435,13 @@ class AsyncWatch(ViewHolder[V]):
                 kind = EventKind.PUT
                 value = view.decode(stored, row.value)
             return Event(kind, key, value, version, (), operation, expiry_time(row.expires), more, place=place)
+
+        # A row of a snapshot, or a change with all siblings of its key.
         record = view.record(route, stored, row)
         kind = EventKind.PUT if record.exists else EventKind.DELETE
         if len(record.siblings) > 1:
             kind = EventKind.CONFLICT
+
         siblings = record.siblings if isinstance(row, Versions) else ()
         written = record.version
         if isinstance(written, CausalVersion) and not record.exists:
@@ -431,6 +459,7 @@ class AsyncWatch(ViewHolder[V]):
             rows = await scan.chunk()
         self._rows_ahead = await scan.chunk() if rows else []
         self._scan = scan
+
         for row in rows:
             self._queue_row(row, partial(cursor._replace, scanned=row[0]))
         if self._rows_ahead:
@@ -459,6 +488,8 @@ class AsyncWatch(ViewHolder[V]):
         end = self._key_or_prefix + b"\0" if self._is_key else range_after(self._key_or_prefix)
         if cursor.scanned:
             start = max(start, cursor.scanned + b"\0")
+
+        # A session that has seen these positions is served only by replicas that have reached them.
         session = SessionTracker()
         for (group, _), position in cursor.positions.items():
             session.state.record_position(group, session_position(position, self._route_found.info.mode))

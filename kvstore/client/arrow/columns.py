@@ -54,7 +54,9 @@ def type_of_codec(codec: codecs.Codec[Any]) -> Any:
     """Return the type of a codec's values; Any if it is unknown."""
     if isinstance(codec, codecs.Structured):
         return codec._kind if codec._adapter is None else Any
-    return bytes if isinstance(codec, codecs.Raw) else str if isinstance(codec, codecs.Text) else Any
+    if isinstance(codec, codecs.Raw):
+        return bytes
+    return str if isinstance(codec, codecs.Text) else Any
 
 
 def fields_of(kind: Any) -> Sequence[inspect.Field] | None:
@@ -186,6 +188,7 @@ def infer(chunks: Iterable[list[Any]], chosen: Sequence[str] | None) -> Any:
     whole: set[Any] = set()
     kinds: dict[str | None, set[Any]] = {}
     has_fields = True
+
     for values in chunks:
         whole |= _kinds_of(values)
         has_fields = has_fields and all(type(value) is dict and set(map(type, value)) <= {str} for value in values)
@@ -194,6 +197,7 @@ def infer(chunks: Iterable[list[Any]], chosen: Sequence[str] | None) -> Any:
                 kinds.setdefault(name, set()).update(_kinds_of(_cells_of_field(name, values)))
             if len(kinds) > COLUMNS_MAX:
                 raise InvalidRequest(f"the values have more than {COLUMNS_MAX:,} different fields: choose columns")
+
     if has_fields and (chosen is not None or list(kinds) != [VALUE]):  # `write_arrow` takes that one as the whole value
         return Inferred(kinds, chosen is None)
     return Inferred({None: whole}, False)

@@ -32,6 +32,7 @@ def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None)
         space.info()  # the tasks get the addresses of all nodes
         write = dask.delayed(lambda part: write_table(portable.open(), part, key_column, ttl))
         return sum(dask.compute(*map(write, table.to_delayed())))
+
     try:
         if hasattr(table, "reset_index"):  # pandas would add an index without a name as a column
             table = pa.Table.from_pandas(table, preserve_index=any(table.index.names))
@@ -39,6 +40,7 @@ def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None)
     except (AttributeError, TypeError, ValueError) as error:
         raise InvalidRequest(f"this {type(table).__name__} is no Arrow table: {error}") from None
     pair_of = _pair_function(type_of_codec(view_of(space._inner).codec), reader.schema, key_column)
+
     rows = keys = 0
     with closing(DistinctKeys()) as seen:
         for batch in reader:
@@ -47,6 +49,7 @@ def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None)
                 _replace(space, values, ttl)
                 keys += seen.add(("", key) for key in values)
             rows += len(batch)
+
     if keys < rows:
         log.warning("column %r is not unique: %d rows have %d keys; the last row of each stays", key_column, rows, keys)
     return rows
@@ -66,14 +69,17 @@ def _pair_function(kind: Any, schema: Any, key_column: str) -> Callable[[dict[st
     """Return the function from a row to its key and value. Raises InvalidRequest if a column would be lost."""
     if key_column not in schema.names or len(set(schema.names)) < len(schema):
         raise InvalidRequest(f"the table needs different column names, and {key_column!r}: it has {schema.names}")
+
     given = [field for field in schema if field.name != key_column]
     fields = given if kind is Any else [column.field for column in columns_of(kind)]
     names = [field.name for field in fields if field.name in schema.names]
     if lost := [field.name for field in given if field.name not in names]:
         raise InvalidRequest(f"the codec has no field for the column {format_names(lost)}; nothing was written")
+
     is_whole = names == [VALUE] if kind is Any else fields_of(kind) is None
     if is_whole and not names:
         raise InvalidRequest(f"the table needs a column {VALUE!r}; nothing was written")
+
     texts = [field.name for field in fields if field.metadata == AS_JSON and field.name in names]
     unset = [field for field in fields_of(kind) or () if field.default is field.default_factory is msgspec.NODEFAULT]
     optional = {field.encode_name for field in unset if not field.required}  # a null is a missing field

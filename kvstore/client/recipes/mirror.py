@@ -272,5 +272,9 @@ class AsyncMirror(Mapping[bytes, V]):
         self._changed.set()
 
     def __repr__(self) -> str:
-        state = ", cut off" if self.is_cut_off else "" if self.is_complete else ", loading"
+        state = ""
+        if self.is_cut_off:
+            state = ", cut off"
+        elif not self.is_complete:
+            state = ", loading"
         return f"<AsyncMirror of {self._prefix!r}: {len(self._state.values)} keys{state}>"

@@ -4,6 +4,9 @@ There is one batcher for each keyspace and mode (`options.ReadMode`, `WriteMode`
 Adding an operation costs a hash, a future and five list entries; all other costs arise once per batch.
 
 `submit` is the entry for calls of one operation. On a calling thread it sends a batch of its own (`direct_calls.py`).
+
+A batch is *open* while operations may be added, and *sealed* when it is full or sent. The *weight* of an operation is
+its estimated size in bytes, which counts towards the in-flight limit. A *full* batcher also returns the receipt.
 """
 
 from asyncio import Future
@@ -123,6 +126,7 @@ class WriteBatcher(Batcher, Generic[R]):
         """Send a write, within the in-flight limit. The result is that of `add`, and must be awaited at once."""
         route = self.route
         weight = len(key) + len(value) + OPERATION_BYTES
+
         if self._direct.thread and self._direct.is_current():
             ids = self._runtime.operation_ids
             batch = self._batch_type(route, route.group_of(key), deadline, self.mode, ids, self._full)
@@ -132,6 +136,7 @@ class WriteBatcher(Batcher, Generic[R]):
             batch.values.append(value)
             batch.size = weight
             return self._direct.call(batch)
+
         if route.is_valid and self._runtime.in_flight_limit.try_acquire(1, weight):
             return self.add(kind, key, value, condition, stamp, deadline, context, ttl_ms, operations_max)
         add = partial(self.add, kind, key, value, condition, stamp, deadline, context, ttl_ms, operations_max)
@@ -154,26 +159,32 @@ class WriteBatcher(Batcher, Generic[R]):
         The future gets a Version, or None if there was nothing to delete; with `full` it gets Written. The batch
         takes no more writes if it now has `operations_max`.
         """
+        # This is `Route.partition_of`, without the cost of a call.
         partition = mmh3_x64_128_utupledigest(hashed_part(key) if self._hash_tags else key)[0] >> self._shift
         group = self._groups[partition]
+
         batch: SingleWrites | None = self._open_batches.get(group)
         if batch is None:
             batch = self._batch_type(self.route, group, deadline, self.mode, self._runtime.operation_ids, self._full)
             batch.open_batches = self._open_batches
             batch.may_span = self._may_span
             self._open_batches[group] = batch
+            # It is queued while it is empty: the connection seals and encodes it in a later turn of the loop.
             self._runtime.dispatcher.enqueue(batch)
+
         if kind or condition or ttl_ms or context:
             batch.set_next_fields(kind, condition, stamp, context, ttl_ms)
         batch.keys.append(key)
         batch.partitions.append(partition)
         batch.values.append(value)
+
         future: Future[R] = self._create_future()
         batch.futures.append(future)
         batch.deadlines.append(deadline)
         if deadline < batch.deadline:
             batch.deadline = deadline
             self._runtime.dispatcher.wake_by(deadline)
+
         batch.size = size = batch.size + len(key) + len(value) + OPERATION_BYTES
         if size >= CALL_BYTES_MAX or len(batch.keys) >= operations_max:
             batch.seal()
@@ -195,11 +206,13 @@ class ReadBatcher(Batcher, Generic[R]):
         """Send a read, within the in-flight limit. The result is that of `add`, and must be awaited at once."""
         route = self.route
         weight = len(key) + OPERATION_BYTES + route.value_bytes
+
         if self._direct.thread and self._direct.is_current():
             batch = SingleReads(route, route.group_of(key), deadline, self._mode, self._full)
             batch.keys.append(key)
             batch.size = weight
             return self._direct.call(batch)
+
         if route.is_valid and self._runtime.in_flight_limit.try_acquire(1, weight):
             return self.add(key, deadline, weight)
         return self._add_after_waiting(weight, deadline, partial(self.add, key, deadline, weight))
@@ -211,6 +224,7 @@ class ReadBatcher(Batcher, Generic[R]):
         """
         partition = mmh3_x64_128_utupledigest(hashed_part(key) if self._hash_tags else key)[0] >> self._shift
         group = self._groups[partition]
+
         batch: SingleReads | None = self._open_batches.get(group)
         if batch is None:
             batch = SingleReads(self.route, group, deadline, self._mode, self._full)
@@ -218,14 +232,17 @@ class ReadBatcher(Batcher, Generic[R]):
             batch.may_span = self._may_span
             self._open_batches[group] = batch
             self._runtime.dispatcher.enqueue(batch)
+
         batch.keys.append(key)
         batch.partitions.append(partition)
+
         future: Future[R] = self._create_future()
         batch.futures.append(future)
         batch.deadlines.append(deadline)
         if deadline < batch.deadline:
             batch.deadline = deadline
             self._runtime.dispatcher.wake_by(deadline)
+
         batch.size = size = batch.size + weight
         if size >= READ_BYTES_MAX or len(batch.keys) >= CALL_OPERATIONS_MAX:
             batch.seal()
@@ -263,6 +280,7 @@ class Batchers:
     def reads(self, route: Route, mode: ReadMode, full: bool = False) -> ReadBatcher[Any]:
         if mode.as_of:  # not kept: there would be one for each instant
             return ReadBatcher(self._runtime, route, mode, full, not full)
+
         kept = self._reads if mode.session is None else mode.session.batchers
         batcher: ReadBatcher[Any] | None = kept.get((route.version, mode, full))
         if batcher is None:

@@ -1,6 +1,9 @@
 """Bulk operations: split many keys by Raft group or partition into calls of bounded size, which run concurrently.
 
 A call costs more than several operations. So a few keys join the batches of single operations instead.
+
+A *position* is the index of a key in the bulk operation. The *target* of a call is one partition, or stands for all
+partitions of a Raft group if the call *may span* them (`request_batch.py`).
 """
 
 from asyncio import Future, gather, sleep
@@ -118,13 +121,15 @@ class Bulk:
         if atomic:
             check_one_partition(self._route, writes.keys)
             check_atomic_size(len(writes.keys), writes.weight)
+
         others_span = writes_may_span(self._route, mode)
-        may_span = others_span and not atomic
         may_share = self._may_share(mode, others_span)
         if may_share and not atomic and len(writes.keys) <= FEW_KEYS and (size := writes.weight) < CALL_BYTES_MAX:
             return await self._write_few(writes, mode, size)
         if others_span or may_share:  # later writes must not join a batch that is sent before these
             self._runtime.batchers.writes(self._route, mode).seal_all()
+
+        may_span = others_span and not atomic
         ended: list[Ended] = [None] * len(writes.keys)
         in_flight: list[tuple[list[int], BulkWriteCall, Future[Any]]] = []
         try:
@@ -133,14 +138,16 @@ class Bulk:
                     chunk = writes.select(positions)
                     size = chunk.weight
                     await acquire_capacity(self._runtime, self._route, len(positions), size, self._deadline)
-                    in_flight.append((positions, *self._send_writes(chunk, mode, atomic, may_span, size)))
-            # the remaining writes are not sent; the outcomes of the sent ones are still reported
+                    batch, future = self._send_writes(chunk, mode, atomic, may_span, size)
+                    in_flight.append((positions, batch, future))
             except KvError as error:
+                # The remaining writes are not sent. Those that were sent get their own outcomes below.
                 ended = [error] * len(writes.keys)
             answers = await gather(*(future for _, _, future in in_flight), return_exceptions=True)
         except BaseException:
             cancel_all(future for _, _, future in in_flight)
             raise
+
         for (positions, batch, _), answer in zip(in_flight, answers, strict=True):
             for position, ending in zip(positions, _outcomes_of(batch, answer), strict=True):
                 ended[position] = ending
@@ -158,6 +165,7 @@ class Bulk:
             await acquire_capacity(self._runtime, self._route, len(keys), size, self._deadline)
         except KvError as error:
             return [error] * len(keys)
+
         batcher = self._runtime.batchers.writes(self._route, mode)
         futures = []
         batcher.make_room(len(keys), CALL_BYTES_MAX - size)
@@ -166,6 +174,7 @@ class Bulk:
             context = contexts.get(position, b"")
             futures.append(batcher.add(kind, key, value, condition, stamp, self._deadline, context, ttl_ms))
         batcher.mark_caller(futures)
+
         ended: list[Ended] = []
         for future in futures:
             try:
@@ -179,11 +188,13 @@ class Bulk:
 
     async def _read_few(self, keys: Sequence[bytes], mode: ReadMode, weight: int) -> list[Row | None]:
         await acquire_capacity(self._runtime, self._route, len(keys), len(keys) * weight, self._deadline)
+
         is_full = self._route.is_causal  # only then does a single read get all siblings
         batcher = self._runtime.batchers.reads(self._route, mode, is_full)
         batcher.make_room(len(keys), READ_BYTES_MAX - len(keys) * weight)
         futures = [batcher.add(key, self._deadline, weight) for key in keys]
         batcher.mark_caller(futures)
+
         try:
             return [(await future)[0] if is_full else await future for future in futures]
         except BaseException:
@@ -206,6 +217,7 @@ class Bulk:
         if atomic or (len(route.groups) == 1 and is_small):
             yield list(range(len(keys)))
             return
+
         targets = route.targets_for(may_span)
         filling: defaultdict[GroupId, list[int]] = defaultdict(list)
         partitions: list[int] = []
@@ -225,6 +237,7 @@ class Bulk:
                     if sizes[target] >= CALL_BYTES_MAX or len(filling[target]) >= CALL_OPERATIONS_MAX:
                         yield sorted(filling.pop(target), key=partitions.__getitem__)
                         sizes[target] = 0
+
         for call in filling.values():
             yield sorted(call, key=partitions.__getitem__)
 
@@ -234,6 +247,7 @@ class Bulk:
         runtime = self._runtime
         route = self._route
         keys, values, special_fields, contexts = writes
+
         batch = BulkWriteCall(route, self._target_of(keys[0], may_span), self._deadline, mode, runtime.operation_ids)
         batch.keys = keys
         batch.values = values
@@ -243,6 +257,7 @@ class Bulk:
         batch.may_span = may_span
         batch.size = size
         batch.close()
+
         future = batch.create_future(runtime.loop)
         runtime.dispatcher.enqueue(batch)
         return batch, future
@@ -254,6 +269,7 @@ class Bulk:
         may_share = self._may_share(mode, may_span) or is_intents(self._route.info.name)  # one publication for all
         if may_share and not mode.as_of and len(keys) <= FEW_KEYS and len(keys) * weight < READ_BYTES_MAX:
             return await self._read_few(keys, mode, weight)
+
         rows: list[Row | None] = [None] * len(keys)
         targets = self._route.targets_for(may_span)
         by_target: defaultdict[GroupId, list[int]] = defaultdict(list)
@@ -261,6 +277,8 @@ class Bulk:
             partitions = self._route.partitions_of([keys[position] for position in positions])
             for position, partition in zip(positions, partitions, strict=True):
                 by_target[targets[partition]].append(position)
+
+        # A call whose values are too large for one reply is halved, and read again in the next round.
         left = list(by_target.values())
         while left:
             answered = await self._read_calls(keys, left, mode)
@@ -286,19 +304,24 @@ class Bulk:
         route = self._route
         may_span = reads_may_span(self._route, mode)
         in_flight: list[tuple[list[int], Future[Any]]] = []
+
         try:
             for part in parts:
                 start = 0
                 while start < len(part):
                     if in_flight and runtime.clock() >= self._deadline:
                         raise DeadlineExceeded(TOO_MANY_KEYS)
+
                     weight = route.value_bytes + OPERATION_BYTES
-                    call = part[start : start + max(1, min(CALL_OPERATIONS_MAX, READ_BYTES_MAX // weight))]
+                    keys_max = max(1, min(CALL_OPERATIONS_MAX, READ_BYTES_MAX // weight))
+                    call = part[start : start + keys_max]
                     start += len(call)
+
                     batch = MultiGetCall(route, self._target_of(keys[call[0]], may_span), self._deadline, mode)
                     batch.keys = [keys[position] for position in call]
                     batch.size = len(call) * weight
                     batch.may_span = may_span
+
                     await acquire_capacity(runtime, route, batch.count, batch.size, self._deadline)
                     in_flight.append((call, batch.create_future(runtime.loop)))
                     runtime.dispatcher.enqueue(batch)
@@ -306,6 +329,7 @@ class Bulk:
         except BaseException:
             cancel_all(future for _, future in in_flight)
             raise
+
         return [(call, answer) for (call, _), answer in zip(in_flight, answers, strict=True)]
 
 

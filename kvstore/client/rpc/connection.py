@@ -13,6 +13,9 @@ An event loop may rest, as between two tasks of a worker, and the node may end t
 session would have an unknown outcome. So after a pause the loop reads its sockets before anything is sent.
 
 Each connection estimates the latency of its node, and measures the round trip of the network on request (`ping`).
+
+A request is *hedged* if it is overdue here and was also sent to another node. A node that stops *dismisses* its
+sessions, and names the last call of each that it has accepted.
 """
 
 import logging
@@ -149,6 +152,7 @@ class NodeConnection:
         """Connect, unless that is done or in progress. Raises the errors of `connect`, such as ClientClosed."""
         if self.state in (ConnectionState.CONNECTING, ConnectionState.OPEN):
             return
+
         self.transport = self._runtime.connect(self.address)
         if isinstance(self.transport, DirectNode):
             self._runtime.direct_node = self.transport
@@ -156,6 +160,7 @@ class NodeConnection:
             self.transport.follow_attempt(self._waited_s)
         if isinstance(self.transport, HasDirectChannel):
             self.direct_channel = self.transport.direct_channel
+
         self.state = ConnectionState.CONNECTING
         self.is_silent = False
         self.connecting_since = self._clock()
@@ -224,6 +229,7 @@ class NodeConnection:
         """Encode queued batches as calls, as many as fit into a message, and write it."""
         if self._gather_timer is not None:
             self._stop_gathering()
+
         now = self._clock()
         if self.may_have_ended(now):
             self._flush_due = True
@@ -242,6 +248,7 @@ class NodeConnection:
             if batch.state is DONE or not batch.prune():
                 self._runtime.dispatcher.finish(batch)
                 continue
+
             try:
                 self.encode_call(batch, calls.add(), now)
             except (ValueError, OverflowError) as error:  # it would block all later batches
@@ -275,12 +282,18 @@ class NodeConnection:
         """Encode an attempt of a batch, on any thread. Raises ValueError or OverflowError."""
         call.id = batch.call_id = next(self._call_ids)
         call.group = batch.group
+
+        # The node works for as long as any operation of the batch is awaited.
         left_ms = int((max(batch.deadlines) - now) * 1000)
-        call.deadline_ms = left_ms if 0 < left_ms < _DEADLINE_MS_MAX else 1 if left_ms <= 0 else _DEADLINE_MS_MAX
+        if not 0 < left_ms < _DEADLINE_MS_MAX:
+            left_ms = 1 if left_ms <= 0 else _DEADLINE_MS_MAX
+        call.deadline_ms = left_ms
         batch.fill(call)
+
         batch.node = self.node
         batch.first_sent = batch.first_sent or now
         batch.last_sent = now
+
         if batch.route.is_causal and batch.is_write:
             self._time_attempt(batch, call, now)
         if batch.route.is_multileader:
@@ -301,6 +314,7 @@ class NodeConnection:
         has_one_node = len(cluster_map.nodes) == 1 or bool(cluster_map.only_node)
         if batch.is_unretriable or has_one_node or now < self.transferring_at + life_s:
             life_s = max(life_s, call.deadline_ms / 1000)
+
         batch.expires_at = now + life_s
         call.write.expires_at = self._node_clock.at(batch.expires_at * 1000)
         if batch.maybe_applied:
@@ -344,15 +358,18 @@ class NodeConnection:
         """
         if self._round_trip_s <= NEAR_S:
             return self._round_trip_s
+
         deadline = self._clock() + _PING_TIMEOUT_S
         while self.transport is None or self.state is not OPEN or not self.transport.writable:
             if self.transport is None or self._clock() >= deadline:
                 return None
             await sleep(_POLL_S)
+
         call_id = next(self._call_ids)
         answered = self._pings[call_id] = self._loop.create_future()
         sent_at = self._clock()
         self.transport.send(pb.SessionRequest(calls=[pb.Call(id=call_id)]))
+
         await wait([answered], timeout=deadline - sent_at)
         self._end_ping(call_id, is_answered=False)
         if not answered.result():
@@ -387,6 +404,7 @@ class NodeConnection:
         """Measure how long an answer in the last message took, on any thread."""
         if batch.route.is_causal:
             self._on_causal_answer(batch, answer)
+
         waited_s = self.last_message_at - batch.last_sent
         if waited_s < self._round_trip_s:
             self._round_trip_s = waited_s
@@ -404,6 +422,7 @@ class NodeConnection:
             self._on_welcome(reply.welcome)
         if reply.HasField("ring"):
             self._runtime.rings.on_ring(self, reply.ring)
+
         in_flight = self.in_flight
         answered = self._runtime.dispatcher.on_response
         for answer in reply.replies[:]:
@@ -413,6 +432,7 @@ class NodeConnection:
                 continue
             self.on_answered(batch, answer)
             answered(batch, answer)
+
         if self._queued and not self._flush_due:  # after the awaiters have queued their next operations
             self._flush_soon()
 
@@ -485,18 +505,22 @@ class NodeConnection:
         in_flight = list(self.in_flight.values())
         self.in_flight = {}
         self._hedged = {}
-        foreign = isinstance(error, WrongCluster | WrongTimeline)
-        self.is_refused = foreign or (self.state is ConnectionState.CONNECTING and not error.retryable)
-        self._waited_s = self._clock() - self.connecting_since if self.state is ConnectionState.CONNECTING else 0.0
+        for batch in in_flight:
+            _release(batch)
+
+        was_connecting = self.state is ConnectionState.CONNECTING
+        is_foreign = isinstance(error, WrongCluster | WrongTimeline)
+        self.is_refused = is_foreign or (was_connecting and not error.retryable)
+        self._waited_s = self._clock() - self.connecting_since if was_connecting else 0.0
+
         self.transport = None
+        self.direct_channel = None
         self.state = ConnectionState.DOWN
         self.error = error
         self.is_silent = False
-        self.direct_channel = None
         self.failures += 1
-        for batch in in_flight:
-            _release(batch)
         log.debug("%s: %s", self, error)
+
         self._runtime.pool.on_connection_lost(self)
         self._runtime.rings.on_change()
         self._runtime.dispatcher.on_connection_lost(self, waiting, in_flight, error)
@@ -505,6 +529,7 @@ class NodeConnection:
         """Close the transport. The caller must fail the pending batches."""
         self._stop_gathering()
         self._reset_round_trip()
+
         transport = self.transport
         self.transport = None
         self.direct_channel = None
@@ -513,6 +538,7 @@ class NodeConnection:
         self._queued = []
         self.in_flight = {}
         self._hedged = {}
+
         if transport is not None:
             await transport.close()
 

@@ -267,6 +267,7 @@ class ConnectionPool:
         now = self._clock()
         silent = None
         failed = None
+
         for connection in candidates:
             if connection is None or not connection.is_usable(now) or self._is_former(connection):
                 continue
@@ -278,6 +279,7 @@ class ConnectionPool:
             elif failed is None:
                 connection.open()
                 failed = connection
+
         return failed or silent  # a doubtful node is better than none
 
     def connect_to_seeds(self) -> float:
@@ -333,13 +335,17 @@ class ConnectionPool:
         """Return the error for "no node reachable": WrongTimeline of any member, the only node's own, a refusal if all
         nodes refused, else NotConnected.
         """
-        down = [one for one in self._by_address.values() if one.error is not None]
+        connections = self._by_address.values()
+        down = [one for one in connections if one.error is not None]
         members = {node.client_address for node in self._cluster_map.nodes.values()}
         for one in down:
             if isinstance(one.error, WrongTimeline) and one.address in members:  # lost nodes never answer
                 return one.error
-        if (chosen := self._cluster_map.only_node) and not any(one.is_refused for one in down):
+
+        chosen = self._cluster_map.only_node
+        if chosen and not any(one.is_refused for one in down):
             return NotConnected(f"{chosen}, the chosen node, cannot be reached; nothing was sent", node=chosen)
+
         local = self._cluster_map.local
         if local is not None:
             for one in down:
@@ -349,15 +355,20 @@ class ConnectionPool:
                 return NotConnected(
                     f"the local cluster {local.name} does not respond: nothing was sent. {local.remedy}"
                 )
+
         errors = [one.error for one in down if one.error is not None and (one.is_refused or one.error.retryable)]
-        is_only_error = len(self._by_address) == 1 and not isinstance(down[0].error if down else None, NotConnected)
-        if errors and (all(one.is_refused for one in down) or is_only_error):
-            return errors[0]
-        reasons = "; ".join(with_address(one.address, one.error) for one in down if one.error is not None)
-        dialled = [one for one in self._by_address.values() if one.state is ConnectionState.CONNECTING]
-        reasons = reasons or "; ".join(f"{one.address}: {_wait_of(one.address)}" for one in dialled)
+        if errors:
+            is_only_error = len(connections) == 1 and not isinstance(errors[0], NotConnected)
+            if is_only_error or all(one.is_refused for one in down):
+                return errors[0]
+
+        reasons = [with_address(one.address, one.error) for one in down if one.error is not None]
+        if not reasons:
+            dialled = [one for one in connections if one.state is ConnectionState.CONNECTING]
+            reasons = [f"{one.address}: {_wait_of(one.address)}" for one in dialled]
+        listed = "; ".join(reasons) or "none is known"
         remedy = "" if self._cluster_map.is_known else f". {FIRST_STEPS}"
-        return NotConnected(f"no node could be reached ({reasons or 'none is known'}); nothing was sent{remedy}")
+        return NotConnected(f"no node could be reached ({listed}); nothing was sent{remedy}")
 
     def has_alternative(self, connection: NodeConnection, *, trusted: bool = False) -> bool:
         """Return whether another node is worth an attempt; with `trusted`, one that is not silent."""
@@ -524,7 +535,8 @@ async def _request_any_node(
     leader = ""
     avoid = ""
     attempts = 0
-    refusals: dict[str, float] = {}
+    refusals: dict[str, float] = {}  # by node: how often it was not ready; infinite if it lacks the call
+
     while True:
         node = ""
         try:
@@ -537,6 +549,7 @@ async def _request_any_node(
                 continue
             if not (repeatable or error.definite):
                 raise
+
             attempts += 1
             left_s = deadline - runtime.clock()
             decision = retry_decision(
@@ -544,6 +557,7 @@ async def _request_any_node(
             )
             if isinstance(decision, Fail):
                 raise decision.error from decision.error.__cause__
+
             leader = (error.leader or "") if isinstance(error, NotLeader) else ""
             avoid = node
             if isinstance(error, NotReady):
@@ -559,11 +573,13 @@ async def _open_transport(
         connection = runtime.pool.find_any(first, avoid, refusals)
         if connection is None:
             raise runtime.pool.unreachable_error()
+
         if connection.state is ConnectionState.OPEN and connection.transport is not None:
             if not connection.may_have_ended(runtime.clock()):
                 return connection.transport, connection.node
             await connection.catch_up()
             continue
+
         if runtime.clock() >= deadline:
             raise NotConnected(f"{connection.address} could not be reached before the deadline; nothing was sent")
         await sleep(POLL_INTERVAL_S)

@@ -89,11 +89,13 @@ class DirectCalls:
         """Make the first attempt. Return False if nothing was sent."""
         if not channel.is_ready:
             return False
+
         request = pb.SessionRequest()
         try:
             connection.encode_call(batch, request.calls.add(), now)
         except (ValueError, OverflowError):  # the dispatcher reports it
             return False
+
         try:
             reply = channel.exchange(request)
         except NotConnected:
@@ -110,15 +112,19 @@ class DirectCalls:
         answer = answers[0]
         if answer.HasField("failure"):
             return False
+
+        # A new leader changes the cluster map, which only the event loop may do.
         receipt = answer.receipt
         if batch.proves_leader and receipt.node != self._runtime.cluster_map.leader_of(batch.group):
             return False
+
         try:
             if not batch.is_ended_by(answer):
                 return False
             batch.settle(answer)
         except (MalformedFrame, NotReady):
             return False
+
         if not batch.route.is_causal:
             self.latest_stamp = max(self.latest_stamp, receipt.stamp)
         connection.on_message(reply)

@@ -84,12 +84,14 @@ class SocketChannel:
             owned = self._idle.pop()
         except IndexError:
             raise NotConnected("the direct connection is closed") from None
+
         try:
             owned.send(request)
             reply = owned.wait_for_reply()
         except BaseException:  # also Ctrl-C, after which a part of a frame may be missing
             self._discard(owned)
             raise
+
         if reply is None:
             self._unanswered.append(owned)
         else:
@@ -215,18 +217,22 @@ class _Socket:
         loop = asyncio.get_running_loop()
         self.socket.setblocking(False)
         set_tcp_options(self.socket, endpoint.tcp_options)
+
         with suppress(BlockingIOError):  # uvloop's `sock_connect` may start threads, with which forked children crash
             self.socket.connect(endpoint.address)
         await self._wait(loop.add_writer, loop.remove_writer)
         self.socket.getpeername()  # raises if the attempt has failed
+
         if endpoint.tls is not None:
             secure = endpoint.tls.wrap_socket(self.socket, server_hostname=endpoint.host, do_handshake_on_connect=False)
             self.socket = secure
             await self.when_readable(secure.do_handshake)
+
         while (greeting := self.reader.take_token()) is None:
             await self.when_readable(self.receive)
         if greeting != endpoint.offer.greeting:
             raise ConnectionError("it belongs to another process")
+
         self.socket.sendall(endpoint.offer.direct_ticket)
         self.socket.settimeout(WAIT_S)
 

@@ -6,6 +6,9 @@ It moves each batch through the states of `request_batch`. The decisions are mad
 
 After a split of its keyspace, a batch is divided among the new partitions. Writes keep their operation ids, and every
 new partition has the outcomes of its parent, so none is executed again.
+
+A *spanning* batch has keys of several partitions of one Raft group. To *prune* a batch is to remove the operations
+whose callers no longer wait. A write is `maybe_applied` once any of its attempts may have been executed.
 """
 
 from collections.abc import Sequence
@@ -100,22 +103,26 @@ class RequestDispatcher:
         if self._runtime.closed:
             batch.fail(closed_error(batch.is_write))
             return
+
         self.pending[batch] = None
         if batch.counts_towards_limit:
             self._in_flight_limit.acquire_now(batch.count, batch.size)
         self.wake_by(batch.deadline)
+
         if connection.direct_channel is not channel:  # the session has ended meanwhile
             if reply is not None and reply.replies:
                 self.on_response(batch, reply.replies[0])
             else:
                 self._interrupt(batch, connection.error or NotConnected("the connection was closed"))
             return
+
         connection.expect_reply(batch)
         connection.direct_call_id = batch.call_id
         self._runtime.timeout_monitor.timer.wake_by(batch.last_sent + TIMEOUT_S_MIN)
         if reply is not None:
             connection.on_reply(reply)
             return
+
         channel.read_late_reply()
         if not self._cluster_map.only_node and self._cluster_map.leader_of(batch.group) not in ("", batch.node):
             self._redirect(batch)  # it has missed `on_new_leaders`
@@ -131,6 +138,8 @@ class RequestDispatcher:
         """Begin an attempt: queue a batch at the connection to its node. All but direct attempts pass here."""
         if batch.state is DONE:  # it failed while it was queued
             return
+
+        # A batch that cannot be sent ends in a later turn of the loop, because `enqueue` resolves no future.
         if not batch.route.is_valid:
             name = batch.route.info.name
             error = self._cluster_map.denial(name) or UnknownKeyspace(f"keyspace {name!r} was dropped")
@@ -142,10 +151,12 @@ class RequestDispatcher:
         if batch.route.successor is not None:
             self._loop.call_soon(self._follow_split, batch)
             return
+
         connection = self._pool.find(batch)
         if connection is None:
             self._loop.call_soon(self.on_failure, batch, self._pool.unreachable_error())
             return
+
         connection.put(batch)
         timer = self._runtime.timeout_monitor.timer
         if timer.fires_at == inf:
@@ -156,18 +167,9 @@ class RequestDispatcher:
     def on_response(self, batch: RequestBatch, reply: pb.Reply) -> None:
         """Handle a reply."""
         if reply.HasField("failure"):
-            error = decode_error(reply.failure)
-            is_halved = isinstance(error, RequestTooLarge) and not batch.is_write
-            if is_halved and isinstance(value_bytes := error.facts.get("value_bytes"), int):
-                batch.route.update_value_size(value_bytes)
-            locked = error.facts.get("locked")
-            if isinstance(locked, bytes) and (parts := batch.split_off(int.from_bytes(locked, "little"))):
-                self._replace(batch, parts)
-            elif batch.spans and not (is_halved or isinstance(error, NotLeader | Overloaded)):
-                self._send_by_partition(batch, error)
-            else:
-                self.on_failure(batch, error)
+            self._on_refusal(batch, decode_error(reply.failure))
             return
+
         try:
             batch.settle(reply)
         except (MalformedFrame, NotReady) as unusable:  # malformed, or older than the session's reads require
@@ -175,9 +177,11 @@ class RequestDispatcher:
             self.on_failure(batch, unusable)
             return
         self.finish(batch)
+
         runtime = self._runtime
-        receipt = reply.receipt
         runtime.timeout_monitor.budget.deposit()
+
+        receipt = reply.receipt
         stamp = receipt.stamp
         served_by = receipt.node
         if stamp > runtime.dispatched_stamp and not batch.route.is_causal:
@@ -185,17 +189,37 @@ class RequestDispatcher:
         if batch.proves_leader and served_by and self._cluster_map.set_leader(batch.group, served_by):
             self.on_new_leaders([batch.group])
 
+    def _on_refusal(self, batch: RequestBatch, error: KvError) -> None:
+        """Handle a reply with an error. Some errors concern only a part of the batch, which is then divided."""
+        is_read_too_large = isinstance(error, RequestTooLarge) and not batch.is_write
+        if is_read_too_large and isinstance(value_bytes := error.facts.get("value_bytes"), int):
+            batch.route.update_value_size(value_bytes)
+
+        # The node has named the locked keys, with one bit for each position. The other keys need not wait for them.
+        locked = error.facts.get("locked")
+        if isinstance(locked, bytes) and (parts := batch.split_off(int.from_bytes(locked, "little"))):
+            self._replace(batch, parts)
+            return
+
+        may_span_again = is_read_too_large or isinstance(error, NotLeader | Overloaded)
+        if batch.spans and not may_span_again:
+            self._send_by_partition(batch, error)
+        else:
+            self.on_failure(batch, error)
+
     def on_late_response(self, batch: RequestBatch, as_sent: RequestBatch, reply: pb.Reply) -> None:
         """Handle a reply that arrived after its timeout, when the batch was already sent to another node. Failures
         are ignored.
         """
         if batch.finished or reply.HasField("failure"):
             return
+
         as_sent.maybe_applied = batch.maybe_applied  # the other node may have executed it, too
         try:
             as_sent.settle(reply)
         except (MalformedFrame, NotReady):
             return
+
         _withdraw(batch)
         self.finish(batch)
         self._runtime.timeout_monitor.budget.deposit()
@@ -206,10 +230,12 @@ class RequestDispatcher:
         """End a batch: its futures are resolved or cancelled."""
         if batch.state is DONE:
             return
+
         if batch.state is WAITING:
             batch.retry_timer.cancel()
         batch.state = DONE
         del self.pending[batch]
+
         if batch.open_batches is not None:
             batch.seal()
         if batch.is_write:
@@ -223,11 +249,15 @@ class RequestDispatcher:
         """Schedule a retry after a failed attempt, or fail the batch."""
         if batch.finished:
             return
+
         batch.state = UNASSIGNED
         batch.failed_attempts += 1
         batch.last_error = more_informative(batch.last_error, for_caller(error))
         batch.maybe_applied = batch.maybe_applied or (batch.is_write and not error.definite)
         self._apply_error(batch, error)
+
+        # Four cases need no decision about a delay: the batch must not be repeated, no caller waits for it, its
+        # keyspace was split, or the error divides it.
         if batch.is_unretriable and batch.maybe_applied:
             self.fail(batch, as_unknown_outcome(error, True))
             return
@@ -240,6 +270,7 @@ class RequestDispatcher:
         if parts := batch.split_for(error):
             self._replace(batch, parts)
             return
+
         left_s = max(batch.deadlines) - self._clock()
         decision = retry_decision(
             error,
@@ -250,6 +281,7 @@ class RequestDispatcher:
             rng=self._rng,
         )
         if isinstance(decision, Fail) or isinstance(error, self._runtime.final_errors):
+            # A full node still accepts deletes, so those of the batch continue without its puts.
             if isinstance(error, StorageFull):
                 self.enqueue_parts(batch, batch.take_deletes())
             self.fail(batch, as_unknown_outcome(batch.last_error, batch.maybe_applied))
@@ -270,10 +302,13 @@ class RequestDispatcher:
         self._replace(batch, batch.split_by_partition() if batch.prune() else ())
 
     def _apply_error(self, batch: RequestBatch, error: KvError) -> None:
+        """Choose the nodes that the next attempt avoids, and learn what the error shows about the cluster."""
+        # Several nodes may lack a merge function, so those of earlier attempts stay avoided.
         others = batch.avoid if isinstance(error, MergeFunctionMissing) else ()
         is_of_replica = batch.route.is_causal and isinstance(error, StorageFull | ClockTooFarAhead)
         batch.avoid = (*others, batch.node) if is_of_replica or isinstance(error, TRY_OTHER_NODE) else ()
         self._runtime.seen_positions.on_failure(batch, error)
+
         if isinstance(error, NotLeader):
             if error.leader:
                 self._cluster_map.set_leader(batch.group, error.leader)
@@ -289,6 +324,7 @@ class RequestDispatcher:
             batch.retry_timer.cancel()  # a timer of asyncio keeps its arguments after it has fired
         if batch.finished:
             return
+
         batch.state = UNASSIGNED
         if batch.prune():
             self.send(batch)
@@ -319,6 +355,7 @@ class RequestDispatcher:
                 return
             batch.maybe_applied = batch.maybe_applied or (batch.is_write and batch.state is SENT)
             batch.connection.withdraw(batch)
+
         batch.avoid = ()
         self._retry(batch)
 
@@ -349,9 +386,9 @@ class RequestDispatcher:
             if isinstance(error, RequestTooLarge) and not batch.is_write and (parts := batch.split_for(error)):
                 self._replace(batch, parts)
                 return
-        self.on_failure(
-            batch, interrupted_error(batch.is_write, f"the connection to {batch.node} broke: {error}", batch.node)
-        )
+
+        reason = f"the connection to {batch.node} broke: {error}"
+        self.on_failure(batch, interrupted_error(batch.is_write, reason, batch.node))
 
     # --- splits -------------------------------------------------------------------------------------------------------
 
@@ -421,6 +458,7 @@ class RequestDispatcher:
             if batch.deadline <= now:
                 self._expire(batch, now)
             nearest = min(nearest, batch.deadline)
+
         self._in_flight_limit.expire(now, _limit_error)
         nearest = min(nearest, self._in_flight_limit.earliest_deadline(inf))
         return nearest if self.pending or self._in_flight_limit.waiter_count else None
@@ -430,6 +468,7 @@ class RequestDispatcher:
             batch.deadline = now + TRANSFER_S
             batch.deadlines = [batch.deadline] * len(batch.deadlines)
             return
+
         error = expired_error(
             sent=batch.state is SENT or batch.timeouts > 0,
             maybe_applied=batch.maybe_applied,
@@ -437,6 +476,7 @@ class RequestDispatcher:
             last=batch.last_error,
         )
         batch.expire(now, error)
+        # Its operations have deadlines of their own, so it ends only with the last of them.
         if batch.deadline == inf:
             _withdraw(batch)
             self.finish(batch)

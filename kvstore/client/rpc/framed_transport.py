@@ -103,10 +103,12 @@ class FramedTransport(GrpcTransport):
         if offer.grpc_port not in (0, int(port)):
             log.debug("%s is a proxy or a mapped port: the session stays with gRPC", self.address)
             return
+
         tls = self._certificates.client_context() if self._certificates else None
         if offer.tls != (tls is not None):
             log.debug("only one of %s and this client uses TLS: the session stays with gRPC", self.address)
             return
+
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
                 connection = await connect(partial(_FramedConnection, self), host.strip("[]"), offer.port, tls)
@@ -119,6 +121,7 @@ class FramedTransport(GrpcTransport):
         except (OSError, OverflowError) as error:
             log.debug("port %d of %s: %r; the session stays with gRPC", offer.port, host, error)
             return
+
         self._connection = connection
         self._ticket = offer.ticket
         if offer.direct_ticket and (peer := connection.transport.get_extra_info("peername")):
@@ -200,6 +203,8 @@ class _FramedConnection(asyncio.Protocol):
             if (greeting := reader.take_token()) is not None:
                 self.greeting.set_result(greeting)
             return
+
+        # A reply may end the session, after which the rest of the buffer is ignored.
         while reader.buffer and owner.framed is self and owner.client is not None:
             try:
                 reply = reader.take_message()

@@ -211,10 +211,8 @@ class GrpcTransport:
             task = current_task()
             if task is None or task.cancelling():
                 raise
-            message = (
-                f"{self.address}: the connection was closed before the response"  # a closed channel cancels its calls
-            )
-            raise OutcomeUnknown(message) from None
+            # The caller was not cancelled: a closed channel cancels its calls.
+            raise OutcomeUnknown(f"{self.address}: the connection was closed before the response") from None
         finally:
             self._admin_calls -= 1
 
@@ -262,6 +260,7 @@ def call_error(error: grpc.aio.AioRpcError, address: str) -> KvError:
     named = error_in_trailers(error)
     if named is not None:
         return named
+
     message = f"{address}: {reason_of(error)}"
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
         return DeadlineExceeded(message)

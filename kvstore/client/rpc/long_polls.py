@@ -1,5 +1,6 @@
 """Long polls: the pending feed requests of one watch, and the responses that the application has not read yet.
 
+A *source* is one feed of changes: that of a partition, or in leaderless mode that of one of its replicas.
 Each source has one request in flight. Its response comes when there are changes, or after POLL_S_MAX. The next request
 is sent when the response was read, so that at most one response per source is buffered. If a watch is not read and the
 responses exceed UNREAD_BYTES_MAX, its pending requests are cancelled: there may be thousands of partitions.
@@ -255,12 +256,14 @@ class LongPolls:
         """
         if self._error is not None:
             raise self._error
+
         self._last_read = None
         while self._ready:
             source = self._ready.popleft()
             answered = self._pending.pop(source, None)
             if answered is None:
                 continue  # the partition was removed
+
             try:
                 response = answered.result()
             except FeedCompacted as error:
@@ -276,6 +279,7 @@ class LongPolls:
                 self._reported_lags[source] = self._runtime.clock(), response.behind_s
                 self._last_read = source
                 return source, response
+
         lost = self._sources.pop_restartable(FeedCompacted(), self._runtime.clock())
         return None if lost is None else (lost, None)
 

@@ -125,6 +125,7 @@ class ReadCall(KeysBatch):
             self._address(call)
             if self.spans:
                 read.spans = True
+
         level, bound_ms, quorum, session, as_of, is_validated = self.mode
         read.level = level  # type: ignore[assignment]  # the number of an enum; the stub expects the enum
         if bound_ms:
@@ -161,6 +162,7 @@ class ReadCall(KeysBatch):
         rows = decode_rows(self.route, encoded, decode)
         if len(rows) != len(self.keys):
             raise MalformedFrame(f"{len(rows)} values for {len(self.keys)} keys")
+
         if rows:  # the lock of a range has none
             self.route.update_value_size(len(encoded) // len(rows))
         if session is not None:
@@ -254,10 +256,12 @@ class ScanPageCall(RequestBatch):
             self.session.add_requirements(self, call.page)
 
     def settle(self, reply: pb.Reply) -> None:
+        # The node has not merged the partitions, so the caller reads each of them.
         if self.page.spans and not reply.page.spans:
             if self.futures and not self.futures[0].done():
                 self.futures[0].set_result(None)
             return
+
         self.is_merged = reply.page.spans
         rows: list[PageRow]
         try:
@@ -270,9 +274,17 @@ class ScanPageCall(RequestBatch):
                 ]
         except msgspec.DecodeError as error:
             raise MalformedFrame(f"invalid page of a scan: {error}") from error
-        resume = (rows[-1][0] + b"\0" if rows else reply.page.resume) if reply.page.more else b""
-        if reply.page.more and not rows and resume <= self.page.start:
-            raise MalformedFrame("an empty page, although more rows follow")
+
+        # The next page begins after the last row. A page without rows names its own end.
+        if not reply.page.more:
+            resume = b""
+        elif rows:
+            resume = rows[-1][0] + b"\0"
+        else:
+            resume = reply.page.resume
+            if resume <= self.page.start:
+                raise MalformedFrame("an empty page, although more rows follow")
+
         if self.session is not None:
             self.session.on_scanned(self, rows, reply.receipt, self.page.start, resume or self.page.end)
         if self.futures and not self.futures[0].done():
@@ -417,19 +429,22 @@ async def find_outcome(
     """
     operation, known_key = operation_of(named)
     stored = key or known_key
+
     groups = route.groups if stored is None else (route.group_of(stored),)
     if isinstance(named, Written):
         groups = (GroupId(named.receipt.group),)
-    # a transaction: its coordinating group, perhaps of another keyspace
+    # The error of a commit names its coordinating partition, which may belong to another keyspace.
     if isinstance(named, KvError) and "group" in named.facts:
         groups = (named.facts["group"],)
         if route.info.has_intents:
             route = runtime.cluster_map.route(intents_name(route.info.name))
+
     found = await find_result(runtime, route, operation, groups, deadline)
     is_plain_write = isinstance(named, KvError) and known_key is not None
     if found is None and route.info.has_intents and not is_plain_write:  # it may be a commit
         intents = runtime.cluster_map.route(intents_name(route.info.name))
         found = await find_result(runtime, intents, operation, intents.groups, deadline)
+
     if found is None:
         return Outcome(Verdict.NOT_SEEN)
     group, result = found
@@ -463,6 +478,8 @@ async def _ask_for_result(
         queries.append(query.create_future(runtime.loop))
         runtime.dispatcher.enqueue(query)
     answers = await _wait_for_first_result(queries)
+
+    # One result suffices. "Not seen" holds only if every query was answered.
     for (group, _), answer in zip(targets, answers, strict=True):
         if answer is not None and not isinstance(answer, BaseException):
             return group, answer

@@ -336,10 +336,12 @@ class KeysBatch(RequestBatch):
         keys = {key for position, key in enumerate(self.keys) if locked >> position & 1}
         if not keys or not self.prune():
             return ()
+
         free: list[int] = []
         waiting: defaultdict[GroupId, list[int]] = defaultdict(list)
         for position, key in enumerate(self.keys):
             (waiting[self.route.group_of(key)] if key in keys else free).append(position)
+
         if not free:
             return self._split_into([*waiting.items()])
         rest, *others = self._split_into([(self.group, free), *waiting.items()])
@@ -353,6 +355,7 @@ class KeysBatch(RequestBatch):
         """
         if not self.callers:
             return [positions]
+
         runs: list[list[int]] = []
         run_of: dict[bytes, list[int]] = {}
         for position in positions:

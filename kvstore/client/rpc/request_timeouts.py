@@ -100,6 +100,7 @@ class TimeoutMonitor:
                 continue
             if isinstance(connection.transport, NetworkTransport) and connection.transport.is_transferring():
                 connection.transferring_at = now
+
             was_silent = connection.is_silent
             late, check_at = self._overdue(connection, now)
             nearest = min(nearest, check_at)
@@ -107,10 +108,12 @@ class TimeoutMonitor:
                 self._runtime.run_in_background(self._probe(connection))
             if late:
                 self._hedge(connection, late)
+
             if connection.has_queued:
                 nearest = min(nearest, now + TIMEOUT_S_MIN)
                 for batch in self._unaccepted(connection, now):
                     self._dispatcher.send(batch)
+
         return None if nearest == inf else min(nearest, now + TIMEOUT_S_MIN)
 
     async def _probe(self, connection: NodeConnection) -> None:
@@ -149,12 +152,14 @@ class TimeoutMonitor:
             if now < batch.last_sent + batch.poll_s and not connection.is_silent:  # a watch has thousands of these
                 nearest = min(nearest, batch.last_sent + batch.poll_s)
                 continue
+
             limits = timeouts_of(batch, connection)
             if now >= limits.silent:
                 connection.is_silent = True
             elif now < limits.lost:
                 nearest = min(nearest, limits.silent, limits.lost)
                 continue
+
             nearest = min(nearest, now + TIMEOUT_S_MIN)
             if batch.is_unretriable:
                 batch.timeouts += 1  # it cannot be retried, only given more time

@@ -85,6 +85,7 @@ def retry_decision(
         return Fail(as_unknown_outcome(error, maybe_applied))
     if attempts >= ATTEMPTS_MAX.get(type(error), attempts + 1):
         return Fail(as_unknown_outcome(error, maybe_applied))
+
     wait_s = delay_s(error, attempts, node, rng)
     if isinstance(error, Overloaded):
         gives_up = wait_s >= left_s

@@ -317,20 +317,31 @@ class ClusterMap:
             return change
         if ring.base_epoch > max(0, self.epoch):
             raise NotConnected("a change of the ring has overtaken an earlier one")
+
         led_anew = self._update_raft_groups(ring)
         if ring.epoch > self.epoch or (is_latest and not self._has_keyspaces_of(ring)):
             self._update_keyspaces(ring, change)
-        for keyspace in () if ring.raft_groups else (*ring.keyspaces, *ring.staged):
-            change.new_leaders += self._take_leaders(keyspace)
+
+        # The compact form names the leader of each Raft group, and the other form that of each partition.
+        if not ring.raft_groups:
+            for keyspace in (*ring.keyspaces, *ring.staged):
+                change.new_leaders += self._take_leaders(keyspace)
+
         undecided = set()
-        for number in self._groups if led_anew else self._hinted & self._groups.keys():
+        numbers = self._groups if led_anew else self._hinted & self._groups.keys()
+        for number in numbers:
             group = self._groups[number]
-            leader = self._raft_groups[group.raft_group].leader if group.raft_group in self._raft_groups else ""
-            if leader and leader != group.leader and (group.raft_group in led_anew or number in self._hinted):
-                group.leader = leader
+            raft_group = self._raft_groups.get(group.raft_group)
+            if raft_group is None:
+                continue
+
+            is_hinted = number in self._hinted
+            if not raft_group.leader:
+                if is_hinted:
+                    undecided.add(number)
+            elif raft_group.leader != group.leader and (is_hinted or group.raft_group in led_anew):
+                group.leader = raft_group.leader
                 change.new_leaders.append(number)
-            elif not leader and number in self._hinted and group.raft_group in self._raft_groups:
-                undecided.add(number)
         self._hinted = undecided
         return change
 
@@ -354,18 +365,23 @@ class ClusterMap:
         self.level = ring.level
         self._next_keyspace = ring.next_keyspace
         self.restriction = ring.restricted_to if ring.HasField("restricted_to") else None
+
         self.nodes = {node.id: decode_node(node) for node in ring.nodes}
         if tuple(self.nodes) != self._actor_names.nodes:
             self._actor_names = ActorNames(tuple(self.nodes))
             for route in self.used_routes.values():
                 route.actor_names = self._actor_names
+
         mirrors_ring = self.restriction is None and (self._mirrors_ring or not ring.base_epoch)
         for keyspace in ring.keyspaces:
             if keyspace.ancestors:
                 self._follow_split(keyspace)
+
+        # A delta lists the dropped keyspaces. A whole ring drops all that it lacks.
         keyspaces = [*ring.keyspaces, *ring.staged]
         dropped = list(ring.dropped if ring.base_epoch else self._names.keys() - {each.id for each in keyspaces})
         dropped += [each.id for each in keyspaces if self._names.get(each.id, each.name) != each.name]  # renamed
+
         gone = [self.remove_keyspace(self._names[each]) for each in dropped if each in self._names]
         gone += map(self._put_keyspace, keyspaces)
         change.dropped += filter(None, gone)
@@ -403,6 +419,7 @@ class ClusterMap:
         route.timeline = self.timeline
         route.update_settings(keyspace)
         route.actor_names = self._actor_names
+
         for index, number in enumerate(route.groups):
             if keyspace.raft_groups:
                 shared = self._raft_groups[keyspace.raft_groups[index]]
@@ -413,6 +430,7 @@ class ClusterMap:
                 group.preference_order = self._nearest_first(preference_order(self._client, group.replicas))
             group.leader = self._groups.get(number, group).leader
             self._groups[number] = group
+
         self._hinted.update(route.groups)
         if Feature.SHARED_GROUPS.is_at(self.level) and not route.is_causal:
             route.find_shared_groups(keyspace)
@@ -530,7 +548,9 @@ class ClusterMap:
     def preferred_node(self, group: int) -> str:
         """Return the node to try first: the leader, if known, or the preferred replica of a leaderless partition."""
         known = self._groups.get(group)
-        return "" if known is None else known.preference_order[0] if known.preference_order else known.leader
+        if known is None:
+            return ""
+        return known.preference_order[0] if known.preference_order else known.leader
 
     def replicas_of(self, group: int) -> tuple[str, ...]:
         """Return the replicas of a group, in the order of the ring."""

@@ -161,14 +161,17 @@ class ClientRuntime:
             route.invalidate()  # so that views look up a new route
         self.operation_ids.reset()
         self.direct_calls.thread = 0
+
         before = self.cluster_map
         self.cluster_map = ClusterMap(self.operation_ids.client)
         self.cluster_map.zone = before.zone
         self.cluster_map.local = before.local
         self.cluster_map.only_node = before.only_node
         self.seen_positions.on_fork(self.cluster_map)
+
         members = [node.client_address for node in before.nodes.values() if node.is_member and node.client_address]
         self._endpoints = tuple(dict.fromkeys([*self._endpoints, *members]))  # the nodes of the URL may have left
+
         self.in_flight_limit.clear()
         self.last_calls = {}
         self._running_last_calls = set()
@@ -234,11 +237,14 @@ class ClientRuntime:
         self.closed = True
         if not self._running:
             return
+
+        # Locks are released first, while the connections are still open.
         for release in list(self.before_close):
             release()
         deadline = self.clock() + CLEANUP_TIMEOUT_S
         while self.cleanup_tasks and (left_s := deadline - self.clock()) > 0:
             await wait(self.cleanup_tasks, timeout=left_s)
+
         for route in self.cluster_map.used_routes.values():
             route.invalidate()
         self.in_flight_limit.close(ClientClosed)
@@ -246,6 +252,7 @@ class ClientRuntime:
         self.dispatcher.close()
         self.operation_ids.drop_finished()  # only a garbage collection frees the client
         self.timeout_monitor.timer.stop()
+
         await self.pool.close()
         for task in list(self._tasks):
             await task
@@ -299,11 +306,10 @@ class ClientRuntime:
             log.warning("a background task failed", exc_info=task.exception())
 
     def __repr__(self) -> str:
-        state = (
-            "closed"
-            if self.closed
-            else f"{len(self.dispatcher.pending)} in flight"
-            if self._running
-            else "not connected"
-        )
+        if self.closed:
+            state = "closed"
+        elif self._running:
+            state = f"{len(self.dispatcher.pending)} in flight"
+        else:
+            state = "not connected"
         return f"cluster={self.cluster_map.cluster or '?'} {state}"

@@ -334,9 +334,11 @@ class ScanCursor:
             return []
         self._runtime.check_loop()
         self._runtime.check_not_forked(self._client, "scan")
+
         if self._merger is None and (rows := await self._begin()):
             return rows
         assert self._merger is not None, "the scan has begun"
+
         rows = []
         try:
             while not rows and not self._merger.has_ended:  # pages may have only deleted keys
@@ -344,6 +346,7 @@ class ScanCursor:
         except BaseException:
             self.close()
             raise
+
         if self._range.limit:
             rows = rows[: self._left]
             self._left -= len(rows)
@@ -360,9 +363,11 @@ class ScanCursor:
                     raise
                 self._follow_split()
                 return []
+
             if not self._may_be_enough(pages.group, rows):
                 pages.request_next()
             merger.add(pages.group, rows, has_more=pages.has_more)
+
         merged = merger.pop_rows()
         if merged:
             self._last_key, _ = merged[-1]

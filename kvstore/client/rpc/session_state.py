@@ -114,10 +114,12 @@ class SessionTracker:
         """Add contexts to puts that have none, so that they replace the versions which the session has seen."""
         if not batch.route.is_causal:
             return
+
         for position, key in enumerate(batch.keys):
             known = self.state.keys.get(self._name_of(batch, key))
             if known is None or position in batch.contexts:
                 continue
+
             context = encode_context(known.context)
             if position not in batch.special_fields:
                 batch.contexts[position] = context
@@ -169,12 +171,14 @@ class SessionTracker:
         found = [(key, row) for key, row in rows if isinstance(row, Versions)]
         if info.mode != "leaderless":
             return found
+
         acknowledged = receipt.acknowledged
         for key, row in found:
             name = self._name_of(batch, key)
             seen = state.keys.get(name)
             if seen is None or includes(row.context, seen.context):
                 continue
+            # The replicas that have answered need not include one that had the write.
             if acknowledged + seen.copies <= info.replicas:
                 raise NotReady(
                     f"{acknowledged} of {info.replicas} replicas do not have the writes yet that this session has seen"
@@ -187,12 +191,14 @@ class SessionTracker:
         self.on_receipt(batch, receipt)
         if not batch.route.is_causal:
             return
+
         info = batch.route.info
         copies = receipt.on_disk if info.mode == "leaderless" else info.replicas
         if isinstance(answers, StampRun):
             contexts = list(answers.contexts)
         else:
             contexts = [answer.context if answer.status == _WRITTEN else b"" for answer in answers]
+
         for key, context in zip(batch.keys, contexts, strict=True):
             seen = decode_context(context) if context else {}
             if seen:

@@ -30,14 +30,18 @@ async def fetch_reports(runtime: ClientRuntime, deadline: float, *, whole_cluste
     silent = _silent(reports)
     if not silent:
         return reports
+
+    # The node that has answered may itself be cut off, so the silent ones are asked directly.
     until = min(deadline, runtime.clock() + PROBE_S)
     probes = await gather(*(_ask(runtime, name, pb.StatusRequest(), until) for name in silent))
     running = {report["node"] for answer in (reports, *probes) for report in answer if "groups" in report}
+
     candidates = [name for name in silent if name in running or _gets_heartbeats(reports, name)]
     if len(silent) > 1 and candidates:
         others = await _ask(runtime, candidates[0], request, min(deadline, runtime.clock() + SECOND_STATUS_S))
         if others and len(_silent(others)) < len(silent):
             reports = others
+
     for report in reports:
         if "groups" not in report and report["node"] in running and not _gets_heartbeats(reports, report["node"]):
             report["cut_off"] = True

@@ -104,6 +104,7 @@ class OperationIdAllocator:
             if len(self._unanswered) > self._prune_above:
                 self.drop_finished()
             self._unanswered.append(waiting)
+
         self.last = last = next(islice(self._numbers, count - 1, None))  # one atomic step
         first = last - count + 1
         if waiting is not None:
@@ -251,6 +252,7 @@ class WriteCall(KeysBatch):
             write.bulk_keys = sum(map(len, self.callers))
 
     def fill(self, call: pb.Call) -> None:
+        # The commands are encoded once, so each attempt has the same operation ids and contexts.
         if self._encoded is None:
             if self.may_span and not self.first and len(self.keys) > 1:
                 self._sort_by_partition()
@@ -258,6 +260,7 @@ class WriteCall(KeysBatch):
             if self.mode.session is not None:
                 self.mode.session.add_contexts(self)
             self._encoded = encode(self._batch())
+
         write = call.write
         write.commands = self._encoded
         if self.may_span:
@@ -267,6 +270,7 @@ class WriteCall(KeysBatch):
                 self._describe_bulk_calls(write)
         if len(self.keys) > 1 and not self.spans:
             write.divisible = True
+
         acks, quorum, sloppy, session = self.mode
         if acks:
             write.acks = acks  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
@@ -411,6 +415,7 @@ class SingleWrites(WriteCall):
         if self.full:
             self._settle_with_receipt(as_results(answers), Receipt.of(reply.receipt, self.maybe_applied))
             return
+
         if not isinstance(answers, StampRun):
             self._settle_one_by_one(answers)
         elif answers.count > 1 or answers.contexts:

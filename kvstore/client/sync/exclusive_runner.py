@@ -60,6 +60,7 @@ class ExclusiveRunner:
         self._owner = self._owner or thread
         if self._owner != thread or self._busy_process:  # the latter in a signal handler
             return self.run(work)
+
         try:
             self._busy_process = getpid()
             if self._attempt is not None and not self._attempt.takes_no_locks():

@@ -288,12 +288,14 @@ class LoopThread:
                 raise RuntimeError("a synchronous client cannot be used on its own event loop")
         except BaseException as error:
             _refuse(work, context, error)
+
         call = _CoroutineCall(work, running.new_signal(), context)
         try:
             running.run_call(call)  # a signal handler may raise here
         except BaseException:
             self.post(call.cancel)
             raise
+
         if not call.has_started:
             _refuse(work, context, _error_for_caller(ClientClosed()))
         try:

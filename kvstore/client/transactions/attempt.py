@@ -1,4 +1,14 @@
-"""One attempt of a transaction: reads rows, acquires locks, and commits or rolls back."""
+"""One attempt of a transaction: reads rows, acquires locks, and commits or rolls back.
+
+    stamp       a timestamp of the cluster's hybrid clock; that of a row is its version, and 0 stands for no row
+    snapshot    the stamp as of which all reads without a lock are served; the first of them determines it
+    age         the stamp of the first response to any attempt; the older transaction wins a lock
+    check       the stamp of a key that was read, which must be the same at the commit
+    share       the checks and commands of a commit for one partition
+    intent      the write of a leaderless key, which is committed in a hidden keyspace with a leader (`leaderless.py`)
+
+A *direct* call runs on the calling thread of a synchronous client (`rpc/direct_calls.py`). It takes no locks.
+"""
 
 from asyncio import Future, TimerHandle, gather, wait
 from collections.abc import Awaitable, Callable
@@ -183,9 +193,9 @@ class Attempt:
     @property
     def operation(self) -> OperationId | None:
         """Its operation id, the same in every partition; None if nothing was locked or written yet."""
-        return (
-            None if self._operation is None else OperationId(self.runtime.operation_ids.client, self._operation.first)
-        )
+        if self._operation is None:
+            return None
+        return OperationId(self.runtime.operation_ids.client, self._operation.first)
 
     @property
     def precedence(self) -> Precedence:
@@ -221,11 +231,13 @@ class Attempt:
             raise self.fail(copy_error(self.read_write_set.refusal))
         if self.runtime.clock() >= self.expires_at:
             raise self.fail(self._expired_error())
+
         if route is None:
             return
         info = route.info
         if self._keyspace_ids.setdefault(info.name, info.id) != info.id:  # the new one is empty at the snapshot
             raise self.fail(TransactionConflict(f"keyspace {info.name!r} was replaced meanwhile; nothing was written"))
+
         if info.mode != "leader":
             if info.has_intents:
                 raise WrongMode(
@@ -236,6 +248,7 @@ class Attempt:
                 f"keyspace {info.name!r} is {info.mode}: its writes have no single order, which "
                 f"transactions need; {transaction_advice(info.mode)}"
             )
+
         if self.strategy is None:
             self.strategy = STRATEGIES[info.transactions]
 
@@ -280,27 +293,34 @@ class Attempt:
         own = self.read_write_set.writes.get((route, key))
         if own is not None and own.kind != _UPDATE:
             return apply_own_write(key, None, own)
+
         is_checked = exclusive or self.is_serializable
         locks = is_checked and self.strategy is _PESSIMISTIC
         if locks and self.runtime.direct_calls.is_current():  # the keyspace has just chosen the strategy
             await self.runtime.direct_calls.move_to_loop()
         if locks and not exclusive:
+            # An earlier attempt has tried to write the key, for which a shared lock would not suffice.
             exclusive = (route.info.name, key) in self._written
+
         try:
             try:
                 row = await self._read(route, key, deadline, locks, exclusive, self.is_serializable)
             except PermissionDenied:  # a lock needs the right to write, which the earlier attempts may not have needed
                 if not (locks and self._is_repeated):
                     raise
-                row = await self._read(route, key, deadline, False, False)
-            found = 0 if row is None else row.stamp
+                row = await self._read(route, key, deadline, locks=False, exclusive=False)
+
+            stamp = 0 if row is None else row.stamp
             if is_checked:
-                self.read_write_set.read(route, key, found)
+                self.read_write_set.read(route, key, stamp)
+
+            # A locking read returns the present row. At level snapshot, that must not be newer than the snapshot.
             if locks and not self.is_serializable:
                 if not self.as_of:  # reads without a lock use a snapshot from a time at which this lock was held
-                    await self._read(route, key, deadline, False, False)
-                if found > self.as_of:
+                    await self._read(route, key, deadline, locks=False, exclusive=False)
+                if stamp > self.as_of:
                     raise conflict_error(key)
+
             if locks and exclusive:
                 self._exclusive.add((route, key))
             elif exclusive:  # the caller wants to know if the key changes until the commit
@@ -318,6 +338,7 @@ class Attempt:
                 message = f"{key!r} could not be locked before the deadline: another transaction may have it"
                 raise DeadlineExceeded(message, key=key) from None
             raise
+
         return row if own is None else apply_own_write(key, row, own)
 
     async def _read(
@@ -330,20 +351,24 @@ class Attempt:
         while (is_first := not (self.started if locks else self.as_of)) and self._waiting_reads is not None:
             self._waiting_reads.append(turn := runtime.loop.create_future())
             await turn
+
         known = runtime.latest_stamp
         weight = len(key) + OPERATION_BYTES + route.value_bytes
         if self.expires_at < deadline:
             deadline = self.expires_at
+
         try:
             if is_first:  # inside the `try`, because Ctrl-C may interrupt a direct call anywhere
                 self._waiting_reads = []
                 sent_at = runtime.clock()
+
             row: Any
             if locks:
                 await self.acquire_capacity(route, weight, deadline)
                 (row,), stamp = await self._lock(route, key, deadline, weight, exclusive)
             else:  # batched with all other reads of the same snapshot
                 batcher = runtime.batchers.snapshot_reads(route, self.as_of, is_first and is_validated)
+                # With locks it may use the reserve of the in-flight limit, which `submit` does not.
                 if self._locked:
                     await self.acquire_capacity(route, weight, deadline)
                     row, receipt = await batcher.add(key, deadline, weight)
@@ -357,6 +382,7 @@ class Attempt:
                 for turn in waiting or ():  # they continue in a later turn of the loop
                     if not turn.done():
                         turn.set_result(None)
+
         if is_first:
             self._clock_offset_ms = (stamp >> COUNTER_BITS) - int(sent_at * 1000)  # the response may wait for a lock
             self.started = self.started or stamp
@@ -365,7 +391,7 @@ class Attempt:
                 self.first_key = (route, key)
                 if stamp < known:  # that node's clock is behind: the client has already seen a later stamp
                     self.as_of = known
-                    return await self._read(route, key, deadline, False, False)
+                    return await self._read(route, key, deadline, locks=False, exclusive=False)
                 self.covered = route if receipt.covers_keyspace else None
                 self.covered_partition = route.group_of(key) if receipt.covers_partition else None
         return row  # type: ignore[no-any-return]  # a StoredValue, since there is a leader
@@ -373,7 +399,7 @@ class Attempt:
     async def now_ms(self, route: Route, key: bytes, deadline: float) -> int:
         """Return the time of the cluster, in milliseconds since 1970. If no response had it yet, the key is read."""
         if self._clock_offset_ms is None:
-            await self._read(route, key, deadline, False, False)
+            await self._read(route, key, deadline, locks=False, exclusive=False)
         assert self._clock_offset_ms is not None, "the first snapshot has the time"
         return self._clock_offset_ms + int(self.runtime.clock() * 1000)
 
@@ -382,14 +408,17 @@ class Attempt:
         if self.end_state or self._error is not None:  # since this read began; nothing would release the lock
             self.runtime.in_flight_limit.release(1, weight)
             self.check()
+
         lock, left_s = self._lock_request(exclusive)
         runtime = self.runtime
         group = route.group_of(key)
         self._locked[group] = route
+
         is_contended = (route.info.name, key) in self._written  # a batch would only return it
         target = None if is_contended else route.common_target((group,))
         if target is None:
             return lock_key(runtime, route, key, lock, weight, deadline, left_s)
+
         batch = runtime.batchers.open_batches(LockBatch).get(target)
         if batch is None:
             batch = LockBatch(runtime, route, target, deadline).open()
@@ -405,12 +434,15 @@ class Attempt:
     async def scan(self, route: Route, what: Range, until: Callable[[], float]) -> TransactionScan:
         """Scan a range as the transaction sees it now, including its own writes."""
         self.check(route)
-        snapshot = self.reads_snapshot or not self.is_serializable
-        if snapshot and not self.as_of:
-            await self._read(route, what.start or b"\0", until(), False, False)
-        if not snapshot and self._is_repeated and self.started and not what.is_empty:
+
+        # A pessimistic, serializable attempt scans the present rows, like its locking reads. Others scan a snapshot.
+        uses_snapshot = self.reads_snapshot or not self.is_serializable
+        if uses_snapshot and not self.as_of:
+            await self._read(route, what.start or b"\0", until(), locks=False, exclusive=False)
+        if not uses_snapshot and self._is_repeated and self.started and not what.is_empty:
             await self._lock_range(route, KeyRange(what.start, what.end), until())
-        return TransactionScan(self, route, what, until, self.as_of if snapshot else 0)
+
+        return TransactionScan(self, route, what, until, self.as_of if uses_snapshot else 0)
 
     async def _lock_range(self, route: Route, keys: KeyRange, deadline: float) -> None:
         """Lock a range, if the nodes, the user's rights and `LOCKED_RANGES_MAX` allow it.
@@ -425,6 +457,7 @@ class Attempt:
             or len(locked) >= LOCKED_RANGES_MAX
         ):
             return
+
         exclusive = any(name == route.info.name and key in keys for name, key in self._written)
         deadline = min(deadline, self.expires_at)
         granted = []
@@ -448,6 +481,7 @@ class Attempt:
             ) from None
         finally:
             cancel_all(granted)
+
         locked[route, keys] = exclusive
 
     def _lock_range_in(
@@ -475,15 +509,18 @@ class Attempt:
         self.read_write_set.add(route, key, amount, self.runtime.cluster_map.level)
 
     async def _lock_for_write(self, route: Route, key: bytes, deadline: float) -> None:
-        if (route, key) not in self._exclusive and not (self._locked_ranges and self._is_in_own_range(route, key)):
-            try:
-                await self.get(route, key, deadline, exclusive=True)
-            except TransactionConflict:
-                self._written |= {(route.info.name, key)}
+        is_locked = (route, key) in self._exclusive or (self._locked_ranges and self._is_in_own_range(route, key))
+        if is_locked:
+            return
+
+        try:
+            await self.get(route, key, deadline, exclusive=True)
+        except TransactionConflict:
+            self._written |= {(route.info.name, key)}  # the next attempt locks it exclusively at its first read
+            raise
+        except PermissionDenied:  # a lock needs the right to read, too; the commit checks that to write
+            if not self._is_repeated:
                 raise
-            except PermissionDenied:  # a lock needs the right to read, too; the commit checks that to write
-                if not self._is_repeated:
-                    raise
 
     def _is_in_own_range(self, route: Route, key: bytes) -> bool:
         """Return whether the key is in a range that was locked exclusively."""
@@ -496,9 +533,12 @@ class Attempt:
         self.check()
         writes = self.read_write_set.writes
         self.end_state = "may be committed"
+
+        # The three cases: one key, which needs only a compare-and-set; any other writes; and only reads.
         try:
             is_simple = self._operation is None and not self.leaderless_reads
             single = self.read_write_set.single_write() if is_simple else None
+            # At level snapshot the key must not have changed since the snapshot, which only a stamp from it shows.
             if single is not None and (self.is_serializable or 0 < single[3] <= self.as_of):
                 await self._write_one(*single, deadline)
             elif writes:
@@ -521,6 +561,7 @@ class Attempt:
             elif self._operation is not None:
                 self._end_locks()
             self._commit = None  # the frames of its error refer to the attempt
+
         if self.leaderless_reads:
             await complete_commit(self, deadline)
         elif self.write_level is not None and not self.waits_for_all_replicas:
@@ -530,7 +571,8 @@ class Attempt:
         """Handle the response to a commit whose call was cancelled."""
         self.runtime.cleanup_tasks.discard(answer)
         error = answer.exception()
-        if error.definite if isinstance(error, KvError) else answer.result().status != Status.WRITTEN:
+        is_refused = error.definite if isinstance(error, KvError) else answer.result().status != Status.WRITTEN
+        if is_refused:
             self.end_state = "was not committed"
         elif error is None:
             self.end_state = "was committed"
@@ -551,8 +593,10 @@ class Attempt:
         sequence = (self._operation or self._allocate_id()).first
         snapshot = 0 if self.is_serializable else self.as_of
         shares = self.read_write_set.shares(ids.client, ids.answered_below(), sequence, snapshot)
+
         for group in [group for group in self._locked if group not in shares]:  # of reads that were cancelled
             release_locks(runtime, self._locked.pop(group), group, OperationId(ids.client, sequence))
+
         route, _ = next(iter(self.read_write_set.writes or self.read_write_set.checks))
         if runtime.direct_calls.is_current():
             result = await self._commit_directly(route, shares, size, deadline)
@@ -562,6 +606,7 @@ class Attempt:
             if self._locked:  # a cancellation must not reach the commit; `shield` would log its error in Python 3.14
                 await wait((self._commit,))
             result = await self._commit
+
         if result.status != _WRITTEN:
             raise error_of_result(result, list(shares.values()))
         self.committed = result.stamp
@@ -571,12 +616,14 @@ class Attempt:
         """Send the commit from the calling thread, in the form that `_send_commit` would choose."""
         acks = self._mode_of(route).acks
         target = _batch_target(route, shares, size, acks)
+
         request: RequestBatch
         if target is None:
             request = commit_request(route, shares, deadline, acks)
         else:
             request = Commits(self.runtime, route, target, deadline, acks).with_only(shares)
         request.size = size
+
         self._commits_directly = True
         return self.runtime.direct_calls.call(request)
 
@@ -585,6 +632,7 @@ class Attempt:
         runtime = self.runtime
         acks = self._mode_of(route).acks
         target = _batch_target(route, shares, size, acks)
+
         if target is not None:
             batch: Commits | None = runtime.batchers.open_batches(Commits).get(target)
             if batch is not None and batch.size + size > CALL_BYTES_MAX:  # a node's queue may take no more
@@ -593,6 +641,7 @@ class Attempt:
             if batch is None:
                 batch = Commits(runtime, route, target, deadline, acks).open()
             return batch.add(shares, size, deadline)
+
         request = commit_request(route, shares, deadline, acks)
         request.size = size
         future = request.create_future(runtime.loop)
@@ -669,9 +718,9 @@ class Attempt:
 
 def _batch_target(route: Route, shares: Shares, size: int, acks: int) -> GroupId | None:
     """Return the target of the `Commits` that may carry a commit; None if it needs a call of its own."""
-    is_alone = size >= CALL_BYTES_MAX or acks == _ALL or route.info.acks == Acks.ALL
     if next(iter(shares.values())).valid_until:  # a batch has only plain shares
         return None
+    is_alone = size >= CALL_BYTES_MAX or acks == _ALL or route.info.acks == Acks.ALL
     return None if is_alone else route.common_target(shares)
 
 
@@ -688,6 +737,7 @@ def error_of_result(result: Result, shares: list[PrepareRequest]) -> KvError:
     key = result.context
     if not key and len(shares) == 1 and result.status != Status.ABORTED:
         key = shares[0].key_at(result.stamp)
+
     match result.status:
         case Status.WRONG_TYPE:
             return WrongType(f"{key!r} is not a counter; nothing was written", key=key)
@@ -699,6 +749,7 @@ def error_of_result(result: Result, shares: list[PrepareRequest]) -> KvError:
             return TransactionConflict(
                 "the commit was aborted, by the locks of another transaction or by a fault; nothing was written"
             )
+
     if not key and shares[0].valid_until:
         return TransactionConflict("a value that the transaction has read has expired or changed; nothing was written")
     if not key:

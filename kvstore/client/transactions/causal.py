@@ -98,6 +98,7 @@ class CausalAttempt(Attempt):
         """Check that the transaction may use a key, and return the route with which it began."""
         self.check()
         info = route.info
+
         if self._route is None:
             check_causal_keyspace(info.name, info.mode, info.conflicts)
             require_level(Feature.CAUSAL_TRANSACTIONS, self.runtime.cluster_map.level)
@@ -110,6 +111,7 @@ class CausalAttempt(Attempt):
             if info.name == self._route.info.name:
                 raise self.fail(TransactionConflict(f"keyspace {info.name!r} was replaced; nothing was written"))
             raise self.fail(InvalidRequest("a causal transaction stays in one keyspace; nothing was written"))
+
         self._check_scope(route, key)
         return self._route
 
@@ -123,6 +125,8 @@ class CausalAttempt(Attempt):
         """Return the keys as the transaction sees them."""
         for key in keys:
             route = self._admit(route, key)
+
+        # A key needs no read if the transaction has seen it, or has replaced its value.
         own = self.read_write_set.commands
         needed = [key for key in keys if key not in self._seen and (key not in own or own[key][0].kind == _UPDATE)]
         if needed:
@@ -130,9 +134,11 @@ class CausalAttempt(Attempt):
                 self.read_write_set.read(route, key, 0)  # for the limits
             self._requested.update(needed)
             self._expected += needed
+
             await self.runtime.direct_calls.move_to_loop()
             async with self._turn:
                 await self._read_keys(route, needed, deadline)
+
         return [_after(key, self._seen[key].versions if key in self._seen else None, own.get(key, ())) for key in keys]
 
     async def _read_keys(self, route: Route, keys: list[bytes], deadline: float) -> None:
@@ -149,6 +155,7 @@ class CausalAttempt(Attempt):
                 await self._read_keys(route, keys[: len(keys) // 2], deadline)
                 await self._read_keys(route, keys[len(keys) // 2 :], deadline)
                 return
+
         for key in keys:
             self._seen[key] = self._fetched[key]
             self._record_in_session(route, key, self._seen[key].versions.context)
@@ -207,10 +214,12 @@ class CausalAttempt(Attempt):
         assert self._route is not None, "a key was written"
         commands = [command for own in self.read_write_set.commands.values() for command in own]
         checks = [(key, each.digest) for key, each in self._seen.items()]
+
         await self.runtime.direct_calls.move_to_loop()
         self.results, self.receipt = await self._call(
             CommitsCall, lambda: Commit(self._numbered(commands), checks), self.read_write_set.size, deadline
         )
+
         for command, result in zip(commands, self.results, strict=True):
             if result.status == _WRITTEN:
                 self._record_in_session(self._route, command.key, decode_context(result.context))
@@ -235,9 +244,11 @@ class CausalAttempt(Attempt):
         assert self._route is not None, "a key was admitted"
         while True:
             route = self._route.latest
+            # A split may have put the keys into different partitions.
             if route is not self._route:
                 for key in sorted(self._requested.union(self.read_write_set.commands)):
                     self._check_scope(route, key)
+
             await self.acquire_capacity(route, size, deadline)
             try:
                 result, self._path = await self._add(kind, route, create(), size, deadline)
@@ -293,6 +304,7 @@ def _after(key: bytes, row: Row, own: Sequence[Command]) -> Row:
         own = own[1:]
     if not own:
         return row
+
     state = state_of(key, row)
     for command in own:
         updated = apply_update(state, command.value, (LEADER_ACTOR, state.seen.get(LEADER_ACTOR, 0) + 1), 0)

@@ -76,10 +76,12 @@ class LockTurn:
         if runtime.closed:  # it would stay in the leader's queue
             raise ClientClosed()
         await acquire_capacity(runtime, route, 1, size, deadline)
+
         if self._operation is None:
             self._operation = OperationId(runtime.operation_ids.client, runtime.operation_ids.allocate(1))
         lock = LockRequest(*self._operation, self._started, True, max(1, int(self._lease_s * 1000)))
         granted = lock_key(runtime, route, self._key, lock, size, deadline, deadline - runtime.clock())
+
         runtime.before_close[self.close] = None
         try:
             _, self._started = await granted
@@ -88,6 +90,7 @@ class LockTurn:
             raise
         finally:
             runtime.before_close.pop(self.close, None)
+
         self._renew_at = runtime.clock() + self._lease_s / 4
 
     def close(self) -> None:

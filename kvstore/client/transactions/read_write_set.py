@@ -133,14 +133,20 @@ class ReadWriteSet:
 
     def writes_in(self, route: Route, what: Range) -> list[Command]:
         """Return the commands that can affect the result of a scan, in the order of their keys."""
+        # `writes` is in the order of insertion, so the keys that are not sorted yet are its last ones.
         unsorted = len(self.writes) - sum(map(len, self._sorted_keys.values()))
         for its_route, key in islice(reversed(self.writes), unsorted):
             insort(self._sorted_keys.setdefault(its_route, []), key)
+
         keys = self._sorted_keys.get(route, [])
+        first = bisect_left(keys, what.start)
+        end = bisect_left(keys, what.end) if what.end else len(keys)
+
         commands = []
         values = 0
-        for at in range(bisect_left(keys, what.start), bisect_left(keys, what.end) if what.end else len(keys)):
-            commands.append(command := self.writes[route, keys[at]])
+        for position in range(first, end):
+            command = self.writes[route, keys[position]]
+            commands.append(command)
             values += command.kind != Kind.DELETE
             if what.limit and values == what.limit:
                 break

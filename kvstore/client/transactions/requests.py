@@ -326,8 +326,11 @@ async def validate_reads(attempt: "Attempt", deadline: float) -> None:
     if read.absent_since:  # only the log can tell whether an intent has come and gone
         await attempt.write_all(deadline)
         return
+
     await attempt.runtime.direct_calls.move_to_loop()
     await _compare(attempt, deadline, LATEST)
+
+    # A missing key may have been created and deleted meanwhile, so a later snapshot must confirm it.
     if read.ranges or 0 in read.checks.values():
         try:
             mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=attempt.runtime.latest_stamp)
@@ -372,6 +375,7 @@ async def _validate_keys(attempt: "Attempt", deadline: float, mode: ReadMode) ->
     checks = attempt.read_write_set.checks
     batchers: dict[Route, ReadBatcher[StoredValue | None]] = {}
     reads: list[Future[StoredValue | None]] = []
+
     try:
         for route, key in checks:
             weight = len(key) + OPERATION_BYTES + route.value_bytes
@@ -379,6 +383,7 @@ async def _validate_keys(attempt: "Attempt", deadline: float, mode: ReadMode) ->
             if route not in batchers:
                 batchers[route] = runtime.batchers.reads(route, mode)
             reads.append(batchers[route].add(key, deadline, weight))
+
         for ((_, key), stamp), read in zip(checks.items(), reads, strict=True):
             row = await read
             if stamp != (0 if row is None else row.stamp):

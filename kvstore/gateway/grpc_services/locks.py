@@ -33,9 +33,11 @@ async def acquire(call: Call, request: pb.AcquireLockRequest) -> pb.AcquireLockR
     keys = await _keys(call, request)
     ttl = _ttl_s(request)
     bound_s = POLL_DELAY_S_FIRST
+
     with closing(await create_turn(view_of(keys), request.name, ttl, began + call.timeout_s)) as turn:
         if request.wait_ms and (await keys.read(request.name)).value != request.owner:
             await turn.wait(gives_up_at)
+
         while True:
             holder = await keys.read(request.name)
             if not holder.exists or holder.value == request.owner:  # the latter: the call is repeated
@@ -45,6 +47,7 @@ async def acquire(call: Call, request: pb.AcquireLockRequest) -> pb.AcquireLockR
                     )
                     return pb.AcquireLockReply(fence=version.stamp)
                 continue
+
             left_s = gives_up_at - MACHINE.monotonic()
             if left_s <= 0:
                 raise held_error(holder)

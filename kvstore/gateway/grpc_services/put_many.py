@@ -18,6 +18,7 @@ from kvstore.wire.client_messages import encode_failure
 async def put_many(call: Call, request: pb.PutManyRequest) -> pb.PutManyReply:
     versions = await call.versions_for(request.keyspace, (pair.context for pair in request.pairs))
     settings = versions.keyspace.settings
+
     writes = []
     for pair in request.pairs:
         call.caller.require(Right.WRITE, settings.name, pair.key)  # before any pair is written
@@ -25,10 +26,12 @@ async def put_many(call: Call, request: pb.PutManyRequest) -> pb.PutManyReply:
         writes.append(BulkWrite(Kind.PUT, pair.key, escape_marked(pair.value), context=context, ttl_ms=pair.ttl_ms))
     if request.atomic:
         _check_one_partition(versions, writes)
+
     space = CallSpace(call, settings.name, writes=_mode_of(request, settings.replicas))
     refusals = [_refusal_of(write, settings.value_bytes_max) for write in writes]
     if request.atomic and any(refusals):
         return _reply(writes, [next(filter(None, refusals))] * len(writes))
+
     valid = [write for write, refusal in zip(writes, refusals, strict=True) if refusal is None]
     results = iter(await _write(space, valid, request.atomic))
     return _reply(writes, [refusal or next(results) for refusal in refusals])

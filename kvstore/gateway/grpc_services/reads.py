@@ -59,6 +59,7 @@ async def get_many(call: Call, request: pb.GetManyRequest) -> pb.GetManyReply:
     space = _space_of(call, request)
     value_bytes_max = call.versions_of(request.keyspace).keyspace.settings.value_bytes_max
     slice_keys = max(1, 2 * RESPONSE_BYTES_MAX // value_bytes_max)
+
     reply = pb.GetManyReply()
     size = 0
     for start in range(0, len(request.keys), slice_keys):

@@ -24,11 +24,13 @@ def encode_record(record: Record[bytes]) -> pb.Record:
     encoded = pb.Record(key=record.key, exists=record.exists, expires_ms=_ms(record.expires))
     if record.version is None:
         return encoded
+
     encoded.version = str(record.version)
     if not isinstance(record.version, CausalVersion):
         encoded.written_ms = record.version.wall
     elif record.exists:
         encoded.written_ms = record.siblings[-1].version.wall  # the record's version may be that of a later delete
+
     if len(record.concurrent) <= 1:
         encoded.value = record.content or b""
         return encoded

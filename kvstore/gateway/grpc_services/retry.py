@@ -49,13 +49,16 @@ async def retry(
     reply_s = reply_reserve_s(deadline_ms / 1000)
     bound_s = BACKOFF_S_MIN
     maybe_applied = False
+
     while True:
         answer = await send(int((end - seconds()) * 1000))
         if not isinstance(answer, Failure):
             return answer
+
         left_s = end - seconds()
         if not _is_transient(answer) or stopping() or left_s < reply_s or (once and not answer.definite):
             return _as_unknown_outcome(answer, maybe_applied)
+
         maybe_applied = maybe_applied or not answer.definite
         has_news = await wait(min(random.uniform(0, bound_s), left_s / 2))
         bound_s = BACKOFF_S_MIN if has_news else min(2 * bound_s, BACKOFF_S_MAX)

@@ -63,11 +63,14 @@ class SingleWrites:
         versions = await call.versions_for(request.keyspace, [request.context])
         update = _decode_update(request)
         terms = versions.write_condition(request.key, context=request.context)
+
+        # A removal takes only what its context covers, so one without a context reads the key first.
         if versions.is_causal and update.verb == Verb.REMOVE and not request.context:
             current = await _current_context(call, request)
             if isinstance(current, pb.WriteReply):
                 return current
             terms = WriteCondition(context=current)
+
         once = versions.is_causal and not update.is_repeatable
         data = updates.encode(update)
         if request.keep_ttl and not versions.is_causal:
@@ -157,9 +160,12 @@ async def _current_context(call: Call, request: _Removal) -> bytes | pb.WriteRep
         return b""
     if known.is_deleted:
         return pb.WriteReply(receipt=encode_read_receipt(receipt))
+
     stamp = await _stamp_of_earlier_attempt(call, request)
     if stamp is None:
         return encode_context(known.context)
+
+    # A repeated call must not remove the versions that were written after its first attempt.
     older = context_before(known, stamp)
     if any(each.value is not None and covers(older, each.dot) for each in known.siblings):
         return encode_context(older)

@@ -112,15 +112,18 @@ class _Transaction:
         self._check_size()
         leaderless = await self._read_leaderless()
         shares = self._shares(client, sequence, leaderless)
+
         anchor, first = shares[0]
         message: PrepareRequest | CommitRequest = first
         if len(shares) > 1:
             message = CommitRequest(client, 0, sequence, [(group, encode(share)) for group, share in shares])
+
         write = WriteRequest(anchor, encode(message))
         result, receipt = await self.writer.write(self.call, write, repeatable=self.request.operation.client != 0)
         if result.status != Status.WRITTEN:
             otherwise = leaderless.mismatch or await self._find_mismatch(result, first)
             return pb.TransactReply(otherwise=otherwise, receipt=receipt)
+
         await leaderless.complete_commit(result, self.write_level)
         version = Version(self.call.versions_of(self._operations()[0].keyspace).timeline, anchor, Stamp(result.stamp))
         return pb.TransactReply(committed=True, version=str(version), committed_ms=version.wall, receipt=receipt)
@@ -148,6 +151,7 @@ class _Transaction:
         request = self.request
         keyspaces = {each.keyspace: self.call.versions_of(each.keyspace) for each in self._operations()}
         shares: dict[GroupId, PrepareRequest] = {}
+
         fingerprint = fingerprint_for(self.call, request)
         new_share: Callable[..., PrepareRequest] = PrepareRequest
         if valid_until := leaderless.valid_until:
@@ -166,6 +170,7 @@ class _Transaction:
         for delete in request.deletes:
             command = Command(0, int(Kind.DELETE), delete.key)
             share_of(delete.keyspace, delete.key).commands.append(leaderless.command(delete.keyspace, command))
+
         for keyspace, key in leaderless.reads:
             share_of(keyspace, key).checks.append(leaderless.check(keyspace, key))
         for compare in request.compares:

@@ -101,6 +101,7 @@ class Transactions:
 
     async def commit(self, call: Call, request: pb.CommitRequest) -> pb.CommitReply:
         name = _Id(call.caller, request.transaction)
+        # The commit runs in a task that is kept, so a repeated call gets the same result.
         if (found := self._close(name)) is not None:
             self._commits[name] = self._loop.create_task(_commit(found, request))
             if len(self._commits) > RESULTS_MAX:
@@ -108,6 +109,7 @@ class Transactions:
         if name not in self._commits:
             message = f"{self._unknown()}. This call wrote nothing, but an earlier Commit may have: read the keys"
             raise MaybeApplied(OutcomeUnknown(message))
+
         error = await asyncio.shield(self._commits[name])
         if error is None:
             return pb.CommitReply()

@@ -44,19 +44,23 @@ async def watch(call: Call, request: pb.WatchRequest) -> AsyncGenerator[pb.Watch
     versions = call.versions_of(request.keyspace)
     contact = _Contact(call.runtime)
     progress_s = request.progress_ms / 1_000 or inf
+
     async with _MeasuredWatch(call, request) as changes:
         yield pb.WatchReply(cursor=changes.cursor)
         replied_at = monotonic()
         was_in_snapshot = Cursor.parse(changes.cursor).scanned is not None
+
         while await changes.wait_for_event():
             events = list(iter(changes.pop_event, None))
             for reply in _replies(events, changes.behind_ms):
                 call.caller.require(Right.READ, versions.keyspace.name, request.key or request.prefix)
                 yield reply
                 replied_at = monotonic()
+
             if was_in_snapshot and not events[-1].during_snapshot:
                 yield pb.WatchReply(cursor=changes.cursor, ends_snapshot=True)
             was_in_snapshot = events[-1].during_snapshot
+
             wants_progress = events[-1].kind == EventKind.PROGRESS and monotonic() - replied_at >= progress_s
             if wants_progress or contact.is_check_due:
                 is_complete = contact.check(changes.groups, changes.unavailable_s())
@@ -133,6 +137,7 @@ def _replies(events: list[Event[bytes]], behind_ms: int) -> Iterator[pb.WatchRep
     last = events[0]
     if last.kind == EventKind.COMPACTED:
         yield pb.WatchReply(cursor=last.cursor, begins_again=True)
+
     unsent: list[pb.Event] = []
     unsent_bytes = 0
     for write in _by_write(event for event in events if event.kind in _KINDS):
@@ -142,13 +147,16 @@ def _replies(events: list[Event[bytes]], behind_ms: int) -> Iterator[pb.WatchRep
             yield pb.WatchReply(events=unsent, cursor=last.cursor, behind_ms=behind_ms)
             unsent = []
             unsent_bytes = 0
+
         if size > WHOLE_BYTES_MAX:
             *parts, encoded = split_messages(encoded)
             for part in parts:
                 yield pb.WatchReply(events=part, cursor=write[0].cursor, behind_ms=behind_ms, more=True)
+
         unsent += encoded
         unsent_bytes += size
         last = write[-1]
+
     if unsent:
         yield pb.WatchReply(events=unsent, cursor=last.cursor, behind_ms=behind_ms)
 

@@ -66,10 +66,12 @@ class HttpApi:
         if route.writes:
             _check_headers(route, request)
         arguments = await route.arguments(request, parts)
+
         try:
             result = await route.handler(call, **arguments)
         except KvError as error:
             return problem_response(ApiProblem.of(error, writes=route.writes))
+
         if not isinstance(result, Response):
             result = Response(b"" if result is None else msgspec.json.encode(result), route.status, JSON)
         if not route.writes and isinstance(result.body, bytes):

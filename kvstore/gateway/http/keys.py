@@ -158,14 +158,17 @@ async def _write_if(
 
     The usual conditions need no read. The others are tested on a read, and the write fails if the key has changed.
     """
-    if conditions == ((), (ANY,)):
+    if conditions == ((), (ANY,)):  # only `If-None-Match: *`
         return await write(None)
-    if not conditions.none_match and len(conditions.match) == 1 and conditions.match[0].startswith('"'):
+
+    has_one_strong_tag = len(conditions.match) == 1 and conditions.match[0].startswith('"')
+    if has_one_strong_tag and not conditions.none_match:
         try:
             return await write(conditions.match[0].strip('"'))
         except InvalidRequest as error:  # a tag that is no version of this key simply does not match
             if error.maybe_applied:
                 raise
+
     with view_of(space).time_limit():
         while True:
             record = await space.read(key)
@@ -176,6 +179,7 @@ async def _write_if(
             conditions.check_match(record)
             if conditions.is_excluded(record):
                 raise PreconditionFailed("the key does not meet If-None-Match; nothing was written", current=record)
+
             try:
                 return await write(record.version if record.exists else None)
             except PreconditionFailed:
@@ -196,9 +200,11 @@ async def get_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: GetQ
     if not record.exists:
         raise NotFound
     conditions.check_match(record)
+
     headers = _version_headers(record.version)
     if record.expires is not None:
         headers["Kvstore-Expires"] = msgspec.to_builtins(record.expires)
+
     if conditions.is_excluded(record):
         return Response(b"", HTTPStatus.NOT_MODIFIED, headers=headers)
     if query.format == "json" or call.request.accepts(JSON_FORM):

@@ -121,13 +121,16 @@ async def _execute(tx: AsyncTransaction[bytes], call: Call, body: Transaction) -
     if isinstance(tx, CausalSpace):
         await tx.prefetch(bytes_of(each.key) for each in body.conditions if each.keyspace is None)
     succeeded = all([await _holds(tx, each, record) async for each, record in _read_all(tx, body.conditions)])
+
     found = []
     size = 0
+    # Consecutive reads are made together. Writes keep their places, because a read sees those before it.
     for is_read, run in groupby(body.then if succeeded else body.otherwise, lambda each: isinstance(each, Get)):
         if not is_read:
             for operation in run:
                 await _write(_space_in(tx, operation), operation)
             continue
+
         async for _, record in _read_all(tx, list(run)):
             size += size_of(record)
             check_result_size(size)  # before the commit, so that the refusal is definite

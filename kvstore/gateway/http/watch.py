@@ -73,14 +73,18 @@ async def _events(call: Call, keyspace: str, prefix: bytes, watch: AsyncWatch[by
         sent_at = monotonic()
         is_lagging = False
         is_in_snapshot = _is_in_snapshot(watch)
+
         while True:
             event = await anext(watch)
             call.caller.require(Right.READ, keyspace, prefix)
+
+            # A notice without news is sent only to keep the connection alive.
             is_repeated = event.kind == EventKind.PROGRESS or (event.kind == EventKind.LAGGING and is_lagging)
             if not is_repeated or monotonic() - sent_at >= KEEP_ALIVE_S:
                 yield _piece(watch, event)
                 sent_at = monotonic()
             is_lagging = event.kind == EventKind.LAGGING
+
             if is_in_snapshot or event.kind == EventKind.COMPACTED:
                 is_in_snapshot = _is_in_snapshot(watch)
                 if not is_in_snapshot:

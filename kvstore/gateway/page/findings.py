@@ -112,9 +112,11 @@ def _unavailable(view: ClusterView, unserved: Sequence[str]) -> Iterator[Finding
 def _down(view: ClusterView, down: Sequence[str], local: LocalNodes | None) -> Iterator[Finding]:
     if not down:
         return
+
     is_cut_off = local is not None and all(name in local.cut_off for name in down)
     state = "cut off from this node" if is_cut_off else "down"
     text = f"{format_names(down, NAMES_MAX)} {'is' if len(down) == 1 else 'are'} {state}"
+
     advice, command = _harmless_remedy(down, local)
     if 2 * len(down) < view.members:
         if view.under_replicated:
@@ -124,6 +126,7 @@ def _down(view: ClusterView, down: Sequence[str], local: LocalNodes | None) -> I
     else:
         advice = f"This node reaches no majority. {advice}"
         last_resort = f"kvstore cluster recover {' '.join(down)} --dry-run"
+
     notes = tuple(OutageNote(each.node, each.down_ms, each.outlook) for each in view.outages[:NAMES_MAX])
     yield Finding(Health.DEGRADED, text, advice, command, "" if is_cut_off else last_resort, notes)
 

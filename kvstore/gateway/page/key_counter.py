@@ -107,6 +107,7 @@ class KeyCounter:
             subject = min(self._requested, key=self._counts.__contains__)  # first counts are preferred
             began = time.monotonic()
             is_repeated = subject in self._counts
+
             try:
                 count = await self._count(subject, self._requested[subject])
                 fresh_s = max(FRESH_S, FRESH_FACTOR * (time.monotonic() - began))
@@ -115,10 +116,13 @@ class KeyCounter:
                 fresh_s = FRESH_S
             finally:
                 del self._requested[subject]
+
+            # The entry moves to the end, so the one that was counted longest ago is dropped first.
             self._counts.pop(subject, None)
             self._counts[subject] = count, time.monotonic() + fresh_s
             if len(self._counts) > SUBJECTS_MAX:
                 del self._counts[next(iter(self._counts))]
+
             await asyncio.sleep(min(PAUSE_S_MAX, is_repeated * PAUSE_FACTOR * (time.monotonic() - began)))
 
     async def _count(self, subject: Subject, client: AsyncClient) -> KeyCount | None:
@@ -139,17 +143,19 @@ class KeyCounter:
         size = 0
         estimate = NO_KEYS
         is_even = not keyspace.settings.hash_tags
+
         found = (node.replicas.data_id_of(partition.group) for partition in keyspace.partitions)
-        for measured, data in enumerate(
-            islice((data for data in found if data is not None), SAMPLED_PARTITIONS_MAX), 1
-        ):
+        sampled = islice((data for data in found if data is not None), SAMPLED_PARTITIONS_MAX)
+        for measured, data in enumerate(sampled, 1):
+            # With hash tags the partitions may differ in size, so their rows are only counted.
             factor = len(keyspace.partitions) / measured if is_even else 1
             for more_rows, more_bytes in measure_rows(node.engine, VALUE, data):
-                rows = rows + more_rows
-                size = size + more_bytes
+                rows += more_rows
+                size += more_bytes
                 await asyncio.sleep(SLICE_PAUSE_S if more_rows or node.engine.prefetcher.is_cold else 0)
                 if rows >= SAMPLED_ROWS_MAX or size >= SAMPLED_BYTES_MAX:
                     return KeyCount(round(rows * factor), round(size * factor), "at least")
+
             covers_all = is_even or measured == len(keyspace.partitions)
             estimate = KeyCount(round(rows * factor), round(size * factor), "about" if covers_all else "at least")
             if is_even and rows >= SCANNED_KEYS_MAX:

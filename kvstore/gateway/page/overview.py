@@ -258,11 +258,15 @@ def links_of(view: ClusterView, reports: Iterable[Report]) -> list[Link]:
     members = [node.id for node in view.nodes if node.membership != "dead"]
     if len(members) > PICTURED_NODES_MAX:
         return []
+
     is_up = {(report["node"], name): peer["up"] for report in reports for name, peer in report.get("peers", {}).items()}
     links = []
     for ends in combinations(members, 2):
         known = [is_up[direction] for direction in (ends, ends[::-1]) if direction in is_up]
-        links.append(Link(ends, "unknown" if not known else "up" if all(known) else "down"))
+        if known:
+            links.append(Link(ends, "up" if all(known) else "down"))
+        else:
+            links.append(Link(ends, "unknown"))
     return links
 
 

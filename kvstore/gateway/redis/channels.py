@@ -193,10 +193,12 @@ class Channels:
         if session not in self._subscribed:
             self._subscribed[session] = {}
             session.on_reset.append(lambda: self._remove_session(session))
+
         own = self._subscribed[session]
         new = dict.fromkeys(topic for topic in topics if topic not in own)
         if len(own) + len(new) > SUBSCRIPTIONS_MAX:
             raise RedisError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
+
         try:
             for topic in new:
                 await self._add(session, topic)
@@ -206,6 +208,8 @@ class Channels:
             for topic in new:
                 self._remove(session, topic)
             raise
+
+        # A new subscriber has an infinite stamp, and so gets no message, until its subscription is confirmed.
         for topic in topics:
             if topic in new and (sessions := own[topic].subscribers[topic])[session] == math.inf:
                 sessions[session] = stamps[own[topic]]

@@ -100,6 +100,7 @@ class Connection(asyncio.Protocol):
         self.transport.set_write_buffer_limits(OUTPUT_BYTES)
         transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self.session = Session(self._server, self, next(self._server.connection_ids))
+
         try:
             connections = self._server.runtime.gate.connections
             self.slot = connections.open("redis", self.session.origin.address, abort=self.transport.abort)
@@ -107,6 +108,8 @@ class Connection(asyncio.Protocol):
             self._refuse(RedisError("ERR max number of clients reached"))
             return
         self._server.connections.add(self)
+
+        # Commands wait for this login, as they do for a command that runs alone.
         if self.session.origin.certificate_name:
             self._is_alone = True
             self._login = self._loop.create_task(self._log_in_by_certificate())
@@ -182,15 +185,20 @@ class Connection(asyncio.Protocol):
         parser = self._parser
         if queue:
             self._write()
+
+        # The connection is starved if its input has no further complete command.
         is_starved = not (parser.parsed or parser.buffer) or self._accept_commands()
         if self._waiting and not self._running:
             self._start_waiting()
+
         if queue and queue[0].reply is not None:
             self._write()
             if not is_starved:
                 self._schedule()  # other connections run first
+
         if self._is_input_paused or len(parser.buffer) > INPUT_BYTES:
             self._limit_input(is_starved)
+
         if self.has_ended and not queue and (is_starved or self._is_closing):
             self.transport.close()
             self.session.reset()
@@ -211,6 +219,7 @@ class Connection(asyncio.Protocol):
             return False
         if not self._start_shortcut(pending := Pending(command, words)):
             return False
+
         parsed.clear()
         self._queue.append(pending)
         self._running = 1
@@ -223,9 +232,11 @@ class Connection(asyncio.Protocol):
         session = self.session
         queue = self._queue
         parser = self._parser
+
         for _ in range(self._window - len(queue)):
             if self._is_alone or self._is_closing or self._is_output_full or self._window_bytes > WINDOW_BYTES:
                 return False
+
             is_admitted = session.is_admitted or session.check_login()
             try:
                 words = parser.next_command(LIMITS if is_admitted else LIMITS_BEFORE_LOGIN)
@@ -234,6 +245,7 @@ class Connection(asyncio.Protocol):
                 return False
             if words is None:
                 return True
+
             try:
                 if words:
                     self._accept(words, is_admitted)
@@ -243,6 +255,7 @@ class Connection(asyncio.Protocol):
                 self._answer(error)
             if not (parser.parsed or parser.buffer):
                 return True
+
         if len(queue) < self._window:
             self._schedule()  # the commands were empty
         return False
@@ -256,6 +269,7 @@ class Connection(asyncio.Protocol):
             if words[0].upper() in _HTTP_WORDS:  # a web page may try to send commands in the body of a request
                 return self._abort("it sent an HTTP request; the HTTP API has another port")
             raise
+
         if not is_admitted and Flag.BEFORE_LOGIN not in command.flags:
             raise session.refusal()
         if session.subscriptions and session.protocol == 2 and Flag.WHILE_SUBSCRIBED not in command.flags:
@@ -263,9 +277,11 @@ class Connection(asyncio.Protocol):
                 f"ERR Can't execute '{command.name}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are "
                 "allowed in this context"
             )
+
         if session.multi is not None and Flag.NOT_QUEUED not in command.flags:
             _add_to_multi(session.multi, command, words)
             return self._answer("QUEUED")
+
         pending = Pending(command, words)
         pending.size = sum(map(len, words))
         self._window_bytes += pending.size
@@ -307,7 +323,9 @@ class Connection(asyncio.Protocol):
     def _finish(self, pending: Pending, reply: Reply) -> None:
         """Handle the end of a command."""
         pending.reply = data = self._encode(reply, REPLY_BYTES_MAX)
-        self._server.command_seconds.labels(pending.command.name).observe(seconds := monotonic() - pending.since)
+        seconds = monotonic() - pending.since
+        self._server.command_seconds.labels(pending.command.name).observe(seconds)
+
         self._running -= 1
         self._window_bytes -= pending.size
         if pending.command.is_alone:
@@ -315,11 +333,13 @@ class Connection(asyncio.Protocol):
         if self._running:
             self._schedule()
             return
+
         self._work = None
         parser = self._parser
         if len(self._queue) > 1 or parser.parsed or parser.buffer or self.has_ended or self.transport.is_closing():
             self._serve()
             return
+
         self._queue.clear()  # the usual case: nothing follows
         self._queued_bytes = 0
         self.transport.write(data)

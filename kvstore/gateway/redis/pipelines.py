@@ -78,10 +78,13 @@ async def _run_together(session: Session, commands: Sequence[Pending], finish: F
     keys = list(dict.fromkeys(key for each in commands for key in each.words[each.command.keys]))
     writes = any(each.command.writes for each in commands)
     is_committing = False
+
     try:
         database = await session.open_database()
         if (await database.route()).is_causal:
             return False
+
+        # There are two ways: one read of all keys, or else one transaction.
         if not writes and (rows := await database.read_at_once(keys)) is not None:
             replies = await _replies(Call(session, FetchedKeys(database, rows)), commands)
         elif len(keys) > 1 and _hides_no_denial(session.caller, database.name, commands):  # one key is often contended
@@ -100,6 +103,7 @@ async def _run_together(session: Session, commands: Sequence[Pending], finish: F
         if _may_succeed_in_parts(error):
             return False
         replies = [reply_to(error, each.command, is_committing) for each in commands]
+
     for each, reply in zip(commands, replies, strict=True):
         finish(each, reply)
     return True

@@ -73,8 +73,14 @@ def encode(reply: Reply, protocol: int) -> bytes:
         case dict():
             header = b"%%%d\r\n" % len(reply) if protocol == 3 else b"*%d\r\n" % (2 * len(reply))
             return header + _joined((each for pair in reply.items() for each in pair), protocol)
-    mark = b">" if isinstance(reply, Push) else b"~" if isinstance(reply, set | frozenset) else b"*"
-    return b"%b%d\r\n%b" % (mark if protocol == 3 else b"*", len(reply), _joined(reply, protocol))
+
+    # RESP2 has only arrays.
+    mark = b"*"
+    if protocol == 3 and isinstance(reply, Push):
+        mark = b">"
+    elif protocol == 3 and isinstance(reply, set | frozenset):
+        mark = b"~"
+    return b"%b%d\r\n%b" % (mark, len(reply), _joined(reply, protocol))
 
 
 def _joined(replies: Iterable[Reply], protocol: int) -> bytes:

@@ -57,11 +57,13 @@ class RequestParser:
         """Return the number of bytes that were parsed. Only commands in their canonical form count."""
         if _LONG_AGGREGATE.search(data):
             return 0
+
         reader = self._reader
         position = 0
         reader.feed(data)
         try:
             while position < len(data) and type(words := reader.gets()) is list and words:
+                # The reader does not say how many bytes it has used, so the command is encoded again and compared.
                 packed = hiredis.pack_command(tuple(words))
                 if not data.startswith(packed, position):
                     break
@@ -70,6 +72,8 @@ class RequestParser:
         except (hiredis.ProtocolError, TypeError, ValueError):  # `next_command` finds the reason
             self._reader = hiredis.Reader()
             return position
+
+        # The reader still has the rest, which the caller keeps in its own buffer.
         if position < len(data):
             self._reader = hiredis.Reader()
         return position
@@ -80,16 +84,19 @@ class RequestParser:
             del self.buffer[: self._parse_whole_commands(bytes(self.buffer[:SHORT_READ_BYTES]))]
         if self.parsed:
             return self.parsed.popleft()
+
         while not self._words_left:
             end = self.buffer.find(b"\n", 0, LINE_BYTES_MAX)
             if (len(self.buffer) if end < 0 else end) >= min(LINE_BYTES_MAX, limits.bytes):
                 raise ProtocolError("too big inline request")
             if end < 0:
                 return None
+
             line = bytes(self.buffer[:end]).strip()
             del self.buffer[: end + 1]
             if not line.startswith(b"*"):
                 return _inline_words(line)
+
             self._words_left = _word_count(line, limits)
             self._bytes_left = limits.bytes
             if not self._words_left:
@@ -99,6 +106,7 @@ class RequestParser:
     def _rest_of_command(self, limits: RequestLimits) -> list[bytes] | None:
         buffer = self.buffer
         while self._words_left:
+            # Each word is `$LENGTH\r\nBYTES\r\n`.
             if buffer and not buffer.startswith(b"$"):
                 raise ProtocolError(f"expected '$', got {chr(buffer[0])!a}")
             end = buffer.find(b"\r\n", 0, 32)
@@ -108,15 +116,18 @@ class RequestParser:
                 raise ProtocolError("invalid bulk length")
             if length > self._bytes_left:
                 raise ProtocolError(f"invalid bulk length: a command has at most {limits.bytes} bytes")
+
             stop = end + 2 + length
             if len(buffer) < stop + 2:
                 return None
             if buffer[stop : stop + 2] != b"\r\n":
                 raise ProtocolError("invalid CRLF in request")
+
             self._words.append(bytes(buffer[end + 2 : stop]))
             del buffer[: stop + 2]
             self._words_left -= 1
             self._bytes_left -= length
+
         words = self._words
         self._words = []
         return words

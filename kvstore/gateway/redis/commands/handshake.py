@@ -71,6 +71,7 @@ async def hello(call: Call, version: bytes | None = None, *options: bytes) -> Re
         protocol = integer_of(version, "ERR Protocol version is not an integer or out of range")
     if protocol not in (2, 3):
         raise RedisError("NOPROTO unsupported protocol version")
+
     login = None
     name = session.labels["name"]
     while options:
@@ -82,10 +83,13 @@ async def hello(call: Call, version: bytes | None = None, *options: bytes) -> Re
             options = options[2:]
         else:
             raise RedisError("ERR Syntax error in HELLO option: expected AUTH username password, or SETNAME name")
+
     if login is not None:
         await _log_in(session, *login)
     if not session.check_login():
         raise session.refusal()
+
+    # The protocol and the name change last, so that a refused HELLO leaves them as they were.
     session.protocol = protocol
     session.labels["name"] = name
     return {

@@ -89,6 +89,7 @@ def _parse_options(
     given = set()
     unit = b""
     time = b""
+
     rest = iter(words)
     for option in map(bytes.upper, rest):
         if option in UNITS_MS and (word := next(rest, None)) is not None:
@@ -97,6 +98,8 @@ def _parse_options(
         elif option not in switches:
             raise RedisError(SYNTAX)
         given.add(option)
+
+    # NX and XX exclude each other, and so do all options about the expiry.
     if given >= {b"NX", b"XX"} or len(given - {b"NX", b"XX", b"GET"}) > 1:
         raise RedisError(SYNTAX)
     return given, expiry_of(call, name, unit, time) if unit else Expiry()
@@ -108,6 +111,7 @@ async def set_(call: Call, key: bytes, value: bytes, *options: bytes) -> Reply:
     if given <= {b"EX", b"PX"}:
         await call.keys.put(key, value, expiry.ttl_ms)
         return OK
+
     edit = Assign(
         value,
         if_absent=b"NX" in given,
@@ -118,7 +122,9 @@ async def set_(call: Call, key: bytes, value: bytes, *options: bytes) -> Reply:
         returns_value=b"GET" in given,
     )
     result = await call.keys.edit(key, edit)
-    return result.value if b"GET" in given else OK if result.changed else None
+    if b"GET" in given:
+        return result.value
+    return OK if result.changed else None
 
 
 @command("SETEX", Flag.WRITE, shortcut=Shortcut(_start_setex, _finish_set))

@@ -87,12 +87,15 @@ class LuaReader:
             return int(value) if abs(value) < 2**63 else -(2**63)
         if lua_type(value) != "table":
             return None
+
         fields = self._fields(value, depth)
         for name in (b"err", b"ok"):
             if isinstance(text := fields.get(name), bytes):
                 return {name.decode(): text[:MESSAGE_BYTES_MAX]}
         if not _RESP3_FIELDS.isdisjoint(fields):
             raise ValueError("scripts cannot return the types of RESP3")
+
+        # An array ends at its first nil.
         elements: list[Any] = []
         while len(elements) + 1 in fields:
             elements.append(self.reply(fields[len(elements) + 1], depth + 1))
@@ -110,6 +113,7 @@ class LuaReader:
             return b"null"
         if lua_type(value) != "table":
             raise ValueError("Cannot serialise a function, NaN or Inf")
+
         fields = self._fields(value, depth)
         if fields and all(isinstance(key, int) and key > 0 for key in fields):
             if max(fields) > max(10, 2 * len(fields)):
@@ -159,7 +163,9 @@ class Sandbox:
             return self._lua.table_from({self._to_lua(key): self._to_lua(each, null) for key, each in value.items()})
         if isinstance(value, str):
             return value.encode(errors="surrogateescape")
-        return null if value is None else float(value) if type(value) is int else value
+        if value is None:
+            return null
+        return float(value) if type(value) is int else value
 
     def _call(self, table: Any) -> Any:
         try:
