@@ -300,6 +300,7 @@ def _options_first(command: CliCommand, words: Sequence[str], registry: Registry
     """
     options: list[str] = []
     rest: list[str] = []
+
     waiting = _with_bare_values(command, words)
     for word in waiting:
         is_quoted = isinstance(word, Word) and word.quoted

@@ -123,12 +123,14 @@ def _suggestions(
     if not words:
         yield from _verbs(registry)
         return
+
     command, used = registry.find(words, Availability.SHELL)
     if command is None:
         if len(words) == 1:
             members = registry.groups(Availability.SHELL).get(words[0].lower(), [])
             yield from ((member.path[1], member.summary) for member in members)
         return
+
     rest = words[used:]
     if rest and (option := option_awaiting_value(command, registry, rest)) is not None:
         yield from names.of(option, now.unfinished_word)

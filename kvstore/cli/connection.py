@@ -211,18 +211,21 @@ def connect(settings: GlobalOptions, *, may_prompt: bool = True) -> Connection:
     """Connect immediately. Raises NotConnected, ConfigError, Unauthenticated."""
     if settings.cluster is not None and is_folder(settings.cluster):
         return open_folder(settings.cluster)
+
     from kvstore.client import config
     from kvstore.client.config import URL_DEFAULT
     from kvstore.client.sync import client
 
-    # the client itself reads KVSTORE_URL, together with the name of its cluster
+    # The client itself reads KVSTORE_URL, together with the name of its cluster.
     cluster = settings.cluster if settings.cluster != os.environ.get("KVSTORE_URL") else None
     target = config.configured_target(cluster)
     note = describe_automatic_choice(settings, target.endpoints)
     login = login_for(settings, target.credentials, may_prompt=may_prompt)
+
     tls = target.tls_files(*settings.tls_files.values())
     if tls is not None:  # gRPC would print its own lines about a failed handshake; it reads this when it is imported
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+
     new_client = partial(client.connect, cluster, timeout=settings.timeout, **asdict(login), **settings.tls_files)
     try:
         return Connection(

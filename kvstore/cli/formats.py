@@ -187,7 +187,9 @@ def millis(value: float) -> str:
     """Format a duration: 0.42 ms, 1.9 ms, 12 ms, 1.24 s."""
     if value >= 1000:
         return f"{value / 1000:.2f} s"
-    return f"{value:.0f} ms" if value >= 10 else f"{value:.1f} ms" if value >= 1 else f"{value:.2f} ms"
+    if value >= 10:
+        return f"{value:.0f} ms"
+    return f"{value:.1f} ms" if value >= 1 else f"{value:.2f} ms"
 
 
 size = format_size

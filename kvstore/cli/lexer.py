@@ -267,11 +267,14 @@ def parse_partial(text: str) -> PartialLine:
         start = scanner.at
         if _PIPE.match(text, start):
             return PartialLine(words, start, "", piped=True)
+
         try:
             word = scanner.word()
         except (IncompleteInput, QuotingError):
             quote = text[start] if text[start] in "\"'" else ""
             return PartialLine(words, start, text[start + len(quote) :], quote)
+
+        # A word that ends with the line may still grow, unless a quotation mark has closed it.
         if scanner.at == len(text) and not word.quoted:
             return PartialLine(words, start, word)
         words.append(word)

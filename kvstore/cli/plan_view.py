@@ -56,8 +56,11 @@ def state_text(state: str, *, is_up: bool, is_drained: bool) -> str:
     """
     if state in ("dead", "gone"):
         return state
+
     marks = ", ".join([state] * (state != "up") + ["drained"] * is_drained)
-    return (marks or "up") if is_up else f"DOWN ({marks})" if marks else "DOWN"
+    if is_up:
+        return marks or "up"
+    return f"DOWN ({marks})" if marks else "DOWN"
 
 
 def _state(member: "Member") -> str:
@@ -183,24 +186,30 @@ def plan_blocks(plan: "ClusterPlan", width: int, *, with_all: bool = False) -> l
     from kvstore.client.aio.cluster_admin import obstacles
 
     has_moves = bool(plan.running or plan.moves or plan.hand_overs)
-    blocks = [
+    changes = [
         *paragraphs("committed", [str(each) for each in plan.committed], "strong", width),
         *paragraphs("staged", [str(each) for each in plan.staged], "strong", width),
-    ][1:] or [StyledLine("no change is staged" + ("; these moves are due" if has_moves else ", and nothing moves"))]
+    ]
+    no_change = "no change is staged" + ("; these moves are due" if has_moves else ", and nothing moves")
+    blocks = changes[1:] or [StyledLine(no_change)]  # a paragraph begins with an empty line
+
     if has_moves or plan.staged or plan.committed:
         blocks += [StyledLine(), _change_table(plan)]
         blocks += _move_blocks(plan, with_all=with_all) if plan.running or plan.moves else []
         blocks += [StyledLine(), StyledLine(summary(plan) if has_moves else "no data moves", "strong")]
+
     is_preview = bool(plan.staged) and not (plan.committed or plan.running)
     waiting = [] if is_preview else obstacles(plan)
     switches = ["moves are paused: kvstore cluster resume"] * (plan.is_paused and "paused" not in "".join(waiting))
     switches += ["automatic balancing is off: kvstore cluster balance on"] * (not plan.is_balancing)
+
     if not all(loss.stops for loss in plan.zones):  # otherwise the warnings say it
         blocks += zone_blocks(plan.zones, width)
     if plan.split:
         blocks += split_notice(plan.split, width)
     if plan.cancelled_split and not plan.staged:
         blocks += notice(str(plan.cancelled_split), "warn", "", "", width)
+
     return [
         *blocks,
         *paragraphs("waiting", waiting, "warn", width),

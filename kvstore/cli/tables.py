@@ -35,6 +35,9 @@ def draw_rows(
     titles = [column.title or column.name for column in columns]
     cells = [max(cell_len(row[at]) for row in rows) for at in range(len(columns))]
     widths = [max(cell_len(title), width) for title, width in zip(titles, cells, strict=True)]
+
+    # Each step takes effect only if the table is still too wide: cut cells, fold titles, drop an optional column,
+    # fold cells, and at last print records instead.
     if terminal.stdout_is_terminal:
         available = terminal.width - len(GAP) * (len(columns) - 1)
         cuttable = [at for at, column in enumerate(columns) if column.shape in _TRUNCATABLE]
@@ -42,17 +45,20 @@ def draw_rows(
         widths = fit_widths(widths, cuttable, available)
         title_words = [_longest_word(title) for title in titles]
         widths = fit_widths(widths, foldable, available, list(map(max, title_words, cells)))
+
         optional = [at for at, column in enumerate(columns) if column.is_optional]
         if sum(widths) > available and optional:
             kept = [at for at in range(len(columns)) if at != optional[-1]]
             fewer = [[row[at] for at in kept] for row in rows]
             yield from draw_rows([columns[at] for at in kept], fewer, terminal, before)
             return
+
         cell_words = [max(_longest_word(row[at]) for row in rows) for at in range(len(columns))]
         widths = fit_widths(widths, foldable, available, list(map(max, title_words, cell_words)))
         if sum(widths) > available and len(columns) > 1:
             yield from draw_records(columns, rows, terminal, before)
             return
+
     yield from _lines(terminal, columns, titles, ["faint"] * len(titles), widths)
     for row in rows:
         yield from _lines(terminal, columns, row, list(map(_style, columns, row)), widths)
@@ -141,4 +147,6 @@ def _state_style(cell: str) -> str:
     """Return the style of a state such as `up`, `DOWN (killed)` or `2/3 up`."""
     first = cell.split(" ")[0]
     up, slash, of = first.partition("/")
-    return ("good" if up == of else "warn") if slash else _STATES.get(first, "")
+    if slash:
+        return "good" if up == of else "warn"
+    return _STATES.get(first, "")

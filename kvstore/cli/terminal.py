@@ -201,9 +201,11 @@ def fold_line(line: str, width: int) -> list[str]:
     """
     if visible_length(line) <= width:
         return [line]
+
     column = _COLUMN.match(line)
     head = column[0] if column is not None and visible_length(column[0]) <= width // 2 else ""
     indent = " " * min(width // 2, visible_length(head) or len(line) - len(line.lstrip()) + 2)
+
     first, *words = line[len(head) :].split(" ")
     lines = []
     now = head + first

@@ -103,12 +103,14 @@ def fields_by_key(value: Any) -> dict[Any, Any] | None:
     if isinstance(value, Struct):
         renamed = zip(kind.__struct_encode_fields__, fields.values(), strict=True)
         return {value.__struct_config__.tag_field: None, **dict(renamed)}
+
     decorators = getattr(kind, "__pydantic_decorators__", None)
     if decorators is None:
         return fields
     is_root = getattr(kind, "__pydantic_root_model__", False)
     if is_root or any(each.info.mode != "after" for each in decorators.model_validators.values()):
         return None
+
     for name, field in declared_fields(kind).items():
         found = fields.setdefault(name, None)
         for alias in getattr(field.validation_alias, "choices", [field.validation_alias]):

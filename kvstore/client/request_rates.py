@@ -65,6 +65,8 @@ def quantile_ms(buckets: Buckets, share: float) -> float | None:
     total = buckets[bounds[-1]] if bounds else 0.0
     if not total:
         return None
+
+    # The buckets are cumulative. `low` and `below` are the bound and the count of the previous one.
     rank = share * total
     low = 0.0
     below = 0.0

@@ -20,17 +20,20 @@ def change_of(written: Any, read: Any, kind: Any, place: str = "value") -> str:
     """Describe the first change, without the values, which may be secret. Return nothing if there is none."""
     if _is_equal(written, read):
         return _NO_CHANGE
+
     if _class_of(written) is not _class_of(read):
         if not _is_conversion(written, read, kind):
             return f"{place} would come back as {type(read).__name__}, not as {type(written).__name__}"
         if is_model(type(written)):
             read = _as_model(type(written), read)
+
     try:
         parts = _parts(written, read, kind)
     except ValueError:
         return f"{place} would come back with another number of elements"
     if parts is None:
         return f"{place} would come back with another value" if _differs(written, read) else _NO_CHANGE
+
     changes = (change_of(before, after, inner, place + step) for step, before, after, inner in parts)
     return next(filter(None, changes), _NO_CHANGE)
 
@@ -39,6 +42,7 @@ def undeclared_fields(written: Any, read: Any, place: str = "value") -> Iterator
     """Yield the items of dicts that are lost because a dict comes back as an object without such a field."""
     if _is_equal(written, read):
         return
+
     if isinstance(written, Mapping) and fields_in(read) is not None:
         fields = fields_by_key(read)
         if fields is None:
@@ -49,6 +53,7 @@ def undeclared_fields(written: Any, read: Any, place: str = "value") -> Iterator
             else:
                 yield f"{place}[{key!r}]"
         return
+
     try:
         parts = _parts(written, read, Any)
     except ValueError:
@@ -114,11 +119,13 @@ def _parts(written: Any, read: Any, kind: Any) -> list[tuple[str, Any, Any, Any]
         found = fields | read if isinstance(read, dict) else fields_in(read) or fields
         types = {name: field.annotation for name, field in declared_fields(type(written)).items()}
         return [(f".{name}", value, found.get(name), types.get(name, Any)) for name, value in fields.items()]
+
     inner = _element_types(read, kind)
     if isinstance(written, Mapping) and isinstance(read, Mapping):
         keys = list(zip(written, written if written.keys() == read.keys() else read, strict=True))
         values = [(f"[{key!r}]", written[key], read[other], inner[-1]) for key, other in keys]
         return [(".keys()", key, other, inner[0]) for key, other in keys] + values
+
     if isinstance(written, _SEQUENCES) and isinstance(read, _SEQUENCES):
         if isinstance(read, Set):
             if not isinstance(written, Set):

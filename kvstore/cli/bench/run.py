@@ -42,6 +42,7 @@ def run_benchmark(context: Context, plan: Plan, workloads: Sequence[str]) -> Cli
     new_client = context.connection.new_client
     if new_client is None:
         raise CommandRefused("worker processes cannot share an embedded database", "start a cluster: kvstore local up")
+
     keyspace = TemporaryKeyspace(context, plan.mode)
     measured = []
     try:
@@ -58,6 +59,7 @@ def run_benchmark(context: Context, plan: Plan, workloads: Sequence[str]) -> Cli
             raise
         context.note("interrupted")
         return report(measured, INTERRUPTED)
+
     has_failed = keyspace.is_left or any(each.tally.errors for each in measured)
     return report(measured, FAILED if has_failed else 0)
 

@@ -35,14 +35,17 @@ def copy_keyspace(context: Context, parsed: Parsed) -> CliResult:
 
     follows = parsed.flag("follow")
     source = _open(context, context.connection, str(parsed.word("source")))
+
     with ExitStack() as stack:
         there = context.connection
         if (cluster := parsed.text("to")) not in (None, context.settings.cluster):
             there = stack.enter_context(closing(context.connect(replace(context.settings, cluster=cluster))))
         target = _open(context, there, str(parsed.word("target")))
+
         writer = CopyWriter(target, parsed.text("resolve"))
         _check_target(context, there, source, target)
         copier = stack.enter_context(closing(Copier(source, target, writer, follows=follows)))
+
         try:
             with _deferred_interrupt(copier) as interrupt:
                 _run(context, copier, writer, interrupt, retries=follows)
@@ -54,6 +57,7 @@ def copy_keyspace(context: Context, parsed: Parsed) -> CliResult:
             place = f" at {context.key_text(error.key)}" if error.key else ""
             what = f"{INCOMPLETE}{place}: {describe_error(error)}"
             raise CommandRefused(what, f"{remedy_for(error)}; then {RUN_AGAIN}", error.exit_code) from error
+
     facts = {"compared": copier.compared, "written": writer.written, "deleted": writer.deleted}
     return DoneResult(message=_counts(copier, writer), facts=facts)
 
@@ -64,6 +68,7 @@ def _open(context: Context, connection: Connection, name: str) -> "Space[bytes]"
 
     if "/" in name:
         raise CommandRefused("SOURCE and TARGET are names of keyspaces", "give their clusters with -c and --to")
+
     space = connection.client.keyspace(name).space(codec=codecs.stored).with_options(timeout=context.settings.timeout)
     try:
         info = space.info()
@@ -73,6 +78,7 @@ def _open(context: Context, connection: Connection, name: str) -> "Space[bytes]"
     if info.is_incomplete:
         remedy = f"wait for the restore, repeat it, or run `kvstore keyspace accept {name}`"
         raise CommandRefused(f"the restore of keyspace {name} has not ended", remedy)
+
     if info.mode == "multileader":
         return space.with_options(write="all")
     if info.mode == "leaderless":
@@ -123,6 +129,7 @@ def _run(
             copier.finish()
             interrupt.clear()
             context.note("checking for last changes; another Ctrl-C leaves the copy incomplete")
+
         try:
             copier.step()
             line = f"{_counts(copier, writer)}; {_state(copier)}"
@@ -131,6 +138,7 @@ def _run(
                 raise
             line = f"{_counts(copier, writer)}; trying again: {describe_error(error)}"
             time.sleep(RETRY_S)
+
         if line != printed and time.monotonic() - printed_at >= REPORT_S:
             context.note(line)
             printed = line

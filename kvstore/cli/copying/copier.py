@@ -86,12 +86,14 @@ class Copier:
             if self._next_key is not None:
                 self._gather_differences(self._next_key)
                 self._on_activity()
+
             if self._batch:
                 self._copy_batch()
             elif self._clocks.monotonic() - self._quiet_since >= QUIET_S:
                 self._confirm_quiet()
             self._check_keyspaces()
         except FeedCompacted:
+            # The watch has lost changes, so the comparison begins again at the first key.
             self.close()
             self._next_key = b""
             self.compared = 0

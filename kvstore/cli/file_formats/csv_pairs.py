@@ -465,12 +465,14 @@ def _row_reader(layout: CsvLayout, options: ReadOptions) -> Callable[[int, list[
             expected = "2 cells, key and value" if width == 2 else f"{width} cells"
             quotes = ": text with the separator needs quotation marks" if len(row) > width else ""
             return BadLine(number, f"expected {expected}, got {len(row)}{quotes}")
+
         try:
             key = row[layout.key]
             value = _value(row, layout)
             if is_plain_tsv and _ESCAPE.search(key + value):
                 return BadLine(number, "\\t, \\n, \\\\ or \\x may be an escape of scan or text: use a file of export, "
                                "or add a header with key and value if it is text")  # fmt: skip
+
             name = bytes_from_csv(key) if key.startswith(B64_BEGINS) else options.key(key)
             expires = None
             if layout.expires is not None and layout.expires < len(row):

@@ -109,9 +109,13 @@ def documents(
     start = _NEXT_LINE.match(head)
     if records and start is None:
         raise CommandRefused("--records needs a file that begins with an object", "leave it out", exit_code=REFUSED)
+
     from_object = head[start.end() - 1 :] if start else b""
     outline = outline_of(from_object)
     is_document = not names.isdisjoint(map(str.lower, outline.names))
+
+    # The layouts: one object with a field for each key; objects that wrap a list of documents; an array, or
+    # documents over several lines; and one document in each line.
     if records == ".":
         yield from _fields(Scanner(stream), decoder)
     elif path := records or known_list(from_object, outline):
@@ -197,6 +201,7 @@ class _Answers:
                 yield BadLine(line, "not JSON", "expected the next answer")
                 scanner.skip_line()
                 continue
+
             self._has_list = False
             self._others = {}
             try:
@@ -205,9 +210,11 @@ class _Answers:
             except EOFError:
                 yield BadLine(line, "the object is not closed: the file is cut short")
                 return
+
             is_empty_answer = self._path == "kvs" and "header" in self._others  # etcd leaves out an empty list
             if not self._has_list and not is_empty_answer:
                 yield BadLine(line, f"this object has no list of items in a field {self._path}")
+
         if reason := missing_pages(self._others, self._count):
             yield Note(f"warning: the export is incomplete: {reason}. Import the other pages, too")
 
@@ -245,12 +252,14 @@ def _fields(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadL
     """Yield each field of one object."""
     scanner.skip_remarks()
     scanner.skip(1)
+
     while first := scanner.next_byte():
         if first == b"}":
             scanner.skip(1)
             if scanner.skip_remarks():
                 yield BadLine(scanner.line, "more text follows the object whose fields were taken as keys")
             return
+
         name = _next_document(scanner, decoder)
         if isinstance(name, BadLine) or not isinstance(name.value, str) or scanner.next_byte() != b":":
             yield BadLine(scanner.line, "not JSON", "expected a name and a colon")
@@ -299,21 +308,26 @@ def convert_export(fields: dict[str, Any]) -> tuple[dict[str, Any], str] | None:
             raise ValueError("the key has a lease of etcd, and the export does not say when it ends: replace the field "
                              'lease by "ttl": 3600, or remove it to keep the key')  # fmt: skip
         return {"key": {"b64": fields["key"]}, "value": {"b64": _base64(fields.get("value", ""))}}, "export of etcd"
+
     if {"key", "flags", "value"} == fields.keys() or {"Key", "Flags", "Value", "LockIndex"} <= fields.keys():
         key = fields.get("key", fields.get("Key"))
         value = fields.get("value", fields.get("Value"))
         return {"key": key, "value": {"b64": _base64(value or "")}}, "export of Consul"
+
     if isinstance(fields.get("base64"), bool) and {"key", "value"} <= fields.keys():
         value = {"b64": _base64(fields["value"])} if fields["base64"] else fields["value"]
         others = {name: field for name, field in fields.items() if name != "base64"}
         return others | {"value": value}, "pair of Cloudflare KV"
+
     if {"db", "key", "ttl", "type", "value"} <= fields.keys():
         return {name: fields[name] for name in ("key", "ttl", "value")}, f"{fields['type']} of Redis"
+
     if "_id" in fields:
         document = plain_json(fields)
         key = document["_id"]
         store = "CouchDB" if "_rev" in fields else "MongoDB"
         return {"key": key if isinstance(key, str) else _text(key), "value": document}, f"document of {store}"
+
     return (plain_json(fields), "item of DynamoDB") if is_dynamodb_item(fields) else None
 
 
@@ -421,6 +435,7 @@ def read_json(head: bytes, stream: BinaryIO, options: ReadOptions) -> Entries:
         if isinstance(document, BadLine | Note):
             yield document
             continue
+
         if document.name is not None and not has_fields:
             if chosen:
                 what = f"the file is one object without a field {quoted_names(sorted(chosen))}; nothing was written"
@@ -428,10 +443,12 @@ def read_json(head: bytes, stream: BinaryIO, options: ReadOptions) -> Entries:
                 raise CommandRefused(what, remedy, exit_code=REFUSED)
             has_fields = True
             yield Note("the file is one object: each of its fields is a key")
+
         try:
             yield reader.pair(document)
         except RECORD_ERRORS as error:
             yield BadLine.from_error(document.line, error)
+
     yield from map(Note, reader.notes())
 
 
@@ -499,6 +516,7 @@ class _DocumentReader:
         if missing:
             detail = f"the fields are {quoted_names(given)}; --key-column and --value-column name others"
             raise ValueError(f"{' and '.join(missing)} missing\n{detail if given else ''}")
+
         key = fields["key"]
         if isinstance(key, str):
             name = self._options.key(key)
@@ -506,11 +524,13 @@ class _DocumentReader:
             name = bytes_from(key)
         else:
             raise ValueError('the key must be text or {"b64": "…"}')
+
         keyspace = str(fields.get("keyspace", ""))
         source = f"the field {fields.get('expiry_field', 'expires')}"
         if siblings is None:
             expires = expiry_from("expires", fields.get("expires"))
             return Pair(line, name, value_from(fields["value"]), expires, keyspace=keyspace, expiry_source=source)
+
         if not siblings or not isinstance(siblings, list) or "value" in fields:
             raise ValueError(
                 'siblings must be a list such as [{"value": "a"}, {"value": "b"}], without the field value'

@@ -74,6 +74,7 @@ class Scanner:
             return self._scalar()
         if flat := _FLAT_OBJECT.match(self._text, self._at):
             return self._take(flat.end() - self._at)
+
         depth = 0
         length = 0
         while True:

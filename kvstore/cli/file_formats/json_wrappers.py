@@ -63,6 +63,7 @@ def outline_of(head: bytes) -> Outline:
                 if len(opened) == 1:
                     outline.names.add(name)
             continue
+
         if token[2]:
             opened.append((name, token.start()))
         else:
@@ -71,6 +72,8 @@ def outline_of(head: bytes) -> Outline:
         if not opened:
             outline.length = token.end()
             break
+
+    # The head may end inside brackets, whose lists then reach to its end.
     while opened:
         close(len(head))
     return outline

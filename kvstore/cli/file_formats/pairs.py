@@ -166,14 +166,17 @@ def expiry_from(name: str, given: Any) -> datetime | None:
 
 
 def _expiry_from(name: str, given: Any) -> datetime | None:
+    # The three forms: a large number is a time since 1970, some fields have a duration, and other text is ISO 8601.
     number = _number_from(given)
     if number is not None and number >= _EPOCH_MIN:
         try:
             return datetime.fromtimestamp(number / 1000 if number >= _EPOCH_MS_MIN else number, UTC)
         except (OverflowError, OSError, ValueError):
             raise ValueError(f"{name} must be a time before the year 10000") from None
+
     if name in DURATIONS:
         return _after(name, given, number)
+
     instant = None
     if isinstance(given, str) and number is None:
         try:

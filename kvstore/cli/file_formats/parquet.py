@@ -47,6 +47,7 @@ def write_parquet(
     value = [("value", pa.binary()), ("expires", pa.timestamp("ms", "UTC"))]
     first = [("keyspace", pa.string())] if has_keyspaces else []
     schema = pa.schema([*first, ("key", pa.binary()), *value, ("siblings", pa.list_(pa.struct(value)))])
+
     sink = io.BytesIO()
     group = []
     size = 0
@@ -55,6 +56,7 @@ def write_parquet(
             ends = {"siblings": values} if len(values) > 1 else {"value": values[0][0], "expires": values[0][1]}
             group.append({"keyspace": keyspace, "key": key, **ends})
             size += ROW_BYTES + len(key) + sum(len(each) for each, _ in values)
+
             if size >= GROUP_BYTES:
                 writer.write_table(pa.Table.from_pylist(group, schema))
                 yield sink.getvalue()
@@ -76,10 +78,12 @@ def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
                 page_checksum_verification=True,
                 coerce_int96_timestamp_unit="us",
             )
+
             roles = _roles_of(file.schema_arrow, options)
             omitted = [name for name in file.schema_arrow.names if name not in roles.values()]
             if omitted and not options.whole_rows:
                 yield Note(f"columns left out: {quoted_names(omitted)}")
+
             batches = file.iter_batches(BATCH_ROWS, columns=None if options.whole_rows else list({*roles.values()}))
             for number, row in enumerate((row for batch in batches for row in rows_of(batch)), start=1):
                 try:

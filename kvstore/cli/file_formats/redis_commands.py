@@ -357,9 +357,11 @@ def read_dump(stream: BinaryIO) -> Entries:
             raise CommandRefused(what, "copy it again, or take a new one", exit_code=REFUSED) from None
         except DamagedDump as error:
             damage = str(error)
+
         if reader.has_commands:
             yield from _execute(stream, replay)
         yield from map(converter.pair, replay.keys())
+
     if damage is not None:
         reason = "the rest of the dump of Redis cannot be read, so the keys before it are not verified"
         yield BadLine(converter.count + 1, reason, damage)
@@ -450,4 +452,6 @@ def _text(name: bytes) -> str:
 
 def _score(score: float) -> Any:
     """Return a score as Redis prints it: 3 and 2.5, and inf as text, which JSON has no number for."""
-    return int(score) if score.is_integer() else score if abs(score) < float("inf") else str(score)
+    if score.is_integer():
+        return int(score)
+    return score if abs(score) < float("inf") else str(score)

@@ -77,6 +77,7 @@ class DumpReader:
         is_valkey = version.startswith(b"VALKEY")
         database = 0
         expires = None
+
         while (kind := self._byte()) != 255:
             match kind:
                 case 254:  # the database of the following keys
@@ -110,6 +111,7 @@ class DumpReader:
                     expires = None
                 case _:
                     raise DamagedDump(f"the record {kind} is from a newer version of Redis")
+
         if version not in _WITHOUT_CHECKSUM:
             computed = self._checksum.value()
             if int.from_bytes(self._bytes(8), "little") not in (0, computed):  # 0: `rdbchecksum no`
@@ -127,6 +129,7 @@ class DumpReader:
             return self._sorted_set(kind)
         if kind in _HASHES:
             return self._hash(kind, is_valkey)
+
         if kind in _STREAMS:
             self._skip_stream(kind)
             name = "stream"
@@ -146,11 +149,14 @@ class DumpReader:
             return self._strings()
         if kind == 10:
             return list(_ziplist(self._string()))
+
+        # A quicklist is a sequence of packed nodes. In its second version, a node may also be one plain element.
+        unpack = _ziplist if kind == 14 else _listpack
         found: list[bytes] = []
         for _ in range(self._length()):
             is_plain = kind == 18 and self._length() == 1
             node = self._string()
-            found += [node] if is_plain else _ziplist(node) if kind == 14 else _listpack(node)
+            found += [node] if is_plain else unpack(node)
         return found
 
     def _set(self, kind: int) -> list[bytes]:
@@ -181,13 +187,16 @@ class DumpReader:
             self._bytes(8)  # the first expiry time
         if kind in (22, 24):
             return dict(self._expiring_field(is_valkey) for _ in range(self._length()))
+
         text = self._string()
         if kind == 25:
             cells = iter(_listpack(text))
             fields = list(zip(cells, cells, cells, strict=True))
             self.skipped["expiry time of a field"] += sum(expiry != b"0" for _, _, expiry in fields)
             return {name: value for name, value, _ in fields}
-        cells = iter(_zipmap(text) if kind == 9 else _ziplist(text) if kind == 13 else _listpack(text))
+
+        unpack = {9: _zipmap, 13: _ziplist}.get(kind, _listpack)
+        cells = iter(unpack(text))
         return dict(zip(cells, cells, strict=True))
 
     def _expiring_field(self, is_valkey: bool) -> tuple[bytes, bytes]:
@@ -295,11 +304,13 @@ def _decompressed(data: bytes, length: int) -> bytes:
     at = 0
     while at < len(data):
         control = data[at]
-        if control < 32:
+        if control < 32:  # a literal run of `control + 1` bytes
             end = at + control + 2
             found += data[at + 1 : end]
             at = end
             continue
+
+        # A copy of earlier output: three bits have its length, or say that a byte adds to it, and 13 its distance.
         count = (control >> 5) + 2
         if count == 9:
             at += 1
@@ -308,10 +319,12 @@ def _decompressed(data: bytes, length: int) -> bytes:
         if begin < 0:
             raise DamagedDump("a compressed string is not valid")
         at += 2
+
         piece = found[begin : begin + count]
         if len(piece) < count:  # the copy reaches into what it writes
             piece = (piece * (count // len(piece) + 1))[:count]
         found += piece
+
     if len(found) != length:
         raise DamagedDump("a compressed string is not valid")
     return bytes(found)
@@ -322,31 +335,31 @@ def _number(data: bytes) -> int:
 
 
 def _listpack(data: bytes) -> Iterator[bytes]:
-    at = 6
+    at = 6  # after the total size and the number of entries
     while (first := data[at]) != 255:
         begin = at
-        if first < 0x80:
+        if first < 0x80:  # an unsigned number of 7 bits
             found = b"%d" % first
-            at = at + 1
-        elif first < 0xC0:
+            at += 1
+        elif first < 0xC0:  # a string whose length has 6 bits
             at += 1 + (first & 0x3F)
             found = data[begin + 1 : at]
-        elif first < 0xE0:
+        elif first < 0xE0:  # a signed number of 13 bits
             number = (first & 0x1F) << 8 | data[at + 1]
             found = b"%d" % (number - (number >> 12 << 13))
-            at = at + 2
-        elif first <= 0xF0:
-            head = 2 if first < 0xF0 else 5
-            length = (
-                (first & 0xF) << 8 | data[at + 1] if first < 0xF0 else int.from_bytes(data[at + 1 : at + 5], "little")
-            )
-            at += head + length
-            found = data[begin + head : at]
-        else:
+            at += 2
+        elif first < 0xF0:  # a string whose length has 12 bits
+            at += 2 + ((first & 0xF) << 8 | data[at + 1])
+            found = data[begin + 2 : at]
+        elif first == 0xF0:  # a string whose length has 32 bits
+            at += 5 + int.from_bytes(data[at + 1 : at + 5], "little")
+            found = data[begin + 5 : at]
+        else:  # a signed number of whole bytes
             size = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}[first]
             found = b"%d" % _number(data[at + 1 : at + 1 + size])
-            at = at + 1 + size
+            at += 1 + size
         yield found
+
         length = at - begin  # repeated behind the entry, in groups of seven bits
         at += 1 + (length > 127) + (length > 16382) + (length > 2097150) + (length > 268435454)
 
@@ -386,5 +399,5 @@ def _zipmap(data: bytes) -> Iterator[bytes]:
         unused = data[at] if is_value else 0
         at += is_value
         yield data[at : at + length]
-        at = at + length + unused
+        at += length + unused
         is_value = not is_value

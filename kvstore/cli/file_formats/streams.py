@@ -154,11 +154,15 @@ def encoding_of(head: bytes) -> str | None:
     for mark, encoding in _BYTE_ORDER_MARKS:
         if head.startswith(mark):
             return encoding
+
+    # In UTF-16, each ASCII character has one zero byte, always on the same side.
     low = head[:64:2]
     high = head[1:64:2]
-    if len(high) > 1 and any(low) != any(high):
-        return "utf-16-le" if all(low) else "utf-16-be" if all(high) else None
-    return None
+    if len(high) <= 1 or any(low) == any(high):
+        return None
+    if all(low):
+        return "utf-16-le"
+    return "utf-16-be" if all(high) else None
 
 
 def as_utf8(head: bytes, stream: BinaryIO, encoding: str | None) -> tuple[bytes, BinaryIO]:

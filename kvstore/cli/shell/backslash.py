@@ -258,7 +258,9 @@ def _parse_preference(old: Any, text: str) -> Any:
 
 
 def _format_preference(value: Any) -> str:
-    return ("on" if value else "off") if isinstance(value, bool) else str(value)
+    if isinstance(value, bool):
+        return "on" if value else "off"
+    return str(value)
 
 
 DEMO_VERBS = ("ls", "status", "kill", "stop", "start", "restart", "pause", "resume", "partition", "heal", "logs")

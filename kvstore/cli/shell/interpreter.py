@@ -173,6 +173,7 @@ class Shell:
         registry = self.context.registry
         groups = registry.groups(Availability.SHELL)
         head = words[0].lower()
+
         if head in groups:
             verbs = [command.path[1] for command in groups[head]]
             if len(words) == 1:
@@ -181,12 +182,14 @@ class Shell:
             if hint := hint_for([name, *words[2:]]):
                 return CommandRefused(unknown_command_message(name, ()), hint)
             return CommandRefused(unknown_command_message(name, verbs), f"help {head} lists its verbs")
+
         if registry.get(head) is not None:
             return CommandRefused(
                 f"{head} is only available on the command line, not in the shell", f"see: help {head}"
             )
         if hint := hint_for(words):
             return CommandRefused(unknown_command_message(words[0], ()), hint)
+
         names = [command.path[0] for command in registry.at(Availability.SHELL)]
         in_groups = registry.with_verb(head, Availability.SHELL)
         return CommandRefused(unknown_command_message(words[0], names, in_groups), "\\? lists all commands")

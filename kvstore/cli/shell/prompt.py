@@ -235,19 +235,23 @@ def hint(registry: Registry, text: str) -> Pieces:
         return [("class:hint", "this command receives the raw output")]
     if not words:
         command, _ = registry.find([now.unfinished_word], Availability.SHELL)
-        return (
-            _highlight(command, None) if command is not None else [("class:hint", "" if now.unfinished_word else IDLE)]
-        )
+        if command is not None:
+            return _highlight(command, None)
+        return [("class:hint", "" if now.unfinished_word else IDLE)]
+
+    # Some commands take another command as their arguments. The hint is for the innermost one.
     command, used = registry.find(words, Availability.SHELL)
     while command is not None and command.name in NESTED_COMMANDS and len(words) > used:
-        inner, inner_used = registry.find(NESTED_COMMANDS[command.name](words[used:]), Availability.SHELL)
+        inner_words = NESTED_COMMANDS[command.name](words[used:])
+        inner, inner_used = registry.find(inner_words, Availability.SHELL)
         if inner is None:
             break
-        words = NESTED_COMMANDS[command.name](words[used:])
+        words = inner_words
         command = inner
         used = inner_used
     if command is None:
         return _group_hint(registry, words[0])
+
     rest = words[used:]
     option = option_awaiting_value(command, registry, rest) if rest else None
     if option is not None:
@@ -380,6 +384,7 @@ def read_and_run(shell: Shell, session: "PromptSession[str]", health: HealthWatc
         line = session.prompt(lambda: prompt_text(shell), default=begun)
     except KeyboardInterrupt:
         return
+
     health.pause()
     try:
         code = run_safely(shell, line)

@@ -29,6 +29,7 @@ def split(context: Context, parsed: Parsed, name: str, hash_tags: bool | None) -
     waits = not parsed.flag("no_wait")
     if parsed.flag("dry_run"):
         return _report(context, context.client.splits.plan(name, partitions, hash_tags=hash_tags, force=force))
+
     running = context.client.splits.show(name).running
     if running and running.split.partitions == partitions and hash_tags in (None, running.split.hash_tags):
         context.note(f"the split of {name} is running already")
@@ -38,6 +39,7 @@ def split(context: Context, parsed: Parsed, name: str, hash_tags: bool | None) -
     if running and not waits:
         message = f"OK  keyspace {name} is being split\n  {next_steps(name, running.split)}"
         return DoneResult(message=message, facts=plan_view.plan_document(running), raw=name)
+
     began = time.monotonic()
     if running:
         follow_split(context, running)
@@ -62,12 +64,14 @@ def _review_and_start(context: Context, plan: "SplitPlan", *, force: bool) -> "S
         return None
     if plan.refusals:
         raise CommandRefused("\n  ".join(["nothing was changed:", *plan.refusals]), exit_code=REFUSED)
+
     if context.is_for_people and not context.settings.quiet:
         context.renderer().show(_report(context, plan))
     else:
         context.note("\n".join([review.summary(plan), *review.consequences(plan), *review.warnings(plan)]))
     tags = " with hash tags" if plan.hash_tags else ""
     context.confirm(f"Split {plan.name} into {plan.partitions} partitions{tags}? They cannot be merged again.")
+
     try:
         return context.client.splits.start(plan.name, plan.partitions, hash_tags=plan.hash_tags, force=force)
     except KeyboardInterrupt:

@@ -26,12 +26,14 @@ def follow_split(context: Context, started: "SplitProgress") -> None:
     """Return at the switch. Raises SplitCancelled, or CommandRefused after Ctrl-C and after --timeout."""
     rows = 0
     advanced_at = time.monotonic()
+
     try:
         with progress_display(context) as show:
             for progress in context.client.splits.follow(started, timeout=context.settings.timeout):
                 if progress.rows_copied != rows:
                     rows = progress.rows_copied
                     advanced_at = time.monotonic()
+
                 is_stalled = time.monotonic() - advanced_at >= STALLED_S
                 bar = Bar(progress.copied_share, progress.activity)
                 show(Progress(bar, milestone=progress.split, stalls=progress.waits_for if is_stalled else ()))

@@ -60,6 +60,8 @@ def alter(context: Context, parsed: Parsed) -> CliResult:
     for fixed in FIXED:
         if fixed in parsed:
             raise CommandRefused(f"the {fixed} of a keyspace cannot change: {alteration.FIXED[fixed]}")
+
+    # The three kinds of change are a split, another number of replicas, and settings that move no data.
     if "partitions" in parsed:
         if "n" in parsed or settings.keys() - {"hash_tags"}:
             raise CommandRefused("only --hash-tags can change with --partitions", "use separate commands")
@@ -68,19 +70,23 @@ def alter(context: Context, parsed: Parsed) -> CliResult:
         return split(context, parsed, name, settings.get("hash_tags"))
     if parsed.flag("dry_run"):
         raise CommandRefused("--dry-run is for --partitions; nothing was changed", "with -n, --stage shows the plan")
+
     if "n" in parsed:
         if settings:
             raise CommandRefused("-n moves data, and the other settings do not", "change them in separate commands")
         return _set_replicas(context, parsed, name)
+
     if not settings:
         raise CommandRefused("no setting is given", "kvstore help keyspace alter lists them")
     if parsed.flag("stage") or parsed.flag("no_wait"):
         raise CommandRefused("--stage and --no-wait are for changes that move data; other settings take effect at once")
+
     before = context.client.describe_keyspace(name)
     if before.is_leaderless:
         refuse_during_split(context, name)
     if context.settings.timeout is not None:
         settings["timeout"] = context.settings.timeout
+
     after = context.client.alter_keyspace(name, force=parsed.flag("force"), **settings)
     message = f"OK  keyspace {name}: {', '.join(_differences(before, after)) or 'it has these settings already'}"
     return DoneResult(message=message, facts=keyspaces.facts_of(after), raw=name, notes=_notes(before, after))
@@ -103,8 +109,10 @@ def _settings(context: Context, parsed: Parsed) -> dict[str, Any]:
 
 def _differences(before: "KeyspaceInfo", after: "KeyspaceInfo") -> list[str]:
     def text(name: str, value: Any) -> str:
-        if value is None or isinstance(value, bool):
-            return "none" if value is None else "yes" if value else "no"
+        if value is None:
+            return "none"
+        if isinstance(value, bool):
+            return "yes" if value else "no"
         if name in SECONDS:
             return span(value * SECONDS[name])
         return size(value) if "bytes" in name else str(value)

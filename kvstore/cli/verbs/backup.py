@@ -150,6 +150,7 @@ def restore(context: Context, parsed: Parsed) -> CliResult:
     if parsed.flag("replace"):
         what = parsed.text("as") or ", ".join(names) or "all keyspaces that the backup has"
         context.confirm(f"Delete the present keys of {what}, and restore those of the backup?")
+
     with _explaining_interrupt(), _progress_bar(context, "restore") as progress:
         result = context.client.restore(
             str(parsed.word("target")),

@@ -33,6 +33,7 @@ def _keep_s(parsed: Parsed) -> float | None:
 def schedule(context: Context, parsed: Parsed) -> CliResult:
     target = next(iter(parsed.words("target")), None)
     has_settings = target is not None or any(name in parsed for name in ("every", "keep", "full_every", "rate"))
+
     if parsed.flag("remove"):
         if has_settings:
             raise CommandRefused("--remove takes no target and no settings", "kvstore backup schedule --remove")
@@ -41,6 +42,7 @@ def schedule(context: Context, parsed: Parsed) -> CliResult:
         return DoneResult(message=message, facts={"removed": existed})
     if not has_settings:
         return _report(context.client.backup_schedule())
+
     every_s = parsed.seconds("every")
     keep_s = _keep_s(parsed)
     if target is None or every_s is None or keep_s is None:
@@ -52,6 +54,7 @@ def schedule(context: Context, parsed: Parsed) -> CliResult:
         full_every=parsed.seconds("full_every"),
         rate=parsed.number("rate") or 0,
     )
+
     if "://" not in stored.target:
         context.note(LOCAL_FOLDER)
     context.note("`kvstore backup schedule` and `kvstore status` show whether the backups succeed")

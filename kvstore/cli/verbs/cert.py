@@ -18,6 +18,7 @@ def make(context: Context, parsed: Parsed) -> CliResult:
     users = [str(user) for user in parsed.words("client")]
     folder = Path(parsed.text("dir") or ".")
     days = parsed.number("days") or 0
+
     if parsed.flag("renew"):
         renews_all = not nodes and not users
         if renews_all or "config" in parsed:  # a configuration does not list the nodes that joined later
@@ -25,14 +26,17 @@ def make(context: Context, parsed: Parsed) -> CliResult:
         if renews_all:
             users = names_in(folder, "client")
     nodes = {node: [*hosts, *map(str, parsed.words("host"))] for node, hosts in nodes.items()}
+
     if not nodes and not users:
         raise CommandRefused("no node or client was named", "for example: kvstore cert --config n1.toml --client root")
     if not 1 <= days <= DAYS_MAX:
         raise CommandRefused(f"--days: expected a number from 1 to {DAYS_MAX}, got {days}")
+
     try:
         made = make_certificates(folder, nodes, users, days, renew=parsed.flag("renew"))
     except OSError as error:
         raise CommandRefused(f"cannot write to {folder}: {error.strerror}", exit_code=1) from error
+
     rows = [
         (f"{folder / name}.pem", f"{folder / name}.key", pair.expires_ms, " ".join(pair.hosts) or None)
         for name, pair in made.items()

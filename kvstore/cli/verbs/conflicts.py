@@ -172,6 +172,7 @@ def resolve(context: Context, parsed: Parsed) -> CliResult:
             "resolve needs --pick, --value or --merge",
             "--pick N selects one of siblings KEY, --value V sets another value, --merge NAME merges all siblings",
         )
+
     given = context.value(value[0]) if value else b""
     record = _read_existing(context, parsed)
     if pick is not None:
@@ -182,6 +183,7 @@ def resolve(context: Context, parsed: Parsed) -> CliResult:
         given = record.siblings[pick - 1].value
     elif function is not None:
         given = merger_named(function)(record)
+
     written = context.db.write(record.key, given, context=record)
     result = write_result(context, record.key, written)
     shown = context.value_text(given)

@@ -81,6 +81,7 @@ def _update(context: Context, kind: Type, key: bytes, handle: Any, does: str, wo
         words = (Word("1"),)
     if not words and kind != Type.FLAG:
         raise CommandRefused(f"{does} needs a value")
+
     arguments = [_argument(context, kind, word) for word in words]
     if does == "subtract":
         does = "add"
@@ -88,6 +89,7 @@ def _update(context: Context, kind: Type, key: bytes, handle: Any, does: str, wo
     done = getattr(handle, does)(*arguments)
     if done is False:
         raise NotFound(f"{context.key_text(key)} contains none of these elements; nothing was written", key=key)
+
     facts: dict[str, Any] = {"key": context.json_key(key)} | ({} if done is True else {"version": str(done)})
     try:
         value = handle.value()

@@ -157,17 +157,20 @@ def _get_one(context: Context, key: bytes, parsed: Parsed) -> CliResult:
         if parsed.flag("raw") or context.output in ("raw", "csv"):
             record.value  # noqa: B018 - raises ConflictError: a pipe gets one value or none
         return conflict_report(context, record)
+
     served = record_info(record)
     if record.version is None or record.value is None:
         if context.settings.verbose and served is not None and served.summary:
             context.note(served.summary)  # the read may have repaired a replica that missed the delete
-        is_past = "as_of" in parsed
         if hint := pattern_hint("scan", key):
             context.note(hint)
-        raise NotFound(f"there {'was' if is_past else 'is'} no key {context.key_text(key)}{' then' * is_past}", key=key)
+        name = context.key_text(key)
+        raise NotFound(f"there was no key {name} then" if "as_of" in parsed else f"there is no key {name}", key=key)
+
     context.record_displayed_version(key, record.version)
     if parsed.flag("meta") and context.output in ("table", "raw", "csv"):
         return _records(context, [record], served)
+
     facts: dict[str, Any] = {"version": str(record.version), "written": iso_time(record.version.wall)}
     if record.expires is not None:
         facts["expires"] = iso_time(wall_ms(record.expires))
@@ -236,9 +239,11 @@ def scan_of(context: Context, parsed: Parsed, keys: Any, *, has_siblings: bool =
     end = [context.key(word) for word in parsed.words("to")]
     if prefix and (start or end):
         raise CommandRefused("scan takes a PREFIX or --from and --to, not both")
+
     limit = parsed.number("limit")
     if limit is None:
         limit = context.shell.preferences.limit if context.shell is not None else SCAN_LIMIT
+
     keys_only = parsed.flag("keys")
     bounds: dict[str, Any] = {"start": start[0] if start else b"", "end": end[0] if end else b""}
     more = limit and limit + 1  # one more row shows whether the result is truncated
@@ -249,6 +254,7 @@ def scan_of(context: Context, parsed: Parsed, keys: Any, *, has_siblings: bool =
         rows = _with_siblings(context, keys.scan_records(*prefix, **bounds, limit=more))
     else:
         rows = iter(keys.scan(*prefix, **bounds, limit=more))
+
     columns = (KEY,) if keys_only else (KEY, VALUE)
     hint = pattern_hint("scan", prefix[0]) if prefix else ""
     shown = _limited(context, rows, limit, hint)
@@ -341,16 +347,19 @@ def delete(context: Context, parsed: Parsed) -> CliResult:
     prefix = parsed.words("prefix")
     version = parsed.text("if_version")
     seen = parsed.text("context")
+
     if bool(keys) == bool(prefix):
         raise CommandRefused("del takes keys, or --prefix and no keys", "del KEY...  or  del --prefix P")
     if (version is not None or seen is not None) and (prefix or len(keys) > 1):
         raise CommandRefused("--if-version and --context apply to a single key", "delete the keys one by one")
     if "level" in parsed and version is None:
         raise CommandRefused("--level applies to a condition", "add --if-version")
+
     if prefix:
         return _delete_prefix(context, context.key(prefix[0]))
     if len(keys) == 1:
         return _delete_one(context, keys[0], version, seen, parsed.text("level"))
+
     existing = _erase_all(context, keys)
     absent = f", {len(keys) - existing} did not exist" if existing < len(keys) else ""
     return DoneResult(

@@ -125,11 +125,13 @@ def init(context: Context, parsed: Parsed) -> CliResult:
         raise CommandRefused(f"--port: expected a number from {PORTS[0]} to {PORTS[-1]}, got {port}")
     if any(local.name == name for local in registered()):
         raise CommandRefused(f"-c {name} means a local cluster of this machine", "choose another name")
+
     ca = parsed.text("ca")
     key = parsed.text("ca_key")
     if key and not ca:
         raise CommandRefused("--ca-key needs --ca, the certificate of this key")
     authority = KeyPair.read(ca, key or ca) if ca else make_authority()
+
     cluster = cluster_folder(parsed.text("dir") or name)
     cluster.create(
         name,
@@ -139,6 +141,7 @@ def init(context: Context, parsed: Parsed) -> CliResult:
         authority=authority,
         processes=parsed.number("nodes") or 0,
     )
+
     nodes = [folder.member.id for folder in cluster.hosts()]
     if len(nodes) < 3:
         context.warn(f"a cluster of {format_count(len(nodes), 'host')} does not survive the loss of one")
@@ -306,6 +309,7 @@ def adopt(context: Context, parsed: Parsed) -> CliResult:
     name = str(parsed.word("name"))
     cluster = cluster_folder(parsed.text("dir") or name)
     ssh = ssh_of(parsed, pack_wheel())
+
     installed = []
     sources: dict[str, bytes] = {}
     for address in texts(parsed, "hosts"):
@@ -315,10 +319,12 @@ def adopt(context: Context, parsed: Parsed) -> CliResult:
                 raise ConfigError("no node is installed there")
             installed.append(files)
             sources = sources or host.further_sources()
+
     cluster.adopt(name, installed, sources, make_authority())
     context.note(f"Wrote the folder {cluster.path} with a new CA. The hosts get it beside their present one.")
     _install_over_ssh(context, parsed, cluster, cluster.hosts(), starts=False)
     _warn_of_other_members(context, cluster)
+
     nodes = [folder.member.id for folder in cluster.hosts()]
     text = f"""\
 OK  adopted: {", ".join(nodes)}

@@ -240,7 +240,7 @@ COMMANDS = (
     _command(
         "members",
         "show a set of Redis, or add and remove members",
-        f"M is a member.\n{_CONTAINER}\nThe verb set is for another type: a CRDT, which also works without a leader.",
+        f"M is a member.\n{_CONTAINER}\nThe verb set is for another type: a CRDT, which works in every mode.",
         ["members online add ada bob", "members online remove bob", "members online"],
         *_changes(("add", "remove"), "M"),
     ),

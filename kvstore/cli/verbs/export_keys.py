@@ -121,6 +121,7 @@ class ExportProgress:
 def export(context: Context, parsed: Parsed) -> CliResult:
     began = time.perf_counter()
     done = ExportProgress()
+
     to = parsed.text("to")
     named = _EXTENSION.search(f".{context.settings.output}" if to is None else to)
     form = parsed.text("format") or (named[1].lower() if named else "jsonl")
@@ -128,10 +129,12 @@ def export(context: Context, parsed: Parsed) -> CliResult:
         raise CommandRefused("Parquet is no text for a terminal", "write it to a file: export --to FILE.parquet")
     if form != "csv" and "escape_formulas" in context.given:
         context.warn(f"--escape-formulas has no effect on {form}")
+
     result = BytesResult(chunks=(), progress=done.__str__)
     result.chunks = _export(context, parsed, form, done, result)
     if to is None:
         return result
+
     _write_file(to, result.chunks)
     spent = time.perf_counter() - began
     facts = {"exported": done.keys, "seconds": round(spent, 3)}
@@ -145,12 +148,14 @@ def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, r
     began = time.perf_counter()
     prefix = [context.key(word) for word in parsed.words("prefix")]
     has_text_keys = context.settings.key_format == "text"
+
     names: list[str | None] = [None]
     if parsed.flag("all_keyspaces"):
         may_be_stale = context.settings.consistency == "follower"  # such an export needs no majority
         keyspaces = context.client.list_keyspaces(latest=not may_be_stale)
         names = [info.name for info in keyspaces if info.name != BACKUP_SCHEDULE]
     spaces = {name: read_view(context, parsed, name).space(codec=codecs.stored) for name in names}
+
     if form == "parquet":
         from kvstore.cli.file_formats.parquet import write_parquet
         from kvstore.client.arrow.partitions import read_records
@@ -166,6 +171,7 @@ def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, r
             yield from write_rows(rows, form, name, has_header=not number, has_text_keys=has_text_keys, csv=csv)
         for warning in csv.warnings():
             context.warn(warning)
+
     if not done.keys and prefix and _FILE_NAME.search(word := str(parsed.word("prefix"))):
         raise CommandRefused(
             f"no key begins with {word}", f"to write to a file of this name: kvstore export --to {word}"
@@ -207,6 +213,7 @@ def _write_file(name: str, chunks: Iterator[bytes]) -> None:
     path = path.resolve() if path.is_symlink() else path
     is_replaced = path.is_file() or not path.exists()
     written = path.with_name(f".{path.name}.{os.getpid()}.part") if is_replaced else path
+
     try:
         with written.open("wb") as file, compressed(file, path.name) as target:
             for chunk in chunks:

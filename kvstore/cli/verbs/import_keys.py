@@ -157,6 +157,7 @@ class ImportWriter:
             check_key(pair.key)
         except InvalidRequest as error:
             return describe_error(error), error.code
+
         given = self._context.settings.keyspace
         if pair.keyspace and given and pair.keyspace != given:
             return f"the key is from keyspace {pair.keyspace}, but the import is for {given}: leave out -k", "-k"
@@ -164,11 +165,14 @@ class ImportWriter:
         if info is None:
             name = pair.keyspace
             return f"there is no keyspace {name}: create it with kvstore keyspace create {name}", f"keyspace {name}"
-        if pair.siblings and not (info.is_leaderless and not info.conflicts.startswith(("lww", "crdt"))):
+
+        keeps_siblings = info.is_leaderless and not info.conflicts.startswith(("lww", "crdt"))
+        if pair.siblings and not keeps_siblings:
             key = self._context.key_text(pair.key)
             count = len(pair.siblings) + 1
             why = f"{key} has {count} siblings, but keyspace {info.name} keeps one value: resolve them first"
             return why, "siblings"
+
         for one in (pair, *pair.siblings):
             if len(one.value) > info.value_bytes_max:
                 too_large = ValueTooLarge(key=one.key, size=len(one.value), limit=info.value_bytes_max)
@@ -240,6 +244,8 @@ class ImportWriter:
         except KvError as error:
             good = _report_failed(good, error, self._summary)
         self._summary.count_written(good, self.why_expires)
+
+        # Further siblings are written without a context, one for each key at a time, so they stay beside the first.
         beside = [pair.siblings for pair in {pair.key: pair for pair in good}.values() if pair.siblings]
         for layer in zip_longest(*beside):
             siblings = [one for one in layer if one is not None]
@@ -267,6 +273,7 @@ def _send(view: "Space[bytes]", pairs: list[Pair], seen: dict[bytes, Any]) -> No
         refused = [pair for pair in pairs if isinstance(failed.get(pair.key), InvalidRequest)]
         if len(refused) < 2:
             raise
+
         for pair in refused:
             try:
                 put_pairs(view, [pair], seen)
@@ -349,17 +356,21 @@ def import_keys(context: Context, parsed: Parsed) -> CliResult:
     )  # fmt: skip
     if options.whole_rows and options.value_column:
         raise CommandRefused("--whole-rows and --value-column exclude each other")
+
     is_dry_run = parsed.flag("dry_run")
     is_atomic = parsed.flag("all_or_nothing")
     context.creates_database = not is_dry_run
     began = time.perf_counter()
     summary = ImportSummary(context, DistinctKeys())
+
     try:
         with closing(summary.seen), _opened(context, name, is_read_twice=is_atomic) as file:
             if is_dry_run or is_atomic:
                 writer = _check_all(file, options, name, summary)
                 if is_dry_run or summary.refused:
                     return _checked_result(summary, is_dry_run)
+
+                # The file is read a second time, so its counts begin again.
                 file.seek(0)
                 obstacle = writer.obstacle_to_transaction()
                 summary.seen.clear()
@@ -370,6 +381,7 @@ def import_keys(context: Context, parsed: Parsed) -> CliResult:
                     summary.count_written(pairs, writer.why_expires)
                     return _result(summary, time.perf_counter() - began)
                 summary.report_note(f"{obstacle}: all lines were checked and are written in batches")
+
             _write_all(file, options, name, summary)
             return _result(summary, time.perf_counter() - began)
     except KeyboardInterrupt:
@@ -470,16 +482,19 @@ def _batches(file: BinaryIO, options: ReadOptions, name: str, summary: ImportSum
         if isinstance(entry, BadLine):
             summary.report_bad(entry)
             continue
+
         left = _without_expiry(entry) if options.no_expiry else _unexpired(entry)
         if left is None:
             summary.expired[entry.expiry_source] += 1
             continue
+
         batch.append(_for_its_key(left) if left.siblings or left.value.startswith(MAGIC) else left)
         size += len(left.key) + sum(len(one.value) for one in (left, *left.siblings))
         if len(batch) >= BATCH_KEYS or size >= BATCH_BYTES:
             yield batch
             batch = []
             size = 0
+
     if batch:
         yield batch
     if not summary.last_line:
@@ -522,6 +537,7 @@ def _opened(context: Context, name: str, is_read_twice: bool) -> Iterator[Binary
             copy.seek(0)
             yield cast(BinaryIO, copy)
         return
+
     try:
         with Path(name).expanduser().open("rb") as file:
             if is_read_twice and not file.seekable():

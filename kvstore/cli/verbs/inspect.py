@@ -86,6 +86,7 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         blocks += [StyledLine(), StyledLine(f"  version {next(iter(view.versions))}")]
     blocks += zone_blocks(view.zones, context.terminal.width)
     blocks += [StyledLine(f"  {line}", "warn") for line in describe_lone_nodes(view.zones)]
+
     if parsed.flag("detail"):
         blocks += [StyledLine(), partition_table(view)]
     if view.offline_leaders:
@@ -96,12 +97,14 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         blocks += split_notice(view.split, context.terminal.width)
     if view.backups and view.backups["target"]:
         blocks += [StyledLine(), _backups_line(view.backups)]
+
     if view.warnings:
         blocks += [StyledLine(), *(StyledLine(f"  {warning}", "warn") for warning in view.warnings)]
     if problems := _problem_lines(view):
         blocks += [StyledLine(), *problems]
     blocks += _outage_blocks(view, context.terminal.width)
     blocks += advice_blocks(view.advice, context.terminal.width)
+
     return ReportResult(
         blocks=blocks, document=_document(view, parsed.flag("detail")), exit_code=0 if view.healthy else NOT_HEALTHY
     )
@@ -468,14 +471,17 @@ def bigkeys(context: Context, parsed: Parsed) -> CliResult:
     limit = SAMPLES if given is None else given
     prefix = context.key(parsed.words("prefix")[0]) if "prefix" in parsed else b""
     context.note(f"reading {f'the first {limit:,}' if limit else 'all'} keys ...")
+
     statistics = KeyStatistics()
     largest = heapq.nlargest(SHOWN, statistics.count(context.db.scan(prefix, limit=limit, resolver="lww")))
     more = bool(limit) and statistics.keys == limit
     for _, key in largest:
         context.add_recent_key(key)
+
     mean = statistics.bytes // statistics.keys if statistics.keys else 0
     message = f"{format_count(statistics.keys, 'key')} with {size(statistics.bytes)}, {size(mean)} each on average"
     message += "; there may be more keys, --samples 0 reads all" if more else ""
+
     rows = [(key, length) for length, key in largest]
     columns = (Column("key", Shape.KEY), Column("bytes", Shape.SIZE, title="value"))
     table = TableResult(columns=columns, rows=rows, one="key", many="keys")

@@ -78,16 +78,19 @@ def up(context: Context, parsed: Parsed) -> CliResult:
     count = parsed.number("nodes")
     file = parsed.text("file")
     began = time.monotonic()
+
     try:
         kept = clusters.kept_nodes(parsed.text("name"), parsed.text("dir")) if not file else []
         if kept and "nodes" in parsed.given and count != len(kept):
             context.warn("--nodes has no effect on an existing cluster; kvstore local add adds a node")
+
         zones = clusters.zones_for(3 if count is None else count, parsed.text("name"), file, parsed.text("dir"))
         distances = distances_of(parsed.text("distance"), zones)
         leader_zone = parsed.text("leader_zone")
         if kept and leader_zone and leader_zone == clusters.kept_leader_zone(parsed.text("name"), parsed.text("dir")):
             leader_zone = None  # the command that has created the cluster also starts it again
         settings = leader_zone_settings(leader_zone, zones, has_files=bool(file or kept))
+
         what = f"the nodes of {file}" if file else format_count(len(kept) or count or 0, "node")
         context.note(f"starting {what}{' of the existing cluster' if kept else ''} ...")
         cluster = clusters.up(
@@ -106,6 +109,7 @@ def up(context: Context, parsed: Parsed) -> CliResult:
         raise
     except OSError as error:
         raise CommandRefused(f"the cluster cannot be started: {error}", exit_code=1) from error
+
     record = cluster.record
     spent = millis((time.monotonic() - began) * 1000)
     data = f"{cluster.folder}" + ("" if record.keep else "   (deleted by `local down`; --keep keeps it)")
@@ -215,11 +219,13 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         Column("http"),
         Column("redis"),
     )
+
     up = sum(node.is_up for node in found.nodes)
     summary = f"{found.name}: {up} of {len(found.members)} nodes up"
     if cut_off := [node.id for node in found.nodes if node.state == "cut off"]:
         summary += f", {' '.join(cut_off)} cut off"
     headline = StyledLine(summary, "good" if found.is_healthy else "bad")
+
     blocks: list[StyledLine | TableResult] = [headline, StyledLine(), TableResult(columns=columns, rows=rows)]
     if found.distances:
         blocks += [StyledLine(), *map(StyledLine, found.distances)]
@@ -314,6 +320,7 @@ def _start_nodes(
             raise CommandRefused(f"{node} was removed from the cluster", "kvstore local add starts a new node")
     if not nodes:
         return DoneResult(message=_status_line(cluster), facts={"nodes": [], "did": does, "states": _states(cluster)})
+
     began = time.monotonic()
     try:
         act(cluster, nodes)
@@ -322,6 +329,7 @@ def _start_nodes(
         raise CommandRefused(
             str(error), f"see its log: kvstore local logs {failed} --lines 0", error.exit_code
         ) from error
+
     spent = millis((time.monotonic() - began) * 1000)
     message = f"{' '.join(nodes)} {does} in {spent}; {_status_line(cluster)}"
     return DoneResult(message=message, facts={"nodes": nodes, "did": does, "states": _states(cluster)})

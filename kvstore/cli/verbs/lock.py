@@ -41,6 +41,7 @@ def _run(held: "Lock", words: Sequence[str], interval_s: float) -> int:
     """
     environment = os.environ | {"KVSTORE_FENCE": str(held.fence)}
     until = now() + held.remaining
+
     with Program(words, environment, until) as running, _signals_for(running):
         while not held.lost:
             try:
@@ -51,6 +52,7 @@ def _run(held: "Lock", words: Sequence[str], interval_s: float) -> int:
                 raise CommandRefused(f"{words[0]} cannot be run: {error.strerror}", exit_code=NOT_FOUND) from error
             if code is not None:
                 return code
+
             checked_at = now()
             if (remaining := held.remaining) and checked_at + remaining > until + interval_s:
                 until = checked_at + remaining

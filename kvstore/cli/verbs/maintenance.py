@@ -11,7 +11,7 @@ from kvstore.cli.formats import format_count, local_time
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, Shape, StyledLine, TableResult
-from kvstore.client.cluster_view import ClusterView, natural_order
+from kvstore.client.cluster_view import ClusterView, OfflineLeaderView, natural_order
 
 if TYPE_CHECKING:
     from kvstore.client.results import RepairResult, ScrubResult
@@ -45,6 +45,7 @@ def repair(context: Context, parsed: Parsed) -> CliResult:
         check=check,
         **_timeout_option(context),
     )
+
     rows = [_pair_row(pair, check) for pair in pairs]
     table = TableResult(columns=PAIR_COLUMNS, rows=rows, one="pair", many="pairs")
     failed = [pair for pair in pairs if pair.failed]
@@ -52,31 +53,42 @@ def repair(context: Context, parsed: Parsed) -> CliResult:
     blocks: list[StyledLine | TableResult] = [table, StyledLine()] if pairs else []
     blocks.append(_summary(pairs, check))
     blocks += [StyledLine(f"  {why}", "warn") for why in sorted({_failure_text(pair) for pair in failed})]
+
     document = {
         "check": check,
         "complete": not failed,
         "differing": differing,
         "pairs": [dict(zip((column.name for column in PAIR_COLUMNS), row, strict=True)) for row in rows],
     }
-    code = NOT_ALL if failed else DIFFERENT if check and differing else 0
-    return ReportResult(blocks=blocks, document=document, exit_code=code)
+    return ReportResult(blocks=blocks, document=document, exit_code=_exit_code(bool(failed), check and differing > 0))
+
+
+def _exit_code(is_incomplete: bool, has_findings: bool) -> int:
+    if is_incomplete:
+        return NOT_ALL
+    return DIFFERENT if has_findings else 0
 
 
 def _pair_row(pair: "RepairResult", check: bool) -> tuple[Any, ...]:
-    result = "equal" if pair.equal else "DIFFERENT" if check else "mended"
     figures: tuple[int | None, ...] = (pair.differing, pair.pulled, pair.pushed, pair.bytes, pair.ms, pair.skipped)
     if pair.failed:
         result = "NOT COMPARED"
         figures = figures if pair.differing else (None,) * len(figures)
+    elif pair.equal:
+        result = "equal"
+    else:
+        result = "DIFFERENT" if check else "mended"
     return (pair.keyspace, f"p{pair.partition:02d}", pair.asker, pair.peer, result, *figures, pair.failed or None)
 
 
 def _summary(pairs: "list[RepairResult]", check: bool) -> StyledLine:
     if not pairs:
         return StyledLine("nothing to compare: there is no leaderless keyspace, or each partition has only one replica")
+
     equal = sum(pair.equal for pair in pairs)
     failed = sum(bool(pair.failed) for pair in pairs)
     differing = sum(pair.differing for pair in pairs)
+
     parts = [f"{format_count(equal, 'pair')} equal"]
     if differing:
         moved = sum(pair.pulled + pair.pushed for pair in pairs)
@@ -87,7 +99,11 @@ def _summary(pairs: "list[RepairResult]", check: bool) -> StyledLine:
         parts.append(f"{skipped:,} skipped because they were being written")
     if failed:
         parts.append(f"{format_count(failed, 'pair')} NOT COMPARED")
-    return StyledLine(" · ".join(parts), "bad" if failed else "warn" if check and differing else "good")
+
+    text = " · ".join(parts)
+    if failed:
+        return StyledLine(text, "bad")
+    return StyledLine(text, "warn" if check and differing else "good")
 
 
 def _failure_text(pair: "RepairResult") -> str:
@@ -114,6 +130,7 @@ def scrub(context: Context, parsed: Parsed) -> CliResult:
     failed = [node for node in found if node.failed]
     damaged = sum(node.damaged for node in found)
     read = sum(node.rows for node in found)
+
     found_damage = f"{damaged:,} damaged" if damaged else "no damage found"
     message = f"{format_count(read, 'row')} read, {found_damage}"
     blocks: list[StyledLine | TableResult] = [
@@ -121,6 +138,7 @@ def scrub(context: Context, parsed: Parsed) -> CliResult:
         StyledLine(),
     ]
     blocks.append(StyledLine(message, "bad" if damaged else "good"))
+
     mending = sum(node.mending for node in found)
     if mending:
         blocks.append(
@@ -130,12 +148,13 @@ def scrub(context: Context, parsed: Parsed) -> CliResult:
         advice = "kvstore node verify DIR lists them at a stopped node; delete the keys that cannot be read"
         blocks.append(StyledLine(f"  {format_count(damaged - mending, 'row')} cannot be restored: {advice}", "warn"))
     blocks += [StyledLine(f"  {node.node}: {node.failed}", "warn") for node in failed]
+
     document = {
         "complete": not failed,
         "damaged": damaged,
         "nodes": [dict(zip((column.name for column in SCRUB_COLUMNS), row, strict=True)) for row in rows],
     }
-    return ReportResult(blocks=blocks, document=document, exit_code=NOT_ALL if failed else DIFFERENT if damaged else 0)
+    return ReportResult(blocks=blocks, document=document, exit_code=_exit_code(bool(failed), damaged > 0))
 
 
 def _scrub_row(node: "ScrubResult") -> tuple[Any, ...]:
@@ -219,7 +238,7 @@ def offline_leaders_table(view: ClusterView) -> TableResult:
     rows = [
         (
             leader.name,
-            "connected" if leader.connected else "refused" if leader.refused else "away",
+            _state_of(leader),
             leader.keyspace,
             leader.prefix or None,
             leader.lag,
@@ -229,6 +248,12 @@ def offline_leaders_table(view: ClusterView) -> TableResult:
         for leader in view.offline_leaders
     ]
     return TableResult(columns=OFFLINE_LEADER_COLUMNS, rows=rows, one="offline leader", many="offline leaders")
+
+
+def _state_of(leader: OfflineLeaderView) -> str:
+    if leader.connected:
+        return "connected"
+    return "refused" if leader.refused else "away"
 
 
 def offline_leaders_document(view: ClusterView) -> list[dict[str, Any]]:
@@ -258,16 +283,19 @@ def level(context: Context, parsed: Parsed) -> CliResult:
     reports = sorted(context.client.status().nodes, key=lambda report: natural_order(report["node"]))
     older = {report["node"] for report in reports if "incarnation" in report and "format_level" not in report}
     silent = [node for node in silent if node not in older]  # they cannot store a hold, and keep the level anyway
+
     rows = [_level_row(report) for report in reports]
     waits_for = sorted({why for report in reports for why in report.get("format_level", {}).get("waits_for", ())})
     blocks: list[StyledLine | TableResult] = [TableResult(columns=LEVEL_COLUMNS, rows=rows, one="node", many="nodes")]
     if waits_for:
         blocks += [StyledLine(), StyledLine("the cluster does not rise to the newest level yet:")]
         blocks += [StyledLine(f"  {why}") for why in waits_for]
+
     known = [report["format_level"] for report in reports if "format_level" in report]
     if not waits_for and any(each["level"] < each["newest"] and not each["held"] for each in known):
         rising = "the level rises by itself within seconds: `kvstore cluster level` shows it"
         blocks += [StyledLine(), StyledLine(rising)]
+
     single_groups = max((each.get("single_groups", 0) for each in known), default=0)
     hand_over = next((each["hand_over"] for each in known if each.get("hand_over")), "")
     if single_groups:
@@ -277,11 +305,13 @@ def level(context: Context, parsed: Parsed) -> CliResult:
         ]
     if hand_over:
         blocks.append(StyledLine(f"handing over {hand_over}"))
+
     if action == HOLD and known and all(each["level"] >= each["newest"] for each in known):
         blocks += [StyledLine(), StyledLine("the level has risen already: the hold affects only later ones", "warn")]
     if silent:
         effect = "the hold of the other nodes is enough" if action == HOLD else "they may still hold the level back"
         blocks += [StyledLine(), StyledLine(f"no answer from {', '.join(silent)}: {effect}", "warn")]
+
     document = {
         "nodes": [dict(zip((column.name for column in LEVEL_COLUMNS), row, strict=True)) for row in rows],
         "waits_for": waits_for,

@@ -224,12 +224,14 @@ def cancel(context: Context, parsed: Parsed) -> CliResult:
     plan = context.client.cluster.plan()
     moves = sum(each.can_cancel for each in plan.running)
     parts = [*map(str, plan.committed), *[format_count(moves, "running move")] * bool(moves)]
+
     if not parts and plan.split:
         raise CommandRefused(str(plan.split), f"kvstore keyspace cancel-split {plan.split.name} cancels that", REFUSED)
     if not parts and (late := _too_late(plan)):
         raise CommandRefused(late, FOLLOW, exit_code=1)
     if not parts:
         return _done("nothing to cancel" + "; kvstore cluster clear discards staged changes" * bool(plan.staged), plan)
+
     context.confirm(f"Cancel: {', '.join(parts)}? Replicas that have moved stay there, and dead nodes stay dead.")
     plan = context.client.cluster.cancel()
     if late := _too_late(plan):
@@ -310,17 +312,20 @@ def move(context: Context, parsed: Parsed) -> CliResult:
     digits = word.removeprefix("p")
     if not digits.isdecimal() or int(digits) >= len(partitions):
         raise CommandRefused(f"partition {word}: {keyspace.name} has p00 to p{len(partitions) - 1:02d}")
+
     partition = partitions[int(digits)]
     name = f"p{int(digits):02d} of {keyspace.name}"
     if source not in partition.replicas or target in partition.replicas:
         raise CommandRefused(f"{name} is on {' '.join(partition.replicas)}: FROM is one of these nodes, TO another one")
     if not keyspace.is_leaderless:
         context.note("all partitions of its Raft group move along")
+
     after = [target if node == source else node for node in partition.replicas]
     context.client.cluster.move(partition.group, after)
     facts: dict[str, Any] = {"keyspace": keyspace.name, "partition": partition.number, "replicas": after}
     if parsed.flag("no_wait"):
         return DoneResult(message=f"OK  {name} moves to {' '.join(after)}; {FOLLOW}", facts=facts)
+
     plan = follow_plan(context, lambda p: all((m.move.source, m.move.target) != (source, target) for m in p.running))
     context.client.describe_keyspace(keyspace.name)
     if target not in context.db.partitions()[partition.number].replicas:

@@ -61,6 +61,7 @@ def recover(context: Context, parsed: Parsed) -> CliResult:
         return _report(context, plan)
     if plan.refusals:
         raise CommandRefused("; ".join(plan.refusals), "nothing was changed; --dry-run shows what is left", REFUSED)
+
     if plan.groups and context.is_for_people and not context.settings.quiet:
         context.renderer().show(ReportResult(blocks=[*_report(context, plan).blocks, StyledLine()], document=None))
     if not plan.groups and plan.lost_nodes:
@@ -68,14 +69,16 @@ def recover(context: Context, parsed: Parsed) -> CliResult:
         raise CommandRefused("every partition has a quorum, so there is nothing to recover", advice, REFUSED)
     if plan.groups:
         context.confirm("Recover? What only the lost disks had is gone for good.")
+
     plan = cluster.recover(*lost, timeout=context.settings.timeout)
     if plan.needs_timeline:
         context.close()  # the next command of a shell connects again
-    count = sum(len(numbers) for each in plan.groups for numbers in each.partitions.values())
-    message = (
-        f"recovered {format_count(count, 'partition')}; kvstore cluster plan shows how they get their replicas back"
-    )
-    message = message if plan.groups else "every partition has a quorum: nothing to recover"
+
+    message = "every partition has a quorum: nothing to recover"
+    if plan.groups:
+        count = sum(len(numbers) for each in plan.groups for numbers in each.partitions.values())
+        partitions = format_count(count, "partition")
+        message = f"recovered {partitions}; kvstore cluster plan shows how they get their replicas back"
     return DoneResult(message=f"OK  {message}", facts=_report(context, plan).document, raw=message)
 
 

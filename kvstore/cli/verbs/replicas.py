@@ -51,13 +51,14 @@ def _headline(context: Context, found: "KeyReplicas[bytes]") -> str:
 
 def _rows(context: Context, copy: "ReplicaCopy[bytes]") -> Iterator[dict[str, Any]]:
     """Yield a row for each sibling. People see the other cells only in the first."""
+    role = "leader" if copy.is_leader else "follower"
     cells = {
         "node": copy.node,
         "zone": copy.zone,
         "state": str(copy.state),
         "clock": copy.position or None,
         "log": copy.position or None,
-        "role": None if copy.problem else "leader" if copy.is_leader else "follower",
+        "role": None if copy.problem else role,
         "hints": " ".join(copy.hints_on) or None,
     }
     for value in copy.values or (None,):

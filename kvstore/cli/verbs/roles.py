@@ -45,12 +45,14 @@ def own_role(context: Context, user: str, words: Sequence[str]) -> Iterator[list
     if not grants:
         yield []
         return
+
     access = context.client.access
     if user in access.describe().roles:
         raise CommandRefused(
             f"--grant makes a role named {user}, and that exists",
             f"use --role {user}, and `kvstore grant` for more rights",
         )
+
     access.add_role(user)
     try:
         for rights, keyspace, prefix in grants:

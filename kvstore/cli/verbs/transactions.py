@@ -109,9 +109,11 @@ def txn(context: Context, parsed: Parsed) -> CliResult:
         text = (context.read_input() if file == "-" else read_file(file)).decode(ENCODING, ERRORS)
     except KeyboardInterrupt:
         raise CommandRefused("interrupted: nothing was written", exit_code=INTERRUPTED) from None
+
     tx = _begin_transaction(context, parsed)
     shell = Shell(context, timing=False, reads_stdin=file == "-", transaction=tx, is_single_transaction=True)
     shell.transaction_acks = context.settings.acks
+
     try:
         for command in complete_commands(lines_of(text)):
             code = shell.run(command)

@@ -31,6 +31,7 @@ def watch(context: Context, parsed: Parsed) -> CliResult:
         raise CommandRefused("watch takes a KEY or --prefix, not both")
     if hint := pattern_hint("watch --prefix", (key or [b""])[0]):
         context.note(hint)
+
     events = context.db.watch(
         *key,
         prefix=context.key(prefix[0]) if prefix else b"",
@@ -40,6 +41,7 @@ def watch(context: Context, parsed: Parsed) -> CliResult:
         expirations=parsed.flag("expirations"),
     )
     command = parsed.text("exec")
+
     with events:
         printed = _until_interrupted(iter(events), parsed.number("count"))
         if command is not None:
@@ -52,6 +54,7 @@ def watch(context: Context, parsed: Parsed) -> CliResult:
             context.terminal.discard_output()
             what = "the watch has ended because standard output was closed"
             raise CommandRefused(what, f"to resume: --since {events.cursor}", exit_code=1) from error
+
         if parsed.text("group") is None:
             context.note(f"to resume from here: --since {events.cursor}")
     return CliResult()

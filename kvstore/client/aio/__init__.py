@@ -2,7 +2,7 @@
 
 `client`, `space`, `session`    a cluster; a keyspace or a prefix; a space with session guarantees
 `data_space`                    the reads, writes, scans and transactions of a space: its base class
-`view`                          keyspace, prefix, codec and options: the base class of spaces, transactions and batches
+`view`                          keyspace, prefix, codec and options: what each public object holds and passes on
 `batch`                         writes sent together
 `conditions`                    `if_version` and `if_absent` in the modes leaderless and multileader
 `causal_edits`, `crdt_edits`    expiry and increments in the modes leaderless and multileader

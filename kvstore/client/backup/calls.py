@@ -151,12 +151,15 @@ class Calls:
 
     async def attempt(self, call: Call, node: str) -> pb.BackupReply | KvError:
         """Make one attempt. Return the error if another attempt, or another replica, may succeed; else raise it."""
-        request = type(call)()
         began = self.runtime.clock()
+
+        # Concurrent attempts share the call, so each sets its node in a copy.
+        request = type(call)()
         request.CopyFrom(call)  # type: ignore[arg-type]  # of the same type
         request.node = node
         if isinstance(request, pb.BackupMarkRequest | pb.BackupPageRequest):
             request.level = CLIENT_LEVEL
+
         try:
             reply = await self._batches.call(request, began + self._attempt_s)
         except KvError as error:
@@ -169,6 +172,7 @@ class Calls:
             if not error.facts.get("is_behind"):
                 self._failing_since.setdefault(node, began)
             return error
+
         self._failing_since.pop(node, None)
         self._boots[node] = reply.boot, self.runtime.clock() - reply.uptime_ms / 1000
         if self._throttle is not None and reply.operations + reply.count:
@@ -223,12 +227,14 @@ class Calls:
                 errors[node] = result
             if not errors:
                 raise UnknownKeyspace("the keyspace was dropped")
+
             compacted = [error for error in errors.values() if isinstance(error, FeedCompacted)]
             waited_s = self.runtime.clock() - began
             if len(compacted) == len(errors) or (compacted and waited_s >= GRACE_S):
                 raise compacted[0]
             if waited_s >= (patience_s or self.patience_s):
                 raise _unavailable(errors, waited_s)
+
             self._lengthen_attempts(attempt_s, errors)
             await sleep(RETRY_S)
 
@@ -238,16 +244,20 @@ class Calls:
         """Return the replies of all nodes that answer within a few seconds, at least of `needed` ones."""
         began = self.runtime.clock()
         replies: dict[str, pb.BackupReply] = {}
+
         while True:
             asked = [node for node in nodes if node not in replies]
             attempt_s = self._attempt_s
             results = await gather(*(self.attempt(call, node) for node in asked))
+
             errors = {}
             for node, result in zip(asked, results, strict=True):
                 if isinstance(result, KvError):
                     errors[node] = result
                 else:
                     replies[node] = result
+
+            # A node that has been failing since before this call gets only the rest of its grace period.
             now = self.runtime.clock()
             given_up = all(now - max(began - GRACE_S, self._failing_since.get(n, began)) >= GRACE_S for n in errors)
             if len(replies) >= needed and (given_up or now - began >= GRACE_S):
@@ -256,6 +266,7 @@ class Calls:
                 raise UnknownKeyspace("the keyspace was dropped")
             if not errors or now - began >= (patience_s or self.patience_s):
                 raise _unavailable(errors, now - began)
+
             if len(replies) < needed:
                 self._lengthen_attempts(attempt_s, errors)
             await sleep(RETRY_S)

@@ -164,11 +164,14 @@ def verify_backups(target: Location, backup: str = "", *, progress: ProgressCall
     catalog.check_not_empty()
     if backup and backup not in catalog.names:
         catalog.get(backup)
+
+    # From the newest to the oldest, so that `backup` can follow the chain of its parents.
     infos: dict[str, BackupInfo] = {}
     for name in reversed(catalog.names):
         if not backup or name == backup:
             infos[name] = catalog.describe(name)
             backup = backup and (infos[name].parent or backup)
+
     total = sum(info.size_bytes for info in infos.values())
     done = 0
     for name in [name for name, info in infos.items() if info.state == "complete"]:
@@ -178,6 +181,7 @@ def verify_backups(target: Location, backup: str = "", *, progress: ProgressCall
             done += size
             if progress is not None:
                 progress(BackupProgress(done, total, done))
+
     return _with_missing_parents(catalog, infos)
 
 

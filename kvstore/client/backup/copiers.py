@@ -113,12 +113,14 @@ class Copier(ABC):
         async with self._reading.setdefault(source, Lock()):
             if source not in self.positions:
                 return pb.BackupReply()
+
             call = pb.BackupLogRequest(group=self._group, after=self.positions[source])
             began = self._calls.runtime.clock()
             reply = await self._calls.at_any(call, nodes, patience_s, inf if source else self._read_at)
             if source in self.positions:
                 self.positions[source] = reply.position
                 self._read_at = began
+
             if reply.count:
                 self._examine_log(reply.data)
                 self._buffer.append(self._without_repeated(reply.data))
@@ -271,8 +273,9 @@ class LeaderlessCopier(Copier):
         call = pb.BackupPageRequest(group=self._group, start=start, bytes_max=bytes_max)
         while not replies:
             replies = await self._at_each(call, [*self.positions][:1])
-        (first,) = replies.values()
 
+        # The other replicas get the range and the digest of the first one's page.
+        (first,) = replies.values()
         call.end = first.upto
         call.digest = first.digest
         replies |= await self._at_each(call, [node for node in self.positions if node not in replies])

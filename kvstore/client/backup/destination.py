@@ -91,6 +91,7 @@ class Destination(ABC):
             else:
                 await call_admin(self._runtime, request, deadline, repeatable=True)
             existed = True
+
         if request.HasField("id") and self._runtime.cluster_map.id_of(request.name) != request.id:
             return existed  # a newer keyspace of that name keeps its route
         route = self._runtime.cluster_map.remove_keyspace(request.name)
@@ -159,6 +160,7 @@ class StagedDestination(Destination):
         left = set(self._staged.values())
         restored = self._sent.keys() - self._staged.keys()
         uncertain = self._sent.keys() & self._staged.keys()
+
         with suppress(KvError):
             for staged in sorted(left):
                 await self.drop(pb.DropKeyspaceRequest(name=staged, force=True), CLEANUP_S)
@@ -168,6 +170,7 @@ class StagedDestination(Destination):
                 restored |= {name for name in uncertain if self._runtime.cluster_map.id_of(name) == self._sent[name]}
                 uncertain.clear()
         self.deleted -= restored
+
         outcomes = {
             "these keyspaces were restored completely": restored,
             "these keyspaces are either unchanged or restored completely": uncertain,

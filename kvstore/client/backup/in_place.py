@@ -42,6 +42,7 @@ class InPlaceDestination(Destination):
                 if not self._may_replace and present != self._created.get(name) and await self.has_keys(name):
                     break
                 await self.drop(pb.DropKeyspaceRequest(name=name, id=present))
+
             self._created[name] = None
             with suppress(KeyspaceExists):
                 created = await call_admin(self._runtime, request, self._deadline, repeatable=True)
@@ -50,6 +51,7 @@ class InPlaceDestination(Destination):
                     self._marked.add(name)
                 cluster_map.add_keyspace(created)
                 return
+
             del self._created[name]
             await fetch_ring(self._runtime, self._deadline, latest=True)
         raise _name_taken_error(name)

@@ -130,6 +130,7 @@ def read_manifest(target: Target, name: str) -> Manifest:
     path = f"{name}/{FILE_NAME}"
     data = target.read(path)
     shown = target.describe(path)
+
     try:
         number = msgspec.json.decode(data, type=_Format).format
         if not FORMAT <= number <= NEWEST_FORMAT:
@@ -145,6 +146,7 @@ def read_manifest(target: Target, name: str) -> Manifest:
         raise BackupError(f"{shown} is damaged, or is not the manifest of a kvstore backup: {error}") from error
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BackupError(f"{shown} is truncated or damaged: {error}") from error
+
     if manifest.name != name:
         raise BackupError(f"{shown} belongs to the backup {manifest.name}: its folder must have that name")
     return manifest

@@ -74,6 +74,7 @@ class Prune:
             complete = [name for name in removed if self._backups[name].origin is not None]
             if not complete or self._verify_latest(kept):
                 break
+
         size_bytes = sum(sum(self._catalog.get(name).files) for name in complete)
         if not dry_run:
             for name in removed:
@@ -81,6 +82,7 @@ class Prune:
                 self._on_progress()
             for name in self._expired_markers:
                 self._catalog.target.remove(name + markers.SUFFIX)
+
         reasons = {name: reason.value for name, reason in kept.items()}
         return PruneResult(tuple(sorted(removed)), reasons, size_bytes, tuple(self._problems))
 

@@ -149,10 +149,12 @@ class LeaderlessReplay(Replay):
                 versions = self._resolved(causality.merged(versions, logged))
             else:
                 beside_later.update(earlier)
+
         missing = sorted((each for each in beside_later if not covers(versions.context, each.dot)), key=lambda s: s.dot)
         if missing:
             context = causality.joined(versions.context, {each.actor: each.counter for each in missing})
             versions = Versions(context, tuple(sorted((*versions.siblings, *missing), key=lambda each: each.dot)))
+
         versions = self._without_replaced_twins(versions, operations)
         return (key, causality.encode(versions)) if versions.context else None
 
@@ -184,8 +186,10 @@ def rows_at(
     if not blocks:
         yield from ((page.rows, 1) for page in read_pages(target, layers))
         return
+
     instant = max(instant, layers[0].copy.earliest)  # later only if a wrong clock has stamped the partition's writes
     replay = _REPLAYS[str(keyspace.settings["mode"])](instant, str(keyspace.settings.get("conflicts", "")))
+
     try:
         with closing(sqlite3.connect("", check_same_thread=False)) as database:
             database.execute("CREATE TABLE writes (key BLOB, data BLOB)")
@@ -193,6 +197,7 @@ def rows_at(
                 writes = replay.writes_in(read_block(target, manifest, block))
                 database.executemany("INSERT INTO writes VALUES (?, ?)", writes)
             database.execute("CREATE INDEX by_key ON writes (key)")
+
             start = b""
             for page in read_pages(target, layers):
                 query = f"SELECT key, data FROM writes WHERE key >= ? {'AND key < ?' * bool(page.upto)}"
@@ -207,6 +212,7 @@ def _replayed(replay: Replay, page: Page, writes: Iterator[tuple[bytes, bytes]])
     """Yield the rows of a page's range after the writes to it, which are sorted by key."""
     position = decode_context(page.position) if page.position else {}
     rows = {row[0]: row for row in page.rows}
+
     changed: list[Row] = []
     size = 0
     for key, same in groupby(writes, _KEY):

@@ -102,9 +102,11 @@ def select(catalog: Catalog, options: RestoreOptions) -> Selection:
     """
     catalog.check_not_empty()
     instant = None if options.at is None else snapshot_time_of(options.at).stamp
+
     found: list[Selection] = []
     names: set[str] = set()
-    for manifest in [catalog.get(options.backup)] if options.backup else _newest_first(catalog, instant):
+    manifests = [catalog.get(options.backup)] if options.backup else _newest_first(catalog, instant)
+    for manifest in manifests:
         names.update(each.name for each in manifest.named_keyspaces)
         keyspaces = [
             each for each in manifest.named_keyspaces if not options.keyspaces or each.name in options.keyspaces
@@ -114,16 +116,19 @@ def select(catalog: Catalog, options: RestoreOptions) -> Selection:
             # Backups are in the order of their beginnings, so a slow one may have a later instant than the next.
             if instant is None or (manifest.instant < instant and any(_has(each, instant) for each in found)):
                 break
+
     if not found and not names:
         raise BackupError(f"{catalog.target} has no complete backup: all were interrupted, or are still being written")
     if not found:
         wanted = format_names(options.keyspaces)
         raise UnknownKeyspace(f"no backup in {catalog.target} has {wanted}; there are {format_names(names)}")
+
     if instant is None:
         return found[0]
     for selection in reversed(found):
         if _has(selection, instant):
             return selection._replace(instant=instant)
+
     nearest = sorted(each.instant for each in found if each.instant < instant)[-1:]
     nearest += sorted(_earliest(each) for each in found if each.instant >= instant)[:1]
     raise InvalidRequest(
@@ -274,6 +279,7 @@ class RestoreRun:
         await to_thread(self._find_layers)
         if not self._options.keyspaces:
             self._warnings += await to_thread(_left_out, self._catalog, manifest)
+
         self._began = await self._calls.cluster_time()
         self._wall_offset_ms = wall_of(Stamp(self._began)) - 1000 * self._runtime.clock()
         if instant > self._began + CLOCKS_DIFFER_MAX:
@@ -281,11 +287,13 @@ class RestoreRun:
                 f"the backup is of {format_stamp(instant)}, which is ahead of this cluster's clocks: later times of "
                 "writes were lowered, and values with a ttl live longer by the difference"
             )
+
         self._check_repetition()
         requests = {each.id: self._request_for(each) for each in keyspaces}
         used = await self._check_existing()
         drops_first = self._options.drop_first or isinstance(self._destination, InPlaceDestination)
         self._beside = [] if drops_first else used
+
         try:
             if used and drops_first:
                 await self._drop_first(used, location, list(requests.values()))
@@ -300,6 +308,7 @@ class RestoreRun:
                 message = f"the restore failed: {error}; {outcome}{self._remedy(error)}"
                 raise type(error)(message, **error.facts) from error
             raise
+
         names = tuple(self._names.values())
         warnings = tuple(dict.fromkeys(self._warnings))
         keys = self._keys.total()
@@ -501,6 +510,7 @@ class RestoreRun:
         layers = self._layers[keyspace.id, number]
         group = route.groups[number * len(route.groups) // len(keyspace.partitions)]  # it has the first of the hashes
         loader = LOADERS[route.info.mode](self._calls, route, group, self._wall_offset_ms)
+
         chunks = rows_at(self._catalog.target, keyspace, layers, self._selection.instant)
         size = _size_of(layers)
         pages = next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
@@ -512,17 +522,20 @@ class RestoreRun:
                 rows = _fitted_to_clock(rows, route, self._selection.instant, self._began)
             if rows and not route.is_causal and max([len(row[2]) for row in rows]) > route.info.value_bytes_max:
                 await self._lift_value_limit(name, keyspace.settings["value_bytes_max"])
+
             for part in _in_requests(rows, name, self._warnings) if route.is_causal else [rows]:
                 written = await loader.write(part) if part else 0
                 self._keys[keyspace.id] += written
+
             if completes_page:
                 share = size // pages
-                pages = pages - 1
+                pages -= 1
                 size -= share
                 self._done_bytes[keyspace.id] += share
             if self._options.progress is not None:
                 done_bytes = self._done_bytes.total()
                 self._options.progress(BackupProgress(done_bytes, self._total_bytes, done_bytes))
+
         if keyspace.id not in self._lost:
             await loader.finish()
 

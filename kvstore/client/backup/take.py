@@ -117,10 +117,12 @@ async def take_backup(runtime: ClientRuntime, location: Location, options: Backu
         raise InvalidRequest(f"{WATCH_GROUPS} has positions in the logs of this cluster, which no restore can use")
     if BACKUP_SCHEDULE in options.keyspaces:
         raise InvalidRequest(f"{BACKUP_SCHEDULE} is never copied: a restored cluster needs a schedule of its own")
+
     catalog = await to_thread(lambda: Catalog(open_target(location)))
     await runtime.ready(runtime.clock() + options.patience_s, keeps_trying=False)
     throttle = Throttle(runtime.clock, options.bytes_per_s, options.share)
     calls = Calls(runtime, options.patience_s, throttle)
+
     began = await calls.cluster_time()
     newest = await to_thread(_newest, catalog, options)
     warnings = []
@@ -128,9 +130,11 @@ async def take_backup(runtime: ClientRuntime, location: Location, options: Backu
         warnings += _check_same_cluster(runtime.cluster_map, catalog.target, newest, began)
         began = max(began, newest.instant + 1)
     name = name_of(began, runtime.rng.getrandbits(16))
+
     parent = None
     if options.incremental and newest is not None and newest.timeline == runtime.cluster_map.timeline:
         parent = await to_thread(_as_parent, catalog, newest, name, options, warnings)
+
     ahead_ms = wall_of(Stamp(began)) - runtime.clock() * 1000
 
     def cluster_ms() -> int:
@@ -273,10 +277,12 @@ class BackupRun:
         finally:
             self._has_ended.set()
             await cancel([job.follower for job in self._jobs if job.follower is not None])
+
         assert self._checkpoint is not None, "the copy ends with a checkpoint"
         for copier in self._checkpoint.copiers.values():
             await copier.flush()
         await self._writer.close()
+
         manifest = self._manifest(self._checkpoint)
         await to_thread(_complete, self._catalog.target, manifest, self._options)
         return info_of(manifest)

@@ -136,6 +136,7 @@ class FolderTarget(Target):
         created = [folder for folder in final.parents if not folder.exists()]
         self._root.mkdir(parents=True, exist_ok=True)
         final.parent.mkdir(mode=0o700, exist_ok=True)
+
         try:
             with partial.open("wb") as file:
                 file.write(data)
@@ -145,6 +146,8 @@ class FolderTarget(Target):
         finally:
             with suppress(OSError):
                 partial.unlink()
+
+        # A new file or folder survives a power failure only when the folder that names it is synced.
         for folder in (final.parent, *(each.parent for each in created)):
             fsync_folder(folder)
 

@@ -240,6 +240,7 @@ def open_url(url: str) -> Target:
         raise InvalidRequest(
             f"{shown} is a URL, which needs the package fsspec: pip install fsspec, and for S3 also s3fs"
         ) from None
+
     protocol = url.partition(":")[0]
     try:
         general = FsspecTarget if fsspec.get_filesystem_class(protocol).async_impl else SessionTarget

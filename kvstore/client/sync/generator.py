@@ -253,15 +253,18 @@ class ClassTranslator:
         parameter = "[V]" if any(each.endswith("V]") for each in bases) else ""
         bases = [ast.unparse(sync_type(expression(each))) for each in bases if each.partition("[")[0] in NAMES]
         bases = bases + BASES.get(name, []) or ["Handle", *(["Generic[V]"] if parameter else [])]
+
         docstring = sync_text(ast.get_docstring(self._node, clean=False) or "")
         if name in BY_HAND:
             docstring = f"The methods that `{name.removeprefix('Async')}` inherits."
+
         body = [ast.Expr(ast.Constant(docstring)), *ast.parse(f"_inner: {name}{parameter}").body]
         for method in functions_of(self._node):
             if method.name == "__init__":
                 body += properties(method)
             elif self.has(method.name):
                 body.append(self._translated(method))
+
         node = ast.ClassDef(NAMES[name], [expression(each) for each in bases], [], body, self._node.decorator_list)
         return ast.unparse(ast.fix_missing_locations(node))
 
@@ -275,10 +278,12 @@ class ClassTranslator:
             body = [*ast.parse("\n".join(imports)).body, *body]
         if docstring:
             body = [ast.Expr(ast.Constant(sync_text(docstring))), *body]
+
         arguments = deepcopy(method.args)
         for each in ast.walk(arguments):
             if isinstance(each, ast.arg):
                 each.annotation = sync_type(each.annotation)
+
         name = PROTOCOLS.get(method.name, method.name)
         return ast.FunctionDef(name, arguments, body, method.decorator_list, sync_type(method.returns))
 
@@ -351,6 +356,7 @@ def module_source(name: str, module: ast.Module) -> str:
     variables = []
     lazy_imports = {}
     source = f"kvstore.client.{PATHS[name].parent.name}.{name}"
+
     for node in module.body:
         if isinstance(node, ast.ImportFrom):
             head += sync_imports(node)
@@ -364,6 +370,8 @@ def module_source(name: str, module: ast.Module) -> str:
             head.append(f"from {source} import {ast.unparse(target)}")
         elif isinstance(node, ast.ClassDef | Function):
             head.append(f"from {source} import {node.name}")
+
+    # Of the lazy imports and type variables, the module gets only those that its classes use.
     classes = "\n".join(ClassTranslator(node, lazy_imports, name).source() for node in classes_of(module))
     lazy_imports = {name: line for name, line in lazy_imports.items() if line in classes or f"-> '{name}" in classes}
     if lazy_imports:

@@ -54,6 +54,7 @@ def _wait(process: "subprocess.Popen[bytes]") -> int | None:
 async def _serve(admin: AdminApi, job: Job, connection: socket.socket) -> Outcome:
     reader, writer = await asyncio.open_unix_connection(sock=connection)
     calls: set[asyncio.Task[None]] = set()
+
     try:
         send(writer, job)
         async with asyncio.timeout(STALL_S) as stall:

@@ -110,6 +110,7 @@ class BackupScheduler:
         members = self._members()
         if reading is None or self._runtime.draining or turns.is_copy(reading.state, members.values()):
             return POLL_S
+
         state = replace(reading.state, addresses=tuple(sorted(members.values())))
         now_ms = self._runtime.wall()
         wait_ms = turns.turn_ms(state, self._me, members, now_ms) - now_ms
@@ -117,6 +118,7 @@ class BackupScheduler:
             if state != reading.state and state.success is not None and state.lease is None:
                 await self._write(reading, state)  # all nodes may be replaced between two backups
             return min(POLL_S, wait_ms / 1000)
+
         lease = Lease(self._me, began_ms=now_ms, renewed_ms=now_ms)
         await self._write(reading, turns.claimed(state, lease))
         await self._run(Job(state.settings, state.origin), lease)

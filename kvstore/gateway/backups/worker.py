@@ -129,17 +129,20 @@ async def run_job(runtime: ClientRuntime, job: Job, on_progress: Callable[[], No
         with suppress(KvError):
             await asyncio.to_thread(lambda: new_prune().run())
         return _failed(error)
+
     try:
         prune = await asyncio.to_thread(new_prune)
         pruned = await asyncio.to_thread(prune.run)
         is_damaged = prune.has_found_damage(info.name)
     except Exception as error:
         return _failed(error, info.name)
-    if is_damaged:
+
+    if is_damaged:  # the new backup cannot be restored, so a full one follows
         try:
             info = await take_backup(runtime, settings.target, options._replace(incremental=False))
         except Exception as error:
             return _failed(error)
+
     warnings = (*info.warnings, *pruned.problems)[:WARNINGS_MAX]
     return Outcome(info.name, tuple(public_text(warning, os.environ) for warning in warnings))
 

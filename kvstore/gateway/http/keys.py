@@ -58,7 +58,7 @@ class GetQuery(ReadOptions):
 
 
 class DeleteQuery(WriteOptions):
-    context: Annotated[Token, Meta(title="Without a leader: the version whose values are replaced")] | None = None
+    context: Annotated[Token, Meta(title="Outside leader mode: the version whose values are replaced")] | None = None
     level: Annotated[Literal["causal"], Meta(title="Multileader: one leader tests the condition")] | None = None
 
 
@@ -219,8 +219,8 @@ async def get_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: GetQ
 async def put_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: PutQuery) -> Response:
     """Write a key.
 
-    The body is stored as it is, unless its type is `application/vnd.kvstore+json`. Without a leader, the value replaces
-    those that `context` covers and becomes a sibling of all others.
+    The body is stored as it is, unless its type is `application/vnd.kvstore+json`. In a leaderless or multileader
+    keyspace, the value replaces those that `context` covers and becomes a sibling of all others.
     """
     space = space_of(call, keyspace, query)
     stored = bytes_of(key)
@@ -249,7 +249,8 @@ async def put_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: PutQ
 async def delete_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: DeleteQuery) -> Deleted:
     """Delete a key.
 
-    Without a leader, it deletes the values that `context` covers; by default those that a read finds.
+    In a leaderless or multileader keyspace, it deletes the values that `context` covers; by default those that a read
+    finds.
     """
     space = space_of(call, keyspace, query)
     stored = bytes_of(key)
@@ -299,7 +300,7 @@ ROUTES: Final = (
         handler=get_key,
         returns={
             HTTPStatus.OK: Content(
-                "The value. Its version is in ETag, or without a leader in Kvstore-Context.",
+                "The value. Its version is in ETag, or outside leader mode in Kvstore-Context.",
                 {RAW: bytes, JSON: Record, JSON_FORM: Record},
             ),
             HTTPStatus.NOT_MODIFIED: Content("The key has a version of If-None-Match."),

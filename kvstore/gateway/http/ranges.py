@@ -90,8 +90,8 @@ async def list_keys(call: Call, keyspace: KeyspaceName, query: RangeQuery) -> Pa
         async for record in scan:
             if searched == limit or len(found) == query.limit or size >= PAGE_BYTES:
                 return Page(records=found, next=token_text(record.key))
-            searched = searched + 1
-            size = size + size_of(record)
+            searched += 1
+            size += size_of(record)
             if len(record.siblings) > 1 or not query.siblings_only:
                 found.append(Record(key=data_of(record.key), exists=True) if query.keys_only else Record.of(record))
     return Page(records=found)

@@ -42,7 +42,9 @@ Ttl = Duration | Annotated[float, Meta(gt=0)]
 Integer = Annotated[float, Meta(multiple_of=1, extra_json_schema={"type": "integer"})]
 """In JSON Schema 2.0 is an integer, which the type `int` would refuse."""
 Limit = Annotated[int, Meta(ge=1, le=ITEMS_MAX)]
-Replicas = Annotated[str, Meta(pattern="^(one|quorum|all|[1-9])$", description="Without a leader: how many replicas.")]
+Replicas = Annotated[
+    str, Meta(pattern="^(one|quorum|all|[1-9])$", description="Leaderless and multileader: how many replicas.")
+]
 
 
 class Input(Struct, kw_only=True, forbid_unknown_fields=True):
@@ -148,8 +150,8 @@ def count_on_page(sizes: Iterable[int]) -> int:
     for size in sizes:
         if total >= PAGE_BYTES:
             break
-        total = total + size
-        count = count + 1
+        total += size
+        count += 1
     return count
 
 

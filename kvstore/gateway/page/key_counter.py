@@ -171,8 +171,8 @@ async def _scan(space: AsyncSpace[bytes], ranges: Iterable[KeyRange], limit: int
             if keys >= limit or size >= SCANNED_BYTES_MAX:
                 return KeyCount(keys, size, "at least", conflicts)
             values = [each.value for each in record.concurrent] or [record.content or b""]
-            keys = keys + 1
-            size = size + len(record.key) + sum(map(len, values))
+            keys += 1
+            size += len(record.key) + sum(map(len, values))
             conflicts += len(values) > 1
     return KeyCount(keys, size, "exact", conflicts)
 
@@ -183,6 +183,6 @@ async def _in_slices(space: AsyncSpace[bytes], start: bytes, end: bytes) -> Asyn
     while found == SLICE_KEYS and (not end or start < end):
         found = 0
         async for record in space.scan_records(start=start, end=end, limit=SLICE_KEYS, timeout=PAGE_TIMEOUT_S):
-            found = found + 1
+            found += 1
             start = record.key + b"\0"
             yield record
