@@ -43,6 +43,12 @@ class CausalBuffer:
         self._waiting = {}
         self.size_bytes = 0
 
+    def keep_only(self, actors: set[int]) -> None:
+        """Drop the commits of all other actors."""
+        for origin in self._waiting.keys() - actors:
+            dropped = self._waiting.pop(origin)
+            self.size_bytes -= sum(len(data) for _, data in dropped.values())
+
     def pop_ready(self, vector: Context) -> _Arrived | None:
         """Remove and return a commit that can be applied now; None if there is none."""
         for origin, waiting in self._waiting.items():

@@ -241,10 +241,13 @@ class MultileaderReplica:
         self.writes.on_replicated(self, out)
 
     def _unlink(self, peer: NodeId) -> None:
-        """Remove a link, and the commits that wait: leaders that have applied them send them again."""
+        """Remove a link, and the commits that wait: leaders that have applied them send them again.
+
+        Those of the remaining replicas stay. They may only be deferred, and their loss would stall replication.
+        """
         self.tombstone_collector.on_writer_ended(self, self.links.pop(peer))
         self.down.discard(peer)
-        self.causal_buffer.clear()
+        self.causal_buffer.keep_only({link.actor for link in self.links.values() if link.offline_relation is None})
         self.tree_build.on_unlinked(peer)
         if self.state_transfer is not None:
             self.state_transfer.on_unlinked(peer)

@@ -4,6 +4,7 @@ from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.node.effects import ClientRequest, Stopping
 from kvstore.node.requests.messages import Acks, CreateKeyspaceRequest, Found, ReadRequest, WriteRequest
 from kvstore.placement.keyspaces import RING, Settings
+from kvstore.replication.multileader.log_shipping import OfflineRelation
 from tests.support.node.three_nodes import SteppedCluster
 
 ALL = {"n1", "n2", "n3"}
@@ -110,6 +111,16 @@ def test_a_busy_leader_stores_them_when_it_stops():
     cluster.step("n3", [Stopping()])
     cluster.settle()
     assert cluster.holders(b"a") == ALL
+
+
+def test_a_busy_leader_keeps_them_when_an_offline_leader_is_removed():
+    cluster = busy_receiver()
+    replica = cluster.replica("n3").replica
+    replica.set_offline_leaders({"laptop": OfflineRelation()})
+    replica.set_offline_leaders({})
+
+    assert cluster.write(b"b", acks=Acks.ALL) is not None
+    assert cluster.holders(b"a") == cluster.holders(b"b") == ALL
 
 
 def test_a_single_client_is_not_deferred_once_the_others_have_left():
