@@ -101,7 +101,9 @@ class Feed:
         self.patterns: dict[Topic, Callable[[bytes], object]] = {}
         self.has_ended = False
         """Whether the watch has failed, for example because the caller has lost its right."""
-        self._watch: AsyncWatch[bytes] = database.watch(prefix=source.prefix, expirations=not self.has_messages)
+        # Unlike the database, a derived space creates no keyspace. So the watch cannot undo a drop.
+        space = database.with_options()
+        self._watch: AsyncWatch[bytes] = space.watch(prefix=source.prefix, expirations=not self.has_messages)
         self._beginning = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
