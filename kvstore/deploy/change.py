@@ -115,16 +115,19 @@ class Change:
         assert self.build is not None, "only a rollout has a plan"
         if self.is_new:
             return [f"install kvstore {self.build.version}", "start"]
+
         steps = []
         if self.changes_kvstore:
             steps.append(f"kvstore {self.state.build.version if self.state.build else 'none'} -> {self.build.version}")
         elif self.changes_build:
             steps.append("a build with other packages or another Python")
+
         settings = self._changed_settings()
         steps += [f"{name} {_shown(self._present, name)} -> {_shown(self._wanted, name)}" for name in settings]
         for name in self._changed_files:
             if name != CONFIG_FILE or not settings:
                 steps.append(f"{'write' if name in self.target.files else 'delete'} {name}")
+
         if not self.state.is_running:
             steps.append("start")
         elif self.stops_node:

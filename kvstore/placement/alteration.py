@@ -38,6 +38,7 @@ def check_alteration(keyspace: Keyspace, after: Settings, nodes: Collection[str]
     for name, reason in FIXED.items():
         if getattr(before, name) != getattr(after, name):
             raise InvalidRequest(f"the {name} of keyspace {keyspace.name} cannot change: {reason}")
+
     if before.replicas != after.replicas:
         raise InvalidRequest("another number of replicas moves data: stage that change and commit the plan")
     if before.hash_tags != after.hash_tags and before.partitions > 1:
@@ -50,6 +51,7 @@ def check_alteration(keyspace: Keyspace, after: Settings, nodes: Collection[str]
         raise InvalidRequest(f"the transactions of keyspace {keyspace.name} cannot be turned off: {FIXED['name']}")
     if keyspace.home is not None:
         raise InvalidRequest(f"keyspace {keyspace.name} belongs to the cluster that this database has joined")
+
     check_settings(after)
     if after.mode != "leader" and any(getattr(before, name) != getattr(after, name) for name in LEADER_ONLY):
         raise InvalidRequest(f"history is for mode leader: a {after.mode} keyspace keeps no old versions")

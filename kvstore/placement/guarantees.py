@@ -165,6 +165,7 @@ def _conflicts(settings: Settings) -> Guarantee:
             "stays; the others are dropped, acknowledged or not, and can be restored for a while (kvstore conflicts). "
             "If clocks differ, a later write may lose."
         )  # fmt: skip
+
     if settings.merges:
         word = settings.types[0].word if len(settings.types) == 1 else ""
         what = f"Every value is a {word}" if word else "Values are counters, sets, registers, flags, and maps of these"
@@ -172,12 +173,14 @@ def _conflicts(settings: Settings) -> Guarantee:
             "conflicts", True, f"{what}: updates at the same time merge, and a key has one value. What is removed is "
             "what was seen; an add or assignment at the same time stays. Plain puts are refused."
         )  # fmt: skip
+
     if settings.function:
         return Guarantee(
             "conflicts", True, f"Readers get one value, which the merge function {settings.function} makes of all that "
             "were written at the same time. They are stored as siblings, which readers get if it fails. A put with the "
             "context of a read replaces what was read, one without a context nothing."
         )  # fmt: skip
+
     return Guarantee(
         "conflicts", True, "Writes at the same time are all kept, as siblings, until a put with their context replaces "
         "them, 100 of a key at most: no write makes another one disappear that its client had not seen. A put "
@@ -233,6 +236,7 @@ def _multileader(settings: Settings) -> list[Guarantee]:
     n = settings.replicas
     w = settings.w
     reads = "Writes and reads go on while one replica is up, or reachable"
+
     return [
         Guarantee(
             "freshness", n == 1, "Every replica is a leader and answers by itself: a read sees at once what was "
@@ -317,6 +321,7 @@ def _leader(settings: Settings) -> list[Guarantee]:
     n = settings.replicas
     spare = n - majority_of(n)
     stopped = f"{_down(spare, n)}; a majority elects another leader within a second or so"
+
     return [
         Guarantee(
             "freshness", True, "Reads are linearizable: a read sees every write that was acknowledged before it began. "

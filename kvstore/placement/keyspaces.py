@@ -269,10 +269,12 @@ def check_settings(settings: Settings) -> None:
         raise InvalidRequest(
             f"keyspace name {name!r}: a letter or digit, then up to 63 of A-Z a-z 0-9 _ . - are allowed"
         )
+
     if settings.mode not in MODES:
         raise InvalidRequest(f"mode {settings.mode!r}: must be one of {', '.join(MODES)}")
     if settings.acks not in ACKS:
         raise InvalidRequest(f"acks {settings.acks!r}: must be one of {', '.join(ACKS)}")
+
     check_partitions(settings.partitions)
     _check_range("replicas", settings.replicas, 1, REPLICAS_MAX)
     if not is_intents(settings.name):
@@ -281,6 +283,7 @@ def check_settings(settings: Settings) -> None:
     _check_range("history_seconds", settings.history_seconds, 0, HISTORY_SECONDS_MAX)
     _check_range("ttl_ms", settings.ttl_ms, 0, TTL_MS_MAX)
     _check_range("quota_bytes", settings.quota_bytes, 0, QUOTA_BYTES_MAX)
+
     if settings.ttl_ms and settings.merges:
         raise InvalidRequest(
             f"a default ttl is for values that are put, and those of conflicts={settings.conflicts} are updated: "
@@ -290,6 +293,7 @@ def check_settings(settings: Settings) -> None:
         _check_transactions(settings)
     elif settings.transactions not in STRATEGIES:
         raise InvalidRequest(f"transactions {settings.transactions!r}: must be one of {', '.join(STRATEGIES)}")
+
     _check_conflict_handling(settings)
     _check_topology(settings)
 
@@ -322,12 +326,14 @@ def _check_conflict_handling(settings: Settings) -> None:
             f"conflicts {settings.conflicts!r}: must be one of {', '.join(CONFLICTS)}, or {CRDT_PREFIX} and one of "
             f"{words}, or {MERGE_FUNCTION_PREFIX} and a merge function, NAME@VERSION"
         )
+
     if settings.mode == "leader" and (settings.write_quorum or settings.conflicts != CONFLICTS[0]):
         raise InvalidRequest("write_quorum and conflicts are for modes leaderless and multileader")
     if settings.mode != "leaderless" and (settings.read_quorum or settings.sloppy):
         raise InvalidRequest("read_quorum and sloppy are for mode leaderless")
     if settings.mode == "leader":
         return
+
     if settings.transactions == STRATEGIES[1]:
         raise InvalidRequest("pessimistic transactions are for mode leader as a default: choose them in each call")
     _check_quorum("read", settings.read_quorum, settings.replicas)

@@ -201,6 +201,7 @@ class _Tasks:
         by_origin: dict[GroupId, list[Bundle]] = {}
         for bundle in sorted(bundles, key=lambda each: (not self._has_dead_node(each.before), each.origin)):
             by_origin.setdefault(bundle.origin, []).append(bundle)
+
         for origin, parts in by_origin.items():
             parts.sort(key=lambda part: (-len(part.items), tuple(part.row) != part.before))
             groups[parts[0]] = origin
@@ -210,11 +211,13 @@ class _Tasks:
                 largest = max((tuple(part.row) for part in parts), key=len)
                 self.change(origin, parts[0].before, largest, [item for part in parts for item in part.items])
                 continue
+
             for part in parts[1:]:
                 groups[part], rows[part] = self._spare_group(part)
                 self.tasks.append(HandPartitions(origin, groups[part], _numbers(part)))
             for part in parts:
                 self.change(groups[part], rows[part], tuple(part.row), part.items)
+
         for bundle, sibling in merged.items():
             if bundle in groups and sibling in groups:
                 self.tasks += [HandPartitions(groups[bundle], groups[sibling], _numbers(bundle))]

@@ -132,10 +132,12 @@ def warnings(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[str, ...]:
     nodes = goal.receivers(ring)
     domains = FailureDomains(ring.nodes.values())
     lines = list(_missing_replicas(ring, goal, plan, len(nodes)))
+
     if len(nodes) == 2:
         lines.append("a cluster of two nodes stops if either one fails: add a third")
     if len(plan.voters) > 1 and (server := _server_with_majority(ring, plan.voters)):
         lines.append(f"most voters of the metadata run on the machine {server}: the cluster stops if it fails")
+
     single: dict[KeyspaceId, None] = {}
     together: dict[KeyspaceId, None] = {}
     for bundle in plan.bundles:
@@ -147,6 +149,7 @@ def warnings(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[str, ...]:
         lines.append(f"only one node has each partition of {_names(ring, single)}: raise the number of replicas")
     if together:
         lines.append(f"replicas of one partition share a machine in {_names(ring, together)}")
+
     dead = [node.id for node in ring.nodes.values() if not node.is_member]
     lines += [
         f"keyspace {keyspace.name}: writes that only a dead node had are lost"

@@ -93,6 +93,7 @@ def plan_recovery(ring: Ring, lost: Collection[NodeId], inventories: Mapping[Nod
     refusals += [f"{node} is up, so it is not lost" for node in lost if node in members and node in inventories]
     if silent := [node for node in members if node not in lost and node not in inventories]:
         refusals.append(f"no answer from {format_names(silent)}: start each, or name it as lost for good")
+
     remaining = {node: inventories[node] for node in members if node in inventories}
     load = Counter({node: len(each.replicas) for node, each in remaining.items() if ring.nodes[node].may_hold_replicas})
     found = []
@@ -100,6 +101,7 @@ def plan_recovery(ring: Ring, lost: Collection[NodeId], inventories: Mapping[Nod
     for group, partitions, settings in _groups_of(ring):
         replicas = ring.replica_set(group)
         assert replicas is not None, "the ring names the group"
+
         states = _states_of(group, replicas, remaining)
         outcome = _recover_raft(replicas, states) if settings is None else _recover_causal(replicas, states, settings)
         if outcome is None and group == METADATA_GROUP:
@@ -107,15 +109,19 @@ def plan_recovery(ring: Ring, lost: Collection[NodeId], inventories: Mapping[Nod
         if outcome is None:
             intact += sum(map(len, partitions.values()))
             continue
+
         after, loss = outcome
         if after and not states[after[0]].is_usable:
             refusals.append(f"the replica of group {group} on {after[0]} is damaged or busy: restart that node")
+
+        # A group without a remaining replica begins empty, on the node that has the fewest replicas.
         if not after and (group == METADATA_GROUP or not load):
             refusals.append("no node has the metadata, or can take replicas: restore a backup into a new cluster")
         elif not after:
             after = (min(load, key=lambda node: (load[node], node)),)
             load[after[0]] += 1
         found.append(GroupRecovery(group=group, partitions=partitions, before=replicas.nodes, after=after, loss=loss))
+
     return RecoveryPlan(
         lost_nodes=tuple(node for node in members if node in lost),
         groups=tuple(found),

@@ -159,6 +159,7 @@ class SpreadPolicy:
             self._trial = trial
             self._trial_since = now
             self._moved_at = now
+
         if trial is None:
             return next(filter(None, (self._new_trial(now, ring, node) for node in sorted(self._reports))), None)
         keyspace = ring.keyspace_by_id(trial.keyspace)
@@ -166,12 +167,15 @@ class SpreadPolicy:
             return None
         if not trial.is_reversal and (now - self._trial_since > TRIAL_MS_MAX or keyspace.id in self.pinned):
             return trial.reversed_trial()
+
         if moves := plan_moves([each.carrier for each in keyspace.partitions], trial.groups):
             self._moved_at = now
             return PartitionMove(keyspace.partitions[moves[0][0]], moves[0][1])
         if trial.is_reversal:
             self._rest(now, keyspace.id)
             return None
+
+        # The moves are done, so the throughput decides whether they stay.
         throughput = self._throughput(now, keyspace)
         if throughput is None:
             return trial

@@ -373,6 +373,8 @@ class _Pool:
     def _repair_one(self, bundle: Bundle) -> None:
         leaving = self._departing(bundle)
         successor = None if leaving is None else self._goal.successors.get(leaving)
+
+        # The cases: a surplus replica on a departing node, another surplus one, a named successor, and any other node.
         if len(bundle.row) > self._count and leaving is not None:
             self._move(bundle, leaving, None)
         elif len(bundle.row) > self._count:

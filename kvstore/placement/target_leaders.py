@@ -107,6 +107,7 @@ class LeaderChoice:
         """
         counts = Counter(len(bundle.row) for bundle in self._load)
         average = sum(self._led.values()) / sum(self._ring.nodes[node].weight for node in self._nodes)
+
         for bundle in sorted(self._load, key=lambda each: (-self._level(each.row[0]), -self._load[each])):
             leader = bundle.row[0]
             size = len(bundle.row)
@@ -115,6 +116,7 @@ class LeaderChoice:
                 continue
             if counts[size] >= GROUPS_PER_NODE_MAX * len(self._nodes) or self._has_dead_node(bundle):
                 continue
+
             node = self._least_loaded(idle)
             items = bundle.choose(bundle.cost / 2)
             load = self._load_of(items)

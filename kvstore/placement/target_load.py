@@ -123,6 +123,7 @@ class _Exchanges:
         bundles = (each for each in self._movable(pool, giver, taker) if any(map(self._rate, each.items)))
         parts = _distinct(self._busy_part(pool, each, amount) for each in bundles)
         useful = (part for part in parts if self._level(giver, -part.rate) < self._level(giver) - TOLERANCE)
+
         for busy in sorted(useful, key=lambda part: part.cost / part.rate):
             for idle in self._returns(pool, busy, giver, taker):
                 cost, rate = (busy.cost - idle.cost, busy.rate - idle.rate) if idle else (busy.cost, busy.rate)

@@ -142,6 +142,7 @@ def whole_keyspace_advice(ring: Ring, goal: Goal) -> Iterator[Advice]:
         Grouping.KEPT_FOR_LOAD: "the load is mainly transactions or batches across partitions",
         Grouping.PINNED: "of `keyspace spread --leaders 1`",
     }
+
     for grouping, reason in reasons.items():
         found = filter(None, (ring.keyspace_by_id(number) for number, each in groupings.items() if each is grouping))
         if keyspaces := [each for each in found if each.settings.replicas < nodes]:

@@ -123,13 +123,15 @@ class Simulator:
 
     def _machine(self, number: int, name: NodeId, config: NodeConfig | None = None) -> Machine:
         settings = self.settings
-        rates, offsets = settings.clock_rates, settings.wall_offsets_ms
+        rates = settings.clock_rates
+        offsets = settings.wall_offsets_ms
         start = self.streams.stream(f"clock {name}").randrange(1, 1000 * SECOND)
         clock = SimClock(
             start,
             rates[number] if number < len(rates) else TRUE_RATE,
             offsets[number] * MILLI if number < len(offsets) else 0,
         )
+
         config = config or config_of(settings, self.names, name)
         self.network.distances.zone_of[name] = config.node.zone
         return Machine(
@@ -236,6 +238,7 @@ class Simulator:
         """Inject a fault now. Injecting a fault that is already in effect changes nothing."""
         self.injected[name_of(fault)] += 1
         self.trace.log(self.now, f"*** {fault}")
+
         match fault:
             case Weather(network=network, links=links):
                 self.network.set_conditions(network, links)
@@ -382,9 +385,11 @@ def config_of(settings: SimSettings, names: list[NodeId], name: NodeId) -> NodeC
         MemberConfig(id=member, client=f"{member}:1", peer=f"{member}:2", http=f"{member}:3", zone=f"z{number % 3}")
         for number, member in enumerate(names)
     )
-    mine, raft = members[names.index(name)], settings.raft
+    mine = members[names.index(name)]
+    raft = settings.raft
     if name in settings.short_timeout_nodes:
-        low, high = raft.election_timeout_ms_min // 2, raft.election_timeout_ms_max // 2
+        low = raft.election_timeout_ms_min // 2
+        high = raft.election_timeout_ms_max // 2
         raft = replace(raft, election_timeout_ms_min=low, election_timeout_ms_max=high)
     return NodeConfig(
         node=SelfConfig(id=name, data="sim", zone=mine.zone),

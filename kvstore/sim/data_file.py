@@ -21,7 +21,8 @@ class _WithoutJournal(Generic[_Durable]):
     """Reads durable rows, but the earlier versions of those that are in the journal."""
 
     def __init__(self, durable: _Durable, earlier: dict[bytes, bytes | None]) -> None:
-        self._durable, self._earlier = durable, earlier
+        self._durable = durable
+        self._earlier = earlier
 
     def get(self, key: bytes) -> bytes | None:
         return self._earlier[key] if key in self._earlier else self._durable.get(key)
@@ -48,11 +49,15 @@ class DataFile(_WithoutJournal[MemoryEngine]):
 
     def __init__(self, engine: MemoryEngine) -> None:
         super().__init__(engine, {})
-        self.commit, self.close, self.allocate = engine.commit, engine.close, engine.allocate
+        self.commit = engine.commit
+        self.close = engine.close
+        self.allocate = engine.allocate
         self.prefetcher = engine.prefetcher
-        self.size_bytes, self.free_bytes = engine.size_bytes, engine.free_bytes
+        self.size_bytes = engine.size_bytes
+        self.free_bytes = engine.free_bytes
         self.folder_bytes = engine.folder_bytes
-        self.is_full, self.is_exhausted = engine.is_full, engine.is_exhausted
+        self.is_full = engine.is_full
+        self.is_exhausted = engine.is_exhausted
 
     def last_key(self, start: bytes, end: bytes) -> bytes | None:
         return next((key for key, _ in self.scan(start, end, reverse=True)), None)

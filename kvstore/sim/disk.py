@@ -15,7 +15,8 @@ from kvstore.sim.scheduler import Scheduler, between
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 
-JOURNAL, DATA = 0, 1
+JOURNAL = 0
+DATA = 1
 """The journal and the data file, which are written in parallel."""
 
 RESERVE_BYTES = 64 << 10
@@ -47,12 +48,15 @@ class Disk:
         on_synced: Callable[[int, float], None],
         on_rows: Callable[[int], None],
     ) -> None:
-        self._scheduler, self._rng = scheduler, rng
-        self._on_synced, self._on_rows = on_synced, on_rows
+        self._scheduler = scheduler
+        self._rng = rng
+        self._on_synced = on_synced
+        self._on_rows = on_rows
         self.engine = MemoryEngine()
         self.open()
         self.fsync_us = fsync_us
         self.fsyncs = 0
+
         self.fails_next = False
         """The next fsync will report an error."""
         self.has_failed = False
@@ -61,6 +65,7 @@ class Disk:
         """Called when a write fails."""
         self.at_point: Callable[[str], Micros] | None = None
         """Called at each failpoint of the disk, if one is set; returns how long the disk stalls."""
+
         self._batches: deque[_Write] = deque()
         self._rows: deque[_Write] = deque()
         self._order = 0
@@ -146,11 +151,14 @@ class Disk:
     ) -> None:
         if generation != self._generation:
             return  # the machine lost power during that fsync
+
         self.fsyncs += 1
         if self.fails_next:
-            self.fails_next, self.has_failed = False, True
+            self.fails_next = False
+            self.has_failed = True
             self._fail(generation, "an fsync reported an error")
             return
+
         if file == JOURNAL:
             self._data_file.hide(self.engine.unsynced_keys(JOURNAL))
         elif then == self._batches_synced:
@@ -158,6 +166,7 @@ class Disk:
         else:
             self._data_file.show(self.engine.unsynced_keys(DATA))
         self.engine.sync(file)
+
         if self.at_point is not None:
             stalled = self.at_point(AFTER_JOURNAL_SYNC if file == JOURNAL else AFTER_COMMIT)
             if stalled:
@@ -187,7 +196,8 @@ class Disk:
 
     def fill(self) -> None:
         """Leave no space but the reserve."""
-        self.engine.size_bytes_max, self.engine.reserve_bytes = self.engine.size_bytes(), RESERVE_BYTES
+        self.engine.size_bytes_max = self.engine.size_bytes()
+        self.engine.reserve_bytes = RESERVE_BYTES
 
     def free_space(self) -> None:
         self.engine.size_bytes_max = None

@@ -134,10 +134,13 @@ class Machine:
         step_us: tuple[Micros, Micros],
     ) -> None:
         self.name = NodeId(config.node.id)
-        self.config, self.clock, self.observer = config, clock, observer
+        self.config = config
+        self.clock = clock
+        self.observer = observer
         rng = streams.stream(f"disk {self.name}")
         self.disk = Disk(scheduler, rng, fsync_us, self._on_synced, self._on_rows)
         self.disk.on_failed = lambda reason: self.fail(f"the disk failed: {reason}")
+
         self.node: Node | None = None
         self.earlier_ring: Ring | None = None
         """The newest ring that an ended process had. After a start, a node may have an older one for a while."""
@@ -148,6 +151,7 @@ class Machine:
         """The number of the start whose process sleeps at a failpoint, as opposed to being stopped by Pause."""
         self._suspended_at: Micros | None = None
         self.failure = ""
+
         self.manifest: dict[str, int] = {}
         self.member_list: MemberList | None = None
         self.is_removed = False
@@ -160,6 +164,7 @@ class Machine:
         """The format level in the manifest."""
         self.connections: dict[ClientConnection, None] = {}
         """Open client connections."""
+
         self.wipes = 0
         self.boot = 0
         """Which start of the process this is."""
@@ -169,6 +174,7 @@ class Machine:
         """Whether a bit of the disk was flipped since it was new."""
         self.flipped_rows: set[bytes] = set()
         """The rows with a flipped bit, on any of its disks: an error about a lost disk may still be on its way."""
+
         self.starts = 0
         self.steps = 0
         self.stepped_at: Micros = 0
@@ -176,9 +182,13 @@ class Machine:
         self.before_step: Callable[[], None] | None = None
         self.busy_until: Micros = 0
         """No step begins before this time. With these two fields, a benchmark lets steps take their CPU time."""
-        self._scheduler, self._streams, self._network = scheduler, streams, network
+
+        self._scheduler = scheduler
+        self._streams = streams
+        self._network = network
         self._rng = streams.stream(f"machine {self.name}")
-        self._step_us_min, self._step_us_choices = step_us[0], step_us[1] - step_us[0] + 1
+        self._step_us_min = step_us[0]
+        self._step_us_choices = step_us[1] - step_us[0] + 1
         self._inbox: list[Event] = []
         self._open_requests: dict[int, tuple[Request, Callable[[Answer | None], None], Micros]] = {}
         self._is_due = False
@@ -283,7 +293,9 @@ class Machine:
         self.disk.wipe()
         self.lost_write_files.clear()
         self.incarnation = self._new_incarnation()
-        self.manifest, self.format_level, self.member_list = {}, FIRST_LEVEL, None
+        self.manifest = {}
+        self.format_level = FIRST_LEVEL
+        self.member_list = None
         self.wipes += 1
         self.has_bit_rot = False
         self._log("loses its disk")
@@ -301,8 +313,10 @@ class Machine:
             return
         self._end_process()
         self.disk.wipe(self.copy.engine.copy())
-        self.incarnation, self.manifest = self.copy.incarnation, dict(self.copy.manifest)
-        self.format_level, self.member_list = self.copy.format_level, self.copy.member_list
+        self.incarnation = self.copy.incarnation
+        self.manifest = dict(self.copy.manifest)
+        self.format_level = self.copy.format_level
+        self.member_list = self.copy.member_list
         self.wipes += 1
         self._log("goes back to a copy of its disk")
 
@@ -317,14 +331,16 @@ class Machine:
         self.timer.cancel()
         self._remaining_effects = self._stop_in_step = self._ends_at = self._stalled_in = self._suspended_at = None
         self.clear_failpoints()
-        open_requests, self._open_requests = self._open_requests, {}
+        open_requests = self._open_requests
+        self._open_requests = {}
         for _, on_answer, _ in open_requests.values():
             on_answer(None)
         self.close_connections()
 
     def close_connections(self) -> None:
         """End the connections of all clients."""
-        connections, self.connections = self.connections, {}
+        connections = self.connections
+        self.connections = {}
         for connection in connections:
             connection.ended()
 
@@ -357,7 +373,8 @@ class Machine:
         if self._suspended_at is not None:
             self._suspended_at = None
             self.timer.postpone(suspended_us)
-        remaining, self._remaining_effects = self._remaining_effects, None
+        remaining = self._remaining_effects
+        self._remaining_effects = None
         if remaining is not None:
             remaining.carry_out(self, len(remaining.effects))
         if self.node is not None and not suspended_us:
@@ -433,10 +450,13 @@ class Machine:
         if self._scheduler.now < self.busy_until:
             self._scheduler.after(self.busy_until - self._scheduler.now, self._step, start_number)
             return
+
         self._is_due = False
         if self.paused:
             return
-        events, self._inbox = self._inbox, []
+
+        events = self._inbox
+        self._inbox = []
         self.steps += 1
         self.stepped_at = now = self._scheduler.now
         if self.before_step is not None:
@@ -445,12 +465,15 @@ class Machine:
             effects = node.step(self.clock.instant(now), events)
         except Exception as error:
             raise NodeFailed(self.name, f"{type(error).__name__}: {error}") from error
+
         self.observer.stepped(self, effects)
         if self.node is not node:
             return  # the observer stopped the process
         if self._scheduler.trace.on_line is not None:
             for line in describe_step(events, effects):
                 self._log(line)
+
+        # A fault may interrupt the effects of this step. Otherwise they are executed as a whole.
         if self._stop_in_step is not None:
             self._step_partially(effects, self._stop_in_step)
             return

@@ -42,7 +42,9 @@ class Network:
         *,
         codec: bool = False,
     ) -> None:
-        self._scheduler, self._rng, self._deliver = scheduler, rng, deliver
+        self._scheduler = scheduler
+        self._rng = rng
+        self._deliver = deliver
         self.faults = faults
         self._by_link: dict[Link, NetworkFaults] = {}
         """Conditions of links that differ from the others."""
@@ -109,7 +111,9 @@ class Network:
         if link in self._cut_links:
             self._hold_or_drop(link, frame)
             return
-        faults, rng = self._by_link.get(link, self.faults), self._rng
+
+        faults = self._by_link.get(link, self.faults)
+        rng = self._rng
         if faults.loss_per_mille and happens(rng, faults.loss_per_mille):
             self.counts["lost"] += 1
             return
@@ -119,10 +123,12 @@ class Network:
         if faults.corrupt_per_mille and happens(rng, faults.corrupt_per_mille):
             self._send_corrupted(link, frame)
             return
+
         if self.codec:
             frame = FrameArrived(sender, incarnation, _decoded(encode_frame(messages)), boot)
         for part in _parts(frame) if faults.bytes_per_s else (frame,):
             self._post(link, part)
+
         if faults.repeat_per_mille and happens(rng, faults.repeat_per_mille):
             self.counts["repeated"] += 1
             delay = self.distances.one_way_us(*link) + rng.randint(0, faults.repeat_us_max)
@@ -211,7 +217,8 @@ class ClientNetwork:
     """Decides the delay, loss and repetition of each message between a client and a node."""
 
     def __init__(self, scheduler: Scheduler, rng: Random) -> None:
-        self._scheduler, self._rng = scheduler, rng
+        self._scheduler = scheduler
+        self._rng = rng
         self.counts: Counter[str] = Counter()
         self._default: NetworkFaults | None = None
         self._by_node: dict[NodeId, NetworkFaults | None] = {}
@@ -242,13 +249,16 @@ class ClientNetwork:
         faults = self._by_node.get(node, self._default)
         if faults is None:
             return NO_DELAY
-        rng, now = self._rng, self._scheduler.now
+
+        rng = self._rng
+        now = self._scheduler.now
         if happens(rng, faults.loss_per_mille):
             self.counts["lost"] += 1
             return ()
         if happens(rng, faults.reset_per_mille + faults.corrupt_per_mille):
             self.counts["reset"] += 1
             return None
+
         delay = between(rng, faults.delay_us_min, faults.delay_us_max)
         if happens(rng, faults.slow_per_mille):
             delay = between(rng, faults.delay_us_max, max(faults.delay_us_max, faults.slow_us_max))
@@ -261,6 +271,7 @@ class ClientNetwork:
         if faults.in_order:
             delay = max(delay, self._latest.get(endpoints, 0) - now)
             self._latest[endpoints] = now + delay
+
         if happens(rng, faults.repeat_per_mille):
             self.counts["repeated"] += 1
             return delay, delay + rng.randint(0, faults.repeat_us_max)

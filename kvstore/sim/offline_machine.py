@@ -51,6 +51,7 @@ class OfflineMachine(Machine):
             multileader=settings.multileader,
             limits=settings.limits,
         )
+
         start = cluster.streams.stream(f"clock {name}").randrange(1, 1000 * SECOND)
         super().__init__(
             config,
@@ -62,6 +63,7 @@ class OfflineMachine(Machine):
             fsync_us=settings.fsync_us,
             step_us=settings.step_us,
         )
+
         self.cluster = cluster
         self.keyspace = ""
         self.is_offline = False
@@ -150,7 +152,8 @@ class OfflineMachine(Machine):
     def _exchange_tables(self, machine: Machine) -> object:
         """Store a node's table if it is newer and differs. Return the replicas in both sides' tables."""
         assert self.node is not None and machine.node is not None, "both are up"
-        ours, ring = self._shared_keyspace(self.node.ring), machine.node.ring
+        ours = self._shared_keyspace(self.node.ring)
+        ring = machine.node.ring
         assert ours is not None and ours.home is not None and ring is not None, "both have the keyspace"
         table = HomeTable.of(ring.epoch, ring.nodes.values(), ring.keyspace(self.keyspace).rows())
         home = ours.home.with_table(table)

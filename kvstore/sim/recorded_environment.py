@@ -60,7 +60,8 @@ class RecordedEnvironment:
 
     def carry_out(self, environment: Environment, count: int) -> None:
         """Carry out and remove the first `count` effects."""
-        now, self.effects = self.effects[:count], self.effects[count:]
+        now = self.effects[:count]
+        self.effects = self.effects[count:]
         for name, args in now:
             getattr(environment, name)(*args)
 

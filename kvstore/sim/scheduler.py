@@ -79,7 +79,8 @@ class Scheduler:
 
         It also returns after an event that sets `is_interrupted`.
         """
-        heap, unhashed = self._heap, self.trace.unhashed
+        heap = self._heap
+        unhashed = self.trace.unhashed
         self.is_interrupted = False
         while heap and heap[0][0] <= end:
             self.now, sequence, act, args = heappop(heap)
@@ -149,13 +150,15 @@ class SimClock:
     """False: nodes read CLOCK_MONOTONIC instead, as a mutation test in `chaos/mutations` does."""
 
     def __init__(self, start: Micros = 0, rate: int = TRUE_RATE, wall_offset: Micros = 0) -> None:
-        self._base, self._since = start, 0
+        self._base = start
+        self._since = 0
         self.rate = rate
         self.wall_offset = wall_offset
 
     def set_rate(self, rate: int, now: Micros) -> None:
         """Change the rate from now on."""
-        self._base, self._since = self._running(now), now
+        self._base = self._running(now)
+        self._since = now
         self.rate = rate
 
     def suspended(self, duration: Micros) -> None:
@@ -191,7 +194,9 @@ class WakeUpTimer:
     __slots__ = ("_alarm_at", "_clock", "_generation", "_on_due", "_requested", "_scheduler", "_usual_rate", "due_at")
 
     def __init__(self, scheduler: Scheduler, clock: SimClock, on_due: Callable[[], None]) -> None:
-        self._scheduler, self._clock, self._on_due = scheduler, clock, on_due
+        self._scheduler = scheduler
+        self._clock = clock
+        self._on_due = on_due
         self._usual_rate = clock.rate
         self.due_at: Micros | None = None
         self._requested: Millis | None = None
@@ -217,7 +222,8 @@ class WakeUpTimer:
         self._clock.suspended(suspended_us)
         self._requested = None
         if self.due_at is not None:
-            self.due_at, self._alarm_at = self.due_at + suspended_us, None
+            self.due_at = self.due_at + suspended_us
+            self._alarm_at = None
             self._set_alarm()
 
     def set_clock_rate(self, rate: int) -> None:
