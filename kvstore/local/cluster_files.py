@@ -350,7 +350,7 @@ def settings_of(folder: Path, node: str) -> dict[str, dict[str, Any]]:
 
 def _node_toml(record: ClusterRecord, node: NodeRecord, settings: Mapping[str, Mapping[str, Any]]) -> str:
     """Return one node's configuration file."""
-    # A founder lists all founders, and a node that joins only itself.
+    # A founder lists all founders. A node that joins lists only itself.
     listed = [node] if node.join else [other for other in record.nodes if not other.join]
     members = [_inline({key: getattr(other, key) for key in ("id", "zone", "client", "peer", "http")})
                for other in listed]  # fmt: skip

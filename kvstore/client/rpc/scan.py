@@ -102,7 +102,7 @@ class PartitionPages:
         self.request_next()
         while self._next is not None:
             start = self._start
-            (rows, self._start) = await self._next
+            rows, self._start = await self._next
             self._next = None
             self.has_more = bool(self._start)
             self.on_page(rows, start, self._start)

@@ -368,7 +368,7 @@ class Attempt:
                 (row,), stamp = await self._lock(route, key, deadline, weight, exclusive)
             else:  # batched with all other reads of the same snapshot
                 batcher = runtime.batchers.snapshot_reads(route, self.as_of, is_first and is_validated)
-                # With locks it may use the reserve of the in-flight limit, which `submit` does not.
+                # An attempt that holds locks may use the reserve of the in-flight limit. `submit` never uses that.
                 if self._locked:
                     await self.acquire_capacity(route, weight, deadline)
                     row, receipt = await batcher.add(key, deadline, weight)
@@ -538,7 +538,8 @@ class Attempt:
         try:
             is_simple = self._operation is None and not self.leaderless_reads
             single = self.read_write_set.single_write() if is_simple else None
-            # At level snapshot the key must not have changed since the snapshot, which only a stamp from it shows.
+            # At level snapshot, the condition must also exclude any write since the snapshot. It does so only if the
+            # key was read with a value that is not newer than the snapshot.
             if single is not None and (self.is_serializable or 0 < single[3] <= self.as_of):
                 await self._write_one(*single, deadline)
             elif writes:

@@ -111,8 +111,7 @@ class TaskList:
                 partition = task.partitions[0]
                 place = ring.place_of(partition)
                 assert place is not None, "partitions that were dropped are done"
-                # The partition is still here after its last hand-over, so that has failed. A pause precedes the next
-                # try.
+                # If the last hand-over was of this partition, it has failed. A pause precedes the next attempt.
                 is_resting = self._last_handed_over == partition and now < self._retry_at
                 obstacle = _absent(ring, place.partition.replicas, down)
                 if self._waits(ring, task.group, task.partitions, obstacle) or metadata.hand_over or is_resting:

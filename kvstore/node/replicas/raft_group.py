@@ -178,7 +178,7 @@ class RaftGroup:
         if effects.committed and self.state is not None:
             self._on_committed(out, effects.committed)
         if effects.contradiction is not None:
-            # The cluster has lost entries that this replica has committed. They begin at `first`, if that is known.
+            # The leader lacks entries that this replica has committed. They begin at `first`, if that is known.
             first = effects.contradiction.first
             log = self.raft.log
             lost = None if first is None else log.between(Index(first - 1), log.last.index)

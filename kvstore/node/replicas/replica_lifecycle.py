@@ -139,8 +139,8 @@ class ReplicaLifecycle:
         del found[METADATA_GROUP]
         found |= self._adopt_children(batch, metadata)
 
-        # A row on the disk is ahead of the metadata, is still assigned, was emptied, or belongs to a replica that has
-        # left.
+        # Each row on the disk is of one of four kinds: it is ahead of the metadata, it is still assigned, it was
+        # emptied, or its replica has left.
         for group, row in list(found.items()):
             if self._is_ahead(metadata, group, row):
                 self._closed.ahead[group] = found.pop(group)

@@ -43,8 +43,8 @@ class LeaderRequests:
             with before_any_change:
                 self._functions.check(request.settings.function, self._me)
 
-        # Without a replica of the partition, a node that has one knows the leader. Every founded node has one of group
-        # 0.
+        # A node without a replica of the partition passes the request to a node that has one. Every founded node has
+        # a replica of the metadata group.
         replica = self._replicas.touch_partition(request.group)
         if replica is None and request.group != METADATA_GROUP:
             replicas = self._replicas.place_of(request.group).partition.replicas

@@ -121,7 +121,7 @@ class WriteRouter:
             self._redirects.to_leader(out, handle, request, leader, forwarded)
             return
 
-        # The publisher takes a commit of intents over, and submits it again as a request of this node: its own.
+        # The publisher takes a commit of intents over, and submits it again. That second request is this node's own.
         has_intents = is_intents(place.keyspace.settings.name)
         is_own = has_intents and not (forwarded or is_client_handle(handle))
         if has_intents and not is_own:

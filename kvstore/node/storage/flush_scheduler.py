@@ -185,8 +185,7 @@ class FlushScheduler:
         if self._waiting:
             self._end_waits(replicas, out.now.monotonic)
 
-        # There is one slice at a time. A new one begins only if a group is due, and after the pause that follows the
-        # last.
+        # One slice is written at a time. The next begins after a pause, and only if a group is due.
         if self._being_written:
             return
         if not self._slice_groups:

@@ -53,7 +53,8 @@ class WriteAdmission:
         space.allocate_for(size_bytes)
         fits = not space.is_full and WRITES_PER_BYTE * size_bytes <= space.free_bytes
         space.was_short |= not fits
-        self._health.check_write(place.partition.group, fits)  # first, because another node may be able to take it
+        # This check comes first: if another node can take over as the leader, the client is to retry.
+        self._health.check_write(place.partition.group, fits)
         if not fits:
             raise StorageFull(
                 f"nothing was written: on {self._me} the disk is full or the storage limit "

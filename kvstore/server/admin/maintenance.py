@@ -291,7 +291,7 @@ async def list_conflicts(
     ]
     pages = await asyncio.gather(*(_fetch_page(handle, query, deadline_ms) for query in queries))
 
-    # A node that does not answer fails nothing. The reply names it, because its values may be missing.
+    # The call succeeds even if a node does not answer. The reply names that node, because its values may be missing.
     found = {name: page for name, page in zip(names, pages, strict=True) if page is not None}
     values, upto = merge_pages(found, request.limit)
     return pb.ListConflictsReply(

@@ -208,7 +208,7 @@ class Flush:
         keys = table.keys[begin:end]
         stamps = table.stamps[begin:end]
 
-        # A record of None is not written.
+        # A record that is set to None is left out of the batch.
         if self._keys_done:  # these keys were new, and their rows may be on disk by now
             last_key = self.keys[self._keys_done - 1]
             records = [record if key > last_key else None for key, record in zip(keys, records, strict=True)]

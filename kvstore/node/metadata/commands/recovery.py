@@ -42,7 +42,7 @@ def recovered(state: Metadata, command: Recover) -> Metadata:
     gap = NUMBERS_SKIPPED if METADATA_GROUP in command.replicas else 0
     number = state.next_change + gap
 
-    # The replicas of an emptied group count as brought by this recovery, so their nodes discard the old ones.
+    # The replicas of an emptied group count as added by this recovery, so their nodes discard the old ones.
     lineages = dict(state.lineages)
     for group, nodes in command.replicas.items():
         before = ring.replica_set(group)
