@@ -39,7 +39,7 @@ def test_a_retry_after_the_split_does_not_revive_a_deleted_key(mode):
 
 
 @both_modes
-@pytest.mark.detects("children-inherit-the-vector", "children-draw-new-actors")
+@pytest.mark.detects("children-inherit-the-vector")
 def test_a_held_context_replaces_exactly_what_it_has_seen(mode):
     with SplittingCluster(mode) as cluster:
         assert cluster.put_at("n1", b"k", b"seen")
@@ -51,6 +51,20 @@ def test_a_held_context_replaces_exactly_what_it_has_seen(mode):
         cluster.sleep(0.2)
         cluster.db.put("k", b"new", context=held)
         cluster.sleep(0.2)
+        assert sorted(each.value for each in cluster.db.read("k").siblings) == [b"new", b"unseen"]
+
+
+@pytest.mark.detects("children-draw-new-actors")
+def test_the_context_of_a_collected_key_replaces_no_write_of_a_child():
+    with SplittingCluster("leaderless", 1, keys=0, settings={"leaderless": {"collect_after_ms": 100}}) as cluster:
+        cluster.db.put("k", b"seen")
+        held = cluster.db.read("k").version
+        cluster.db.delete("k")
+        cluster.wait(lambda: not cluster.replica_on("n1").replica.table.known(b"k").context)
+
+        cluster.split()
+        cluster.db.put("k", b"unseen")
+        cluster.db.put("k", b"new", context=held)
         assert sorted(each.value for each in cluster.db.read("k").siblings) == [b"new", b"unseen"]
 
 

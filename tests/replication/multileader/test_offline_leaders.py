@@ -32,8 +32,8 @@ class OfflineLeaderRun(RandomRun):
         self.cluster = MultileaderCluster(3, seed, {"all": b"", "some": b"a"}, **settings)
 
 
-@pytest.mark.parametrize("seed", heavy_after(10, [33, *range(33), *range(34, 40)]))
-@pytest.mark.detects("own-writes-stay", "offline-log-keeps-unsent-writes")
+@pytest.mark.parametrize("seed", heavy_after(10, range(40)))
+@pytest.mark.detects("offline-log-keeps-unsent-writes")
 def test_offline_leaders_converge_with_the_replicas(seed: int) -> None:
     few = {"log_bytes_max": 500, "batch_bytes": 100, "page_records": 1, "kept_bytes_max": Random(seed).choice((0, 300))}
     run = OfflineLeaderRun(seed, **(few if seed % 2 else {}))

@@ -342,6 +342,26 @@ def test_a_transfer_removes_a_value_that_was_replaced_meanwhile() -> None:
     assert cluster.tables[N3].known(b"k").values == [b"19"]
 
 
+@pytest.mark.detects("own-writes-stay")
+def test_a_transfer_keeps_a_write_that_its_source_has_not_received() -> None:
+    cluster = MultileaderCluster(log_bytes_max=100)
+    cluster.run(500)
+    cluster.cut_off(N3)
+    cluster.write(N3, b"k", b"own")
+    for turn in range(20):
+        cluster.write(N2, b"k", b"%d" % turn, cluster.tables[N2].known(b"k").context)
+    cluster.run(500)
+    cluster.flush(N1)
+    cluster.flush(N2)
+
+    def carries_no_writes(message: Message) -> bool:
+        return not isinstance(message, Commits)
+
+    cluster.heal()
+    run_until(cluster, lambda: b"19" in cluster.tables[N3].known(b"k").values, carries_no_writes)
+    assert sorted(cluster.tables[N3].known(b"k").values) == [b"19", b"own"]
+
+
 @pytest.mark.detects("applied-once")
 def test_a_commit_that_arrives_twice_does_not_restore_a_replaced_value() -> None:
     cluster = MultileaderCluster()
