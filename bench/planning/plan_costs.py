@@ -54,7 +54,7 @@ def times_of(run: Calibration) -> dict[str, float]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class System:
-    """A client and a cluster. Without a single leader, the leader is the node that the client sends its puts to."""
+    """A client and a cluster. Outside leader mode, the leader is the node that the client sends its puts to."""
 
     client: Cost
     leader: Cost

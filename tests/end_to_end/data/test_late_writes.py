@@ -1,4 +1,4 @@
-"""Real nodes without a single leader: a paused one undoes no write, and a restarted one keeps its actor."""
+"""Real leaderless and multi-leader nodes: a paused one undoes no write, and a restarted one keeps its actor."""
 
 import pytest
 

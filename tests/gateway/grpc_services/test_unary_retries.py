@@ -1,4 +1,4 @@
-"""Unary calls without a single leader, when an attempt is repeated."""
+"""Unary calls in leaderless and multi-leader mode, when an attempt is repeated."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Without a single leader, a slow or paused node undoes no write."""
+"""In leaderless and multi-leader mode, a slow or paused node undoes no write."""
 
 import asyncio
 

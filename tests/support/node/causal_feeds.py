@@ -1,4 +1,4 @@
-"""Reads the change feed of a partition without a single leader."""
+"""Reads the change feed of a leaderless or multi-leader partition."""
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode
 from kvstore.core.change_feed import decode_records
