@@ -127,7 +127,6 @@ async def test_a_backup_of_one_keyspace_contains_nothing_of_another_in_its_group
     assert b'"leader"' in stored and SECRET.encode() not in stored
 
 
-@pytest.mark.detects("rings-hide-keyspaces")
 async def test_the_right_for_prometheus_shows_all_metrics_and_no_value(cluster):
     user = await add_user(cluster, *may("r", "kvstore-metrics"))
     assert SECRET.encode() in views.metrics_for(await user.caller(), cluster.one.metrics)
@@ -155,6 +154,7 @@ async def test_the_administrator_of_a_keyspace_restores_it_unless_it_has_a_quota
     await cluster.root.drop_keyspace(name)
 
 
+@pytest.mark.detects("rings-hide-keyspaces")
 async def test_the_ring_the_status_and_the_metrics_name_only_keyspaces_with_rights(cluster):
     user = await add_user(cluster, *may("w", prefix=b"mine:"))
     session = await user.session()
