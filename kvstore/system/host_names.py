@@ -89,9 +89,10 @@ def _with_scope(ip: str, port: int, flow: int = 0, scope: int = 0) -> str:
 async def connect(create_protocol: Callable[[], P], host: str, port: int, tls: SSLContext | None) -> P:
     """Connect to the first address of a host that accepts. Raises OSError.
 
+    A protocol keeps its transport in the attribute `transport`, so that a cancelled call can abort it.
+
     uvloop has no `happy_eyeballs_delay`, and starts its threads for the `sock_connect` that libraries for this use.
     """
-    loop = asyncio.get_running_loop()
     untried = list(await resolve(host))
     attempts: list[asyncio.Task[tuple[asyncio.Transport, P]]] = []
 
@@ -99,9 +100,8 @@ async def connect(create_protocol: Callable[[], P], host: str, port: int, tls: S
     try:
         while untried or not all(each.done() for each in attempts):
             if untried:
-                name = host if tls else None
-                dial = loop.create_connection(create_protocol, untried.pop(0), port, ssl=tls, server_hostname=name)
-                attempts.append(loop.create_task(dial))
+                dial = _dial(create_protocol(), host, untried.pop(0), port, tls)
+                attempts.append(asyncio.create_task(dial))
 
             running = [each for each in attempts if not each.done()]
             await asyncio.wait(running, timeout=NEXT_ADDRESS_S, return_when=asyncio.FIRST_COMPLETED)
@@ -116,6 +116,19 @@ async def connect(create_protocol: Callable[[], P], host: str, port: int, tls: S
         for attempt in attempts:
             attempt.cancel()
             attempt.add_done_callback(_close_unused)
+
+
+async def _dial(protocol: P, host: str, ip: str, port: int, tls: SSLContext | None) -> tuple[asyncio.Transport, P]:
+    loop = asyncio.get_running_loop()
+    name = host if tls else None
+    try:
+        return await loop.create_connection(lambda: protocol, ip, port, ssl=tls, server_hostname=name)
+    except asyncio.CancelledError:
+        # After a complete handshake the loop only begins a TLS shutdown. The socket would stay open until the peer
+        # answers, and so could outlast the loop of a client that is being closed.
+        if (transport := getattr(protocol, "transport", None)) is not None:
+            transport.abort()
+        raise
 
 
 def _close_unused(attempt: asyncio.Task[tuple[asyncio.Transport, P]]) -> None:

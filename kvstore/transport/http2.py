@@ -74,7 +74,7 @@ class Http2Stream:
 class Http2Connection(asyncio.Protocol):
     """One connection. Each stream may have one reader and one writer at a time."""
 
-    _transport: asyncio.Transport
+    transport: asyncio.Transport
 
     def __init__(self, keepalive: Keepalive) -> None:
         self._keepalive = keepalive
@@ -137,7 +137,7 @@ class Http2Connection(asyncio.Protocol):
             self._h2.reset_stream(stream.number, ErrorCodes.CANCEL)
         self._acknowledge(stream)
         if self.end and not self._streams:
-            self._transport.abort()
+            self.transport.abort()
 
     def close(self, reason: str = CLOSED) -> None:
         self.end = self.end or reason
@@ -146,7 +146,7 @@ class Http2Connection(asyncio.Protocol):
             self._timer.cancel()
         for stream in list(self._streams.values()):  # with a reset, because a forked child may keep the socket open
             self.finish(stream, reason)
-        self._transport.abort()
+        self.transport.abort()
 
     def _acknowledge(self, stream: Http2Stream) -> None:
         self._h2.acknowledge_received_data(stream.unacknowledged, stream.number)
@@ -154,8 +154,8 @@ class Http2Connection(asyncio.Protocol):
         self._flush()
 
     def _flush(self) -> None:
-        if (data := self._h2.data_to_send()) and not self._transport.is_closing():
-            self._transport.write(data)
+        if (data := self._h2.data_to_send()) and not self.transport.is_closing():
+            self.transport.write(data)
 
     def _wake_writers(self) -> None:
         for stream in self._streams.values():
@@ -164,7 +164,7 @@ class Http2Connection(asyncio.Protocol):
     # --- events -------------------------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         options = {"TCP_NODELAY": 1, "TCP_USER_TIMEOUT": int(1_000 * self._keepalive.tcp_timeout_s)}
         set_tcp_options(transport.get_extra_info("socket"), options)
         self._h2.initiate_connection()
@@ -265,6 +265,6 @@ class Http2Connection(asyncio.Protocol):
             self._check_later(was_silent=is_silent)
 
     def _unsent_bytes(self) -> int:
-        if self._transport.is_closing():
+        if self.transport.is_closing():
             return 0
-        return self._transport.get_write_buffer_size() + unacknowledged_bytes(self._transport.get_extra_info("socket"))
+        return self.transport.get_write_buffer_size() + unacknowledged_bytes(self.transport.get_extra_info("socket"))

@@ -7,9 +7,12 @@ from queue import SimpleQueue
 import pytest
 
 from kvstore.client.aio import client
+from kvstore.client.sync.loop_thread import fast_loop
 from kvstore.core.errors import NotConnected
 from kvstore.system import host_names
 from kvstore.system.host_names import connect, resolve
+from kvstore.tls.certificates import TlsFiles
+from tests.support.certificate_files import Authority
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.grpc_node import serving
 
@@ -69,6 +72,36 @@ async def test_an_address_that_does_not_answer_does_not_hide_the_next(name_serve
     monkeypatch.setattr(asyncio.get_running_loop(), "create_connection", create_connection)
     name_server.put(["silent", "refusing", "working"])
     assert await connect(asyncio.Protocol, HOST, 1, None) == "working"
+
+
+def test_a_connection_that_is_cancelled_at_the_end_of_its_handshake_does_not_wait_for_the_peer(tmp_path):
+    authority = Authority(tmp_path)
+    certificates = TlsFiles(authority.ca, authority.node()).load()
+
+    async def is_closed_after_cancellation(server):
+        lost = asyncio.get_running_loop().create_future()
+
+        class Cancelling(asyncio.Protocol):
+            def connection_made(self, transport):
+                self.transport = transport
+                connecting.cancel()
+
+            def connection_lost(self, error):
+                lost.set_result(None)
+
+        connecting = asyncio.create_task(connect(Cancelling, *server.getsockname(), certificates.client_context()))
+        silent_peer, _ = await asyncio.to_thread(server.accept)
+        with silent_peer:
+            closed, _ = await asyncio.wait([lost], timeout=20)  # a TLS shutdown waits for 30 seconds
+        await lost
+        return bool(closed)
+
+    listener = socket.create_server(("127.0.0.1", 0))
+    with (
+        certificates.server_context().wrap_socket(listener, server_side=True) as server,
+        asyncio.Runner(loop_factory=fast_loop) as runner,
+    ):
+        assert runner.run(is_closed_after_cancellation(server))
 
 
 async def test_a_slow_lookup_is_named_and_extends_only_the_default_timeout(name_server, monkeypatch):
