@@ -1,5 +1,9 @@
 """Coordinator of one transaction over several partitions. Pure: it handles responses and returns the next requests.
 
+A *share* is the part of a transaction in one partition, which the code calls a `group`. The *anchor* is the partition
+whose log decides; the others are the *participants*. A *fingerprint* is a hash of a transaction's content, which tells
+a retry from another transaction with the same id.
+
     PREPARING ──all prepared──► DECIDING ──the anchor's entry──► NOTIFYING ──all notified──► DONE
         │                          │
         ├── one share refused ─────┴──► NOTIFYING: it was aborted

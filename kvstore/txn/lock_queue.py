@@ -2,6 +2,9 @@
 
 The oldest transaction gets a lock first. In any other order, each older one would take it away from the one before.
 Only that request is tried again, so a release costs the same with few waiting requests and with thousands.
+
+A transaction's *age* is the timestamp at which it began, so the smallest is the oldest. It is *wounded* if an older one
+has taken one of its locks, and then has to restart. A *handle* identifies a request until it is answered.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -23,7 +26,7 @@ class LockQueue(Generic[T]):
         self._heaps: dict[
             tuple[tuple[bytes, ...], KeyRange | None], list[tuple[int, int, int, int, LockRequest, T]]
         ] = {}
-        """By the keys or the range that they need. Age and id of the transaction come first, and then the handle."""
+        """By the keys or the range that they need. An item is (age, client, sequence, handle, lock, request)."""
         self._ages: dict[tuple[int, int], int] = {}
 
     def __bool__(self) -> bool:

@@ -17,6 +17,9 @@ time.
 A write that waits for such locks *reserves* its keys, or overlapping transactions could keep them locked for ever. It
 has the age of the youngest transaction that has locked one of them, and younger ones wait for it. So still nothing
 waits for anything younger, and there is no cycle. A write that is sent again does not become younger.
+
+A *share* is the part of a transaction in one partition. A *stamp* is a timestamp of the hybrid clock. A transaction's
+*age* is the stamp at which it began, so the smallest is the oldest.
 """
 
 from bisect import bisect_left
@@ -61,7 +64,7 @@ class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="p"):
     writes: list[Command]
     fingerprint: int = 0
     valid_until: int = 0
-    """See `ExpiringShare`."""
+    """When the first value that it has read in a leaderless keyspace expires, in milliseconds since 1970; 0: never."""
 
     @property
     def id(self) -> TransactionId:

@@ -5,6 +5,10 @@ One rule serves all strategies and isolation levels. The transaction lists its p
 what it has read (serializable), `snapshot` requires that its keys were not written since that stamp (snapshot
 isolation). Locks taken while it ran only make it likely that these hold (Kung & Robinson, "On Optimistic Methods for
 Concurrency Control", 1981: validate, then write).
+
+A *share* is the part of a transaction in one partition. A *stamp* is a timestamp of the hybrid clock. Each version of a
+key has its own. A *prepared* transaction is validated, and holds its locks until another partition, its *anchor*, has
+decided it.
 """
 
 from collections.abc import Iterable

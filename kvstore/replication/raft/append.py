@@ -1,6 +1,11 @@
 """Log replication: sending entries, accepting them, and finding where two logs match (thesis §3.5, §10.2.1).
 
 The leader's periodic tick sends heartbeats; their replies reveal lost appends.
+
+A leader *probes* a follower with one message at a time until it knows where their logs match. It then *streams*
+entries, limited by a *window* of unacknowledged messages. *Evicted* entries are only on disk. *Spare* followers were
+not needed for the last commit, and may get entries later (`deferral.py`). A follower's log is *verified* as far as it
+is known to equal the leader's. The *echo* returns the follower's own clock to it, which shows how fresh its state is.
 """
 
 from typing import TYPE_CHECKING

@@ -3,11 +3,15 @@
 The caller of `RaftReplica.step` must keep this order:
 
 1. Everything to persist, of one step in one transaction, steps in their order: `hard_state`, `voter_status`,
-`truncate_from`, `append`, `store_chunk`, `install`. 2. `send` may leave at once. `send_after_fsync` may leave only when
-everything that this step *and all earlier steps of the group* had to persist is on disk; in their order. 3. `committed`
-goes to the state machine, in order. Entries at or below its applied index (after a restart) are skipped. 4. When a step
-with `append` or `install` is on disk, the replica gets `Persisted(end)`: the last entry appended, or else the mark
-installed. Of several steps in one transaction, the last one's is enough.
+   `truncate_from`, `append`, `store_chunk`, `install`.
+2. `send` may leave at once. `send_after_fsync` may leave only when everything that this step *and all earlier steps of
+   the group* had to persist is on disk; in their order.
+3. `committed` goes to the state machine, in order. Entries at or below its applied index (after a restart) are skipped.
+4. When a step with `append` or `install` is on disk, the replica gets `Persisted(end)`: the last entry appended, or
+   else the mark installed. Of several steps in one transaction, the last one's is enough.
+
+A snapshot's *mark* is the last entry that its state contains. It is sent in chunks, and a *cursor* says where a chunk
+begins.
 """
 
 import msgspec

@@ -1,4 +1,7 @@
-"""State about the followed leader: the election timeout, log matching, and the freshness of the local data."""
+"""State about the followed leader: the election timeout, log matching, and the freshness of the local data.
+
+The *preferred* leader is the replica that is to lead the group. A *drained* node is to lead only if no other one can.
+"""
 
 from typing import TYPE_CHECKING
 

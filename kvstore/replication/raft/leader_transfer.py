@@ -3,6 +3,10 @@
 The leader stops accepting proposals, brings the target up to date and lets it campaign at once. Voters grant that
 campaign although their leader is alive, so the lease must end first: it is not used during a transfer, and never again
 in this term once TimeoutNow was sent, since that message and the vote requests it causes may arrive late.
+
+The node names the *preferred* leader, so that the leaders of all groups are spread over the cluster. A *drained* node
+is to lead only if no other one can. A *damaged* replica has a corrupt state machine, and needs another leader to send
+it a snapshot.
 """
 
 from typing import TYPE_CHECKING

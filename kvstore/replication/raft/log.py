@@ -5,8 +5,15 @@
             ^evicted      up to here only terms and sizes are in memory; the few readers that lag get entries from disk
                 ^persisted    persisted <= last: on disk, and not to be deleted by a pending write
 
-1. Indexes have no gaps. 2. Terms never fall. 3. Nothing at or before `start` changes. 4. `persisted` counts no entry
-that a pending write will still delete, even if it is written again afterwards (see `on_persisted`).
+1. Indexes have no gaps.
+2. Terms never fall.
+3. Nothing at or before `start` changes.
+4. `persisted` counts no entry that a pending write will still delete, even if it is written again afterwards (see
+   `on_persisted`).
+
+*Landmarks* are the positions and checksums of the first entries of each term. A leader sends them with a snapshot, in
+place of its compacted entries. By them a follower notices that its own committed entries differ from the leader's,
+which can happen after a node has returned with an older disk (`contradiction.py`).
 """
 
 from bisect import bisect_left, bisect_right
@@ -62,6 +69,9 @@ class Log:
         self.evicted = start.index
         self._read = read
         self.are_loaded: AreEntriesLoaded = lambda *_: True
+        """Called with a peer, an index, a number of entries and a size. Returns whether these evicted entries after the
+        index can be read without waiting for the disk; if not, it begins to load them. The node sets it.
+        """
         self._evicted: list[tuple[Term, int]] = []
         """Term and payload size of the entries between `start` and `evicted`."""
         self.entries: list[Entry] = []
@@ -279,6 +289,7 @@ class Log:
         """Replace everything up to the mark by a snapshot; later entries stay if the logs are equal at the mark."""
         if self.has(mark):
             self.compact(mark.index)
+            # This write changes no entry that stays, so its first changed index lies beyond the log.
             self._pending_writes.append((mark, Index(self.last.index + 1), self.last.index))
         else:
             self.restart_at(mark)

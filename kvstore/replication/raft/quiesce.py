@@ -4,6 +4,8 @@ An idle leader proposes it with its heartbeats. A follower that has everything s
 reply; when all reachable followers have, the leader stops too. From then on the group costs nothing, has no lease, and
 relies on the liveness of nodes (`PeerUp`, `PeerDown`) instead of its own heartbeats. Any event wakes it. Safety does
 not depend on this module: quiescence can only cause delays.
+
+To *stop the clock* is to set no timer (`wake_at`): a leader then has no ticks, and a follower no election timeout.
 """
 
 from typing import TYPE_CHECKING

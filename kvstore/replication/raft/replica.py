@@ -215,14 +215,14 @@ class RaftReplica:
         self.settings = settings
         self.rng = rng
         self.preferred_leader = preferred_leader
-        self.drained: frozenset[NodeId] = frozenset()
+        self.drained: frozenset[NodeId] = frozenset()  # nodes that are to lead only if no other one can
 
         self.hard_state = hard_state
         self.voter_status = voter_status
         self.log = Log(log_start, entries, read_entries)
         self.commit: Index = log_start.index
         self.earlier_commit = Index(0)  # what an earlier process had committed, as far as the node knows
-        self.contradiction: Contradiction | None = None
+        self.contradiction: Contradiction | None = None  # set if the leader lacks committed entries of this log
         self.configurations = ConfigurationLog(Configuration(voters))
         self.configurations.start_at(log_start.index, configuration)
         self.configurations.extend(self.log.entries)
@@ -235,9 +235,9 @@ class RaftReplica:
         self.incoming_snapshot: IncomingSnapshot | None = None
         self.installing: LogPosition | None = None  # the mark of a snapshot that is being written to disk
         self.recovery = Recovery(rng.getrandbits(62), now) if voter_status is VoterStatus.RECOVERING else None
-        self.damaged = False
+        self.damaged = False  # the state machine is unusable until a snapshot replaces it
         self.damaged_up_to = Index(0)  # the snapshot for the damaged state must reach this index, while the log does
-        self.quiesced = False
+        self.quiesced = False  # the group is idle, and this replica has no timer
         self.down: set[NodeId] = set()  # nodes that cannot be reached, members or not
         self.wake_at: Millis | None = now
         self.follower_state = FollowerState(now, rng.getrandbits(60), self.commit)

@@ -7,6 +7,10 @@ cursor; a new leader begins again.
 
 A *rolling* snapshot (`ROLLING_CURSOR`) may have a later mark with each chunk, and that of the last one counts. Its
 first chunk always replaces what the follower has staged. Only this kind continues after a restart of the follower.
+
+The *mark* is the last entry that the snapshot's state contains. A *cursor* is the node's name for the place where a
+chunk begins; it is empty for the first one. A follower is *contradicted* if the leader's log lacks entries that it has
+committed (`contradiction.py`). The snapshot then replaces its whole log.
 """
 
 from typing import TYPE_CHECKING

@@ -2,6 +2,9 @@
 
 It still stores and acknowledges entries meanwhile, so commits do not wait for its reads. A leader has loaded the rows
 before it proposed the writes (`cold_data/disk_waits.py`).
+
+A *share* is what an entry has for one partition, unless it has *runs*: partitions, each with its number of adjacent
+keys in the batch. A *data id* is the number under which the engine has the rows of a partition.
 """
 
 from collections.abc import Callable, Iterable, Iterator

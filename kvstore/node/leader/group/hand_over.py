@@ -135,6 +135,7 @@ class HandOverMember:
         if self._pacer.is_busy and not source.archive.is_stored(partition):
             return False  # the first piece does not wait: it replaces a header that is damaged on disk
 
+        # The pause follows the piece of an earlier step, if there was one. Its length depends on the time since then.
         self._pacer.end_slice(now)
         if now < self._pacer.pause_until and source.dirty_since is not None:
             self.wake_at = self._pacer.pause_until

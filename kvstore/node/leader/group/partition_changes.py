@@ -70,6 +70,7 @@ class PartitionChanges:
 
     def _altered(self, keyspaces: Iterable[Keyspace]) -> set[GroupId]:
         """Return this group's partitions of those keyspaces whose settings were changed."""
+        # Revision 0 has the settings of the creation. A partition without a carrier is a group of its own.
         partitions = (each for keyspace in keyspaces if keyspace.revision for each in keyspace.partitions)
         return {each.group for each in partitions if (each.carrier or each.group) == self._group.group}
 
@@ -113,6 +114,7 @@ class PartitionChanges:
             return False
         self.end = self._group.raft.last.index
         self._sealing = next((change.partition for change in changes if isinstance(change, SealPartition)), None)
+        # This group stops serving the partition, so its waiting requests and locks end as on a change of the leader.
         if self._sealing in self._group.queues.active:
             self._group.queues.active[self._sealing].on_leadership_lost(out)
         return True

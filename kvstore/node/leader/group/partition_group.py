@@ -220,7 +220,8 @@ class PartitionGroup(RaftGroup):
         is_catching_up = self._is_catching_up
         if self._state is not None and not is_catching_up:
             wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, out.now.wall)
-        if self.is_single_replica and self._liveness.awaits_clock_check:  # it was elected without any message
+        # An only voter is elected without any message, so no peer may have confirmed this node's clock yet.
+        if self.is_single_replica and self._liveness.awaits_clock_check:
             wait_ms = CLOCK_CHECK_POLL_MS
 
         # Changes of partitions go first, and may hold the writes back.

@@ -116,7 +116,11 @@ class ProposedEntry:
 
 
 def _awaited_keys(batch: LogBatch) -> list[bytes]:
-    """Return the keys whose readers wait for a batch. See `PreparedLocks.expired_leaderless_reads`."""
+    """Return the keys whose readers wait for a batch.
+
+    If a share to be prepared depends on a leaderless value with a ttl, these include the keys that it has read: a
+    reader must not find that value expired while the transaction may still commit.
+    """
     return batch.keys if isinstance(batch, ExpiringShare) and batch.anchor else keys_written(batch)
 
 
@@ -200,6 +204,7 @@ class Proposals:
         closed = group.closed_timestamps.next_to_close(out.now.wall)
         payload = group.encode_payload(first, writes, closed, changes)
         acks = [write.acks for write in writes]
+        # Unless the entry is awaited on every replica, Raft may send it later to the followers outside the quorum.
         may_defer = not changes and _ALL not in acks
         effects = group.step_replica(out, ProposalRequested((payload,), may_defer))
 
@@ -232,7 +237,9 @@ class Proposals:
         if due == NEVER or due <= self.time or self._group.queues.writing:  # an entry with that time is on its way
             return None
         if not any(partition.has_blocked_reads for partition in self._group.queues.blocked.values()):
-            is_trusted = self._peer_clocks.is_checked or self.is_clock_steady(out.now)  # the time never goes back
+            # The log's time never goes back, so a clock that has jumped ahead must not set it. Unless peers have
+            # confirmed this clock, or it has been steady, the entry is put off.
+            is_trusted = self._peer_clocks.is_checked or self.is_clock_steady(out.now)
             due = max(due, Millis((self.time if is_trusted else wall) + TIME_ENTRY_INTERVAL_MS))
         if due <= wall:
             self.propose_entry(out, [])

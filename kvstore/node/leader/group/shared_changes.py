@@ -146,6 +146,7 @@ class SharedPartitionChanges(PartitionChanges):
         """Return whether a partition that the log has is known to be dropped, or to be safe in another group."""
         metadata = self.metadata
         hand_over = self.metadata.hand_over
+        # An id from `next_group` on belongs to a partition that is newer than this leader's metadata.
         if self._owns(partition) or row.dropped_at or partition >= metadata.next_group:
             return False
         is_leaving = hand_over is not None and (hand_over.partition, hand_over.source) == (partition, self._group.group)

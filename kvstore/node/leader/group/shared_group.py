@@ -3,7 +3,7 @@
 The replica factory creates it. Its base class runs the steps; this one finds the partitions, encodes entries, and
 stores `rows`: a record for each partition with its settings and the *data id* under which the engine has its keys. A
 *hand-over* moves a partition to another group on the same nodes: the source *seals* it, which ends its writes, and the
-target *adopts* its rows.
+target *adopts* its rows. A partition's *archive* has its writes that were cut off the log, for watches and backups.
 
 A snapshot is stored beside the old rows. If the disk has no room for both, the replica *discards* these, and from then
 on behaves like a damaged one: it votes and appends entries, but applies none until the snapshot is complete. It does so
@@ -245,7 +245,7 @@ class SharedGroup(PartitionGroup):
         for partition, row in state.partitions.changed_rows.items():
             put_partition(out.batch, partition, row)
             if not row.dropped_at and not row.adopted_at:
-                self.archive.add(out.batch, partition, 0, 0)
+                self.archive.add(out.batch, partition, 0, 0)  # a new partition begins with an empty archive
 
         self.changes.on_rows_changed(state.partitions.changed_rows)
         state.partitions.adoptions = []

@@ -73,7 +73,7 @@ class TtlIndex:
     def end_flush(self) -> None:
         """Handle that the flush is on disk."""
         self._flushing = []
-        self._on_disk = Millis(0)
+        self._on_disk = Millis(0)  # so that `next_after` searches the disk again
 
 
 def expiry_of_row(row_key: bytes) -> Millis:

@@ -140,7 +140,7 @@ class Flush:
             rows_max = min(rows_max, NARROW_ROWS_MAX)
         if free_bytes < LOW_SPACE_BYTES and self._writes_done < self._superseding:
             self._drops_history = True
-            self.after = self.after._replace(past_from=self.after.stamp)
+            self.after = self.after._replace(past_from=self.after.stamp)  # history is complete only from there on
 
         # Values come first only while all keys are new. Otherwise they get the rows that the history leaves.
         rows = self._put_new_values(batch, rows_max) if self._may_be_new else 0
@@ -160,7 +160,7 @@ class Flush:
         return rows
 
     def next_rows(self, count: int) -> Iterator[Keys]:
-        """Yield what the slices read or replace for their next `count` rows."""
+        """Yield what the slices read or replace for their next `count` rows, so that it can be loaded beforehand."""
         superseding = self.table.keys[self._writes_done : min(self._superseding, self._writes_done + count)]
         yield Keys.under(self._prefix, superseding)
         if len(superseding) < len(self.table) and (self._may_be_new or len(superseding) < count):
@@ -219,7 +219,8 @@ class Flush:
 
         if table.deletes or self._drops_history:
             deleted = [value is None for value in table.values[begin:end]]
-            if self._drops_history:  # the same that `Reclaimer.collect` leaves of them
+            if self._drops_history:
+                # Only a deletion leaves a row, without the old value. The reclaimer finds the tombstone by that row.
                 records = [DROPPED if record and by else None for record, by in zip(records, deleted, strict=True)]
             columns = zip(keys, records, deleted, strict=True)
             rows = [pack_superseded(key, record, by) for key, record, by in columns if record]

@@ -106,6 +106,7 @@ class MemoryTable:
     def sort_keys(self) -> SortedRuns:
         """Add the keys of the latest writes to the runs, and return these."""
         if new_keys := len(self.newest) - self.runs.count:
+            # A dict keeps the order of insertion, so the keys that no run has yet are its last ones.
             self.runs.add(list(islice(reversed(self.newest), new_keys)))
         self.sorted_writes = len(self.keys)
         return self.runs

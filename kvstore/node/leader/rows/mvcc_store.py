@@ -9,6 +9,9 @@ effect then; or HistoryGone if that may have been dropped, because it was too ma
 
 Time is that of the log: the largest stamp applied. A value expires at the stamp of its entry plus its ttl. It is gone
 for every command and reader from the entry on whose stamp has reached that, whatever clocks show.
+
+A *gap* is a range of keys that are all deleted or expired. Scans record the gaps that they pass, each with the stamp
+since which it has had no value, and later scans skip them (`gaps.py`). They are a cache, and change no result.
 """
 
 from collections.abc import Iterator, Sequence
@@ -370,14 +373,19 @@ class PartitionRows:
         latest = as_of or STAMP_MAX
         pause_at = self.unused_bytes + skipped_max
 
+        # New puts are first cut out of the gaps. The scan then skips each gap that already existed at the stamp that it
+        # reads. For the present, that is the last stamp of the log's millisecond.
         gaps = self._gaps
         gaps.apply_puts(self.dirty)
         for first, last in gaps.outside(start, end, as_of or last_stamp_at(Millis(now))):
-            # The scan also records new gaps. These describe the present state, even in a scan of the past.
+            # The finder records each run of keys without a value as a new gap, when a value or `end_gap` ends it. Its
+            # `start` is None between two runs. Gaps describe the present state, even in a scan of the past. Those of
+            # inconsistent rows go to a `Gaps` that is thrown away.
             finder = GapFinder(gaps if self.is_consistent else Gaps(), first)
             key = first
             for key, (stamp, value, expires) in self.newest_versions(first, last):
                 if value is None or 0 < expires <= now:
+                    # The key has had no value since its deletion or expiry. The shift turns milliseconds into a stamp.
                     finder.pass_deleted(key, max(stamp, expires << COUNTER_BITS))
                 elif finder.start is not None:
                     finder.end_at_value(key)
@@ -393,7 +401,7 @@ class PartitionRows:
                 # The key has no row to show. The caller may end its page after too many such keys.
                 self.unused_bytes += ROW_EFFORT + len(value or b"")
                 if self.unused_bytes >= pause_at and (not end or key + b"\0" < end):
-                    finder.end_gap(key + b"\0")
+                    finder.end_gap(key + b"\0")  # now, because the caller may never resume this generator
                     pause_at = self.unused_bytes + skipped_max
                     yield key + b"\0"
 
@@ -465,6 +473,7 @@ class PartitionRows:
         if as_of >= self.stamp:
             return
         history = self.history
+        # History is complete after the horizon of its age limit, unless a full disk has dropped it up to `past_from`.
         since = max(self.meta.past_from, self.history.horizon(self.stamp))
         if not history.is_kept:
             raise history.error("old versions are not kept here")
@@ -564,6 +573,8 @@ class PartitionRows:
 
         now = self.log_time
         in_memory = []
+        # This call is made for its side effect: it sets `passed_in_memory` to the latest expiry in the memory tables
+        # that the log's time has reached. If that is before `time`, the tables need no search.
         self.next_expiry()
         for table in (self.dirty, self.flushing) if self._expiries.passed_in_memory >= time else ():
             in_memory += [(at, table.keys[place]) for place, at in table.expiries.items() if time <= at <= now]

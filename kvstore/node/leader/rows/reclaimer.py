@@ -6,6 +6,9 @@ the stamp of the write that replaced it, so the outdated ones are the first rows
 
 The row of an expired value stays as long as a deleted version would. Age is measured by the state on disk
 (`rows.meta`), not by that in memory: entries that a restart applies again must find the rows as they were.
+
+The *horizon* is the stamp before which replaced versions are outdated. A tombstone is found by the history row that its
+deletion wrote. If that row has to go early, a `DROPPED` marker without the value stays in its place.
 """
 
 from collections.abc import Iterator
@@ -70,7 +73,7 @@ class Reclaimer:
             yield Span(self._expired_from, end, rows_max, refers_to=lambda row, _: [self._prefix + key_of_row(row)])
 
     def is_loaded(self) -> bool:
-        """Return whether the rows of a periodic clean-up are in memory."""
+        """Return whether the rows of a periodic clean-up are in memory. If not, they are loaded in the background."""
         prefetcher = self._engine.prefetcher
         if self._loaded_stamp != self._rows.meta.stamp:  # more rows may be outdated by now
             self._loaded_stamp = self._rows.meta.stamp
@@ -78,6 +81,7 @@ class Reclaimer:
         return prefetcher.is_loaded(self, self.next_rows(COLLECTED_ROWS_MIN))
 
     def _tombstone_of(self, _row: bytes, record: bytes) -> list[bytes]:
+        """Return the row that `collect` also reads for a history row: that of its key, if a deletion wrote it."""
         return [] if record[:1] == BY_VALUE else [self._prefix + unpack_superseded(record).key]
 
     def _expired_end(self, *, everything: bool) -> bytes:
@@ -206,7 +210,10 @@ class Reclaimer:
             batch.put(removed_expiry_key(self._data_id), with_checksum(removed.to_bytes(8)))
 
     def may_remove_expired(self) -> bool:
-        """Return whether no reader needs the row of an expired value to find out that it has to wait."""
+        """Return whether no reader needs the row of an expired value to find out that it has to wait.
+
+        A reader waits if a prepared transaction has read the value before it expired, and is not decided yet.
+        """
         try:
             return not self._rows.expired_reads(self._locks)
         except Corruption:  # reported when it is read

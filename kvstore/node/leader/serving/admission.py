@@ -65,6 +65,7 @@ class Admission:
         if not is_counted:
             return
         happened = next(iter(answers))[STATUS] == Status.WRITTEN
+        # A share that names an anchor was only prepared here. The anchor's partition decides it, and counts it.
         self.committed += happened and not share.anchor
         self.refused += not happened
 

@@ -168,8 +168,11 @@ class LeaderPartition(LeaderPartitionReads):
 
         if acks == Acks.LEADER and (self.admission.is_transactional or not _is_unconditional_write(batch)):
             acks = Acks.MAJORITY  # its result is known only when it is applied: stronger than requested, never weaker
+
+        # An intent is a transaction's write to a leaderless keyspace, kept in a hidden keyspace until it is published.
+        # These batches delete published intents. They need not wait for their commit: a sweep repeats lost ones.
         if type(batch) is CommandBatch and is_intents(self.keyspace.name):
-            acks = ON_PROPOSAL  # these are deletes of published intents, which a sweep repeats if they are lost
+            acks = ON_PROPOSAL
 
         write = QueuedWrite(self, handle, data, batch, len(batch), acks)
         if not self.admission.must_wait(batch, NO_PREPARED_LOCKS if state is None else state.open.locks):
@@ -265,6 +268,7 @@ class LeaderPartition(LeaderPartitionReads):
 
         Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
         """
+        # The batch's stamp must exceed that of its snapshot, its participants or its commit. `observe` ensures that.
         before = Stamp(latest_earlier_stamp(batch))
         if isinstance(batch, PrepareRequest):
             if (state := self.state) is not None:

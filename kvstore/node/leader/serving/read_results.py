@@ -85,6 +85,8 @@ def finds_undecided(
 def are_undecided(state: PartitionState, keys: list[bytes], as_of: int) -> list[bool]:
     """Return `finds_undecided` for each key."""
     holds = state.open.locks
+    # A value that a prepared transaction has read must not appear as expired before the decision: the reader would be
+    # ordered after that transaction, and could still miss its writes.
     expired = holds.expired_leaderless_reads(as_of)
     if state.rows.is_expiring and any(map(holds.is_read, keys)):
         expired |= state.rows.expired_reads(holds)

@@ -210,10 +210,13 @@ class LeaderPartitionReads:
         staleness = 0
         if request.level == _FOLLOWER:
             staleness = self._staleness_ms(out)
-            is_new = raft.recovery is not None and self.carrier.group_metadata.joined  # it may still be empty
+            # A replica that has joined the group recovers until it has caught up, and may still be empty.
+            is_new = raft.recovery is not None and self.carrier.group_metadata.joined
             may_serve = not is_new and (not request.max_staleness_ms or staleness <= request.max_staleness_ms)
         else:
             may_serve = request.level == _LEADER and raft.is_leader
+
+        # The rows are not consistent until a flush that a crash has interrupted is redone.
         if not (may_serve and state.rows.is_consistent and self._has_applied(request)):
             return False
 
@@ -361,6 +364,9 @@ class LeaderPartitionReads:
         return replace(request, as_of=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))
 
     def _with_new_stamp(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> ReadRequest:
+        """Give a read a snapshot of the present. The `covers` fields tell the client whether that is one instant in
+        real time for the whole keyspace, or at least for the partitions of its keys.
+        """
         as_of = self.carrier.closed_timestamps.now(out.now.wall, state.stamp)
         covers_all = covers_keyspace(self.carrier, self._partition_place.keyspace)
         covers_own = covers_all or covers_partition(self.carrier, state)
@@ -446,7 +452,7 @@ class LeaderPartitionReads:
         try:
             if not self._has_applied(request):  # the leader is confirmed, so no replica has more
                 raise InvalidRequest(UNKNOWN_WRITES)
-            with before_any_change:
+            with before_any_change:  # an unexpected exception fails only this request, and not the node
                 answer = build_answer(out, state, request, receipt, wall)
             if answer is None:
                 self._block_read(handle, request)
@@ -499,7 +505,10 @@ def _awaits_decision(state: PartitionState, request: ReadRequest | PageRequest, 
 
 
 def _refuse_partly_free(state: PartitionState | None, request: AnyRead) -> None:
-    """Raise WrongPartition if only some keys of a divisible read wait for prepared transactions."""
+    """Raise WrongPartition if only some keys of a divisible read wait for prepared transactions.
+
+    The client of such a read then asks for the free keys apart from the others.
+    """
     if state is None or not isinstance(request, ReadRequest) or not request.divisible or request.lock:
         return
     if request.level == _SNAPSHOT and not (request.as_of or request.is_validated):

@@ -6,6 +6,9 @@ the source *seals* it, which ends its writes, and the target *adopts* its rows.
 
 Entries of the log open, adopt and drop partitions. A state is opened at its first use, so that idle partitions cost
 nothing. Only those with values that expire, open transactions or a seal are opened at the start.
+
+A state counts in *positions*: the index of a log entry plus the row's `offset`, which lets them continue after a
+hand-over. A *retained feed* means that the partition's past writes are kept for watches and backups.
 """
 
 from collections.abc import Callable
@@ -222,6 +225,7 @@ class CarriedPartitions:
         seal = change.seal
         row = self.rows.get(partition)
         if row is None:
+            # This entry gets the position that follows the seal.
             offset = seal.position + 1 - position.index
             data_id = self._sealed_rows(change)
             row = PartitionRow(self._group, data_id, change.settings, 0, position.index, offset, seal.hand_over)

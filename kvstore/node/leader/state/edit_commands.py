@@ -56,6 +56,7 @@ def apply_edit(state: PartitionState, client: int, command: Command, stamp: int)
     is_changed = False
     is_deletion = False
     reply = _BUSY
+    # `edited_bytes` adds its argument to the count of the present entry, and returns the total.
     if state.edited_bytes(0) < ENTRY_BYTES_MAX:
         after = _execute(state, command, stamp)
         if isinstance(after, bytes):

@@ -57,6 +57,7 @@ class GroupFlush:
         """Whether the last slice was returned."""
 
     def begin_partition(self, partition: GroupId) -> None:
+        """Give a partition its puts from the group's buffer, advance it to `after`, and freeze its writes."""
         state = self.waiting.pop(partition)
         if partition in self._puts:
             apply_buffered(state, self._puts.pop(partition))

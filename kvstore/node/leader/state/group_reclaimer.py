@@ -2,6 +2,9 @@
 
 The node's periodic clean-up calls this through `SharedState.reclaim`. A group may have thousands of partitions, so one
 call serves only a few. On a full disk it asks for `everything`, which includes history that is not outdated yet.
+
+Rows age by the time of the log, which only entries advance. So the result tells an idle leader whether to propose an
+entry without writes.
 """
 
 from collections import deque
@@ -45,6 +48,8 @@ class GroupReclaimer:
 
         With `everything` they are more, and each keeps its turn as long as it has rows to remove. Otherwise those
         with many such rows get further turns, so that they do not wait for thousands of partitions without any.
+
+        `applied` is the group's last applied entry. `state_of` opens a state if needed; None means that it is damaged.
         """
         count = RECLAIMED_AT_ONCE_IF_FULL if everything else RECLAIMED_AT_ONCE
         if not self._to_reclaim or (everything and len(self._partitions.rows) <= count):
@@ -54,6 +59,7 @@ class GroupReclaimer:
         unfinished = []
         bytes_left = RECLAIMED_BYTES_MAX
         for partition in self._reclaim_turns(count):
+            # The partition may have been dropped by now, or another group may have taken its rows.
             if not self._partitions.is_here(partition, applied):
                 continue
             # A partition without old versions is not opened just for this.
@@ -63,7 +69,12 @@ class GroupReclaimer:
             if state is None:
                 continue
 
+            # Age is measured by the time of the rows on disk. A partition without writes is in no flush, so it takes
+            # that time from the group's last flush.
             state.advance_flushed(self._partitions.flushed)
+
+            # `is_loaded` also begins to load missing rows in the background, so that this step does not wait for the
+            # disk. On a full disk the rows are read at once.
             if not (everything or state.reclaimer.is_loaded()):
                 self._with_many_outdated[partition] = None  # its rows are being loaded for its next turn
                 continue

@@ -89,7 +89,7 @@ def _finish_share(each: JointShare, writes: list[Command] | ValidationFailure, c
     if isinstance(writes, ValidationFailure):
         answer: Answer = (writes.status, writes.place, each.stamp)
     elif committed:
-        for command in writes:
+        for command in writes:  # the `sequence` of a validated write is its place in the share
             each.state.rows.put(command, each.stamp + command.sequence, committed)
         answer = (_WRITTEN, committed, each.stamp)
     else:

@@ -49,7 +49,7 @@ class PartitionFlusher:
         self.stored_seal = stored_seal
         self._flushing_seal = stored_seal
         self.must_store_retention = False
-        """Whether the partition retains its change feed, and the disk does not say so yet."""
+        """Whether the partition keeps its past writes for watches and backups, and the disk does not say so yet."""
 
         self._flush: Flush | None = None
         self._replay_stamp = 0
@@ -91,7 +91,10 @@ class PartitionFlusher:
         self._transactions.freeze()
 
     def is_loaded(self, prefetcher: Prefetcher, rows_max: int) -> bool:
-        """Return whether all that the next slice reads is in memory. Writers wait for flushes, which never yield."""
+        """Return whether all that the next slice reads is in memory. If not, it is being loaded.
+
+        Writers wait for flushes, so this is no background load, which would yield the disk to others.
+        """
         assert self._flush is not None, "no flush is in progress"
         if self._loaded_rows < rows_max:
             count = rows_max + LOADED_ROWS

@@ -113,7 +113,10 @@ class PartitionState:
         rows.closed_timestamp = closed_timestamp
 
     def advance_flushed(self, group: GroupMeta) -> None:
-        """Handle that the rows on disk are complete as far as this meta row of the group says."""
+        """Handle that the rows on disk are complete as far as this meta row of the group says.
+
+        A partition without writes is in no flush, so its own meta row may be older.
+        """
         rows = self.rows
         position = LogPosition(group.applied.term, Index(group.applied.index + self.offset))
         if position.index > rows.meta.applied.index:

@@ -6,6 +6,11 @@ together, before the partition is used or flushed.
 
 A client numbers its writes with a *sequence*, by which retries are recognized. A *run* is a partition with the number
 of adjacent puts that the batch has for it.
+
+A put may be answered at once only if it is certainly written. So `SharedState.can_buffer` first *checks* each partition
+for the client: the partition has no prepared transaction that could lock a key, is not closed for a move to another
+group, and has none of the entry's writes from before a crash. The check also finds the client's largest sequence there.
+It stays valid for later batches until the group applies anything else to the partition, and calls `uncheck`.
 """
 
 from collections import defaultdict
@@ -49,7 +54,8 @@ class PutBuffer:
     """Puts that a group has applied and answered, and that the states of their partitions do not have yet.
 
     A put is certainly written if its partition was checked for its client, and its sequence is larger than those that
-    the client has in all such partitions. The group has to `uncheck` a partition when it applies anything else to it.
+    the client has in all such partitions, so that it is no retry. The group takes a partition's list out of `puts`
+    whenever it fetches the partition's state, and all lists when a flush begins.
     """
 
     __slots__ = ("_active", "_checked", "_sequence_max", "clients_of", "puts")
@@ -61,6 +67,7 @@ class PutBuffer:
         self.clients_of: defaultdict[GroupId, list[int]] = defaultdict(list)
         """The same, by partition."""
         self._sequence_max: dict[int, int] = {}
+        """The largest sequence of each client, in its checked partitions and in the buffer."""
         self._active: set[int] = set()
         """The clients of the puts since `take_all`."""
 
@@ -68,6 +75,7 @@ class PutBuffer:
         return len(self.puts.get(partition, ())) // 4
 
     def unchecked(self, client: int, runs: Sequence[Run]) -> list[GroupId]:
+        """Return the partitions of the runs that have to be checked for this client."""
         checked = self._checked[client]
         if checked.issuperset(map(_PARTITION_OF, runs)):
             return []  # the usual case
@@ -80,6 +88,7 @@ class PutBuffer:
         self._sequence_max[client] = max(sequence_max, self._sequence_max.get(client, 0))
 
     def uncheck(self, partition: GroupId) -> None:
+        """Drop the checks of a partition for all clients. Its puts stay."""
         for client in self.clients_of.pop(partition, ()):
             self._checked[client].remove(partition)
 
@@ -98,7 +107,9 @@ class PutBuffer:
             own = puts[partition]
             own += put
             if len(own) >= 4 * BUFFERED_PUTS_MAX:
-                self.uncheck(partition)  # the next check uses its state, which then takes the puts
+                # The list is full. The next batch has to check the partition again, which fetches its state and so
+                # moves the list into the memory table.
+                self.uncheck(partition)
         self._sequence_max[batch.client] = batch.last
         self._active.add(batch.client)
 

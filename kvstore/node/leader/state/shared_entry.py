@@ -116,6 +116,7 @@ class SharedEntry:
         assert isinstance(batch, PLAIN_BATCHES), "transactions do not span partitions"
         runs = share.runs or [(share.partition, len(batch))]
         shared = self._shared
+        # Scattered puts that are certainly written get their answer now, and reach their partitions later.
         if share.runs and type(batch) is PutBatch and shared.can_buffer(batch, runs):
             shared.partitions.buffer.add(self._index, share.first_stamp, batch, runs)
             shared.dirty_rows += len(batch)
@@ -134,6 +135,7 @@ class SharedEntry:
         for partition, count in runs:
             start = end
             end += count
+            # Unlike `to_change`, this neither opens a state nor advances it. The shortcut needs neither.
             state = shared.to_append(partition)
 
             # The shortcut is for new puts. It returns their size, or 0 if it has done nothing.

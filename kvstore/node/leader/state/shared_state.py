@@ -115,13 +115,14 @@ class SharedState:
         elif self._flush is not None or partition in self._buffer.puts:
             self._catch_up(partition)
 
+        # A partition counts entries with an offset, so that its count continues when it moves to another group.
         if state.rows.applied.index < self.applied.index + state.offset:
             state.advance(self.applied, self.stamp, self.closed_timestamp)
         return state
 
     def to_change(self, partition: GroupId) -> PartitionState | None:
         """Return the same for an entry, which must not skip a damaged partition. Raises Corruption."""
-        self._buffer.uncheck(partition)
+        self._buffer.uncheck(partition)  # the entry may invalidate what `can_buffer` has found
         if partition not in self._states:
             self.partitions.open(partition, self.applied.index)
         return self.partition(partition)

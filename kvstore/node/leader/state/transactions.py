@@ -22,6 +22,8 @@ was lost, gets the first answer and is not validated again. An answer ends with 
     (REUSED, 0, stamp)           its id belongs to an operation with another fingerprint; this is not recorded
     (status, place, stamp)       validation has failed at the check or command with that number
 
+A *fingerprint* is a hash of a transaction's content, which tells a retry from another transaction with the same id.
+
 After a crash during a flush, entries are applied again (*redone*): their answers are recorded already, and the writes
 may be in the rows. A write is repeated if the row is older.
 """
@@ -77,6 +79,7 @@ def record_share(state: PartitionState, share: PrepareRequest, answer: Answer) -
 
 def validated_writes(state: PartitionState, share: PrepareRequest, stamp: int) -> list[Command] | ValidationFailure:
     """Return what a share writes, or why it is refused."""
+    # The transaction may have read a value of a leaderless keyspace, which has expired since.
     if has_expired(share, stamp):
         return ValidationFailure(Status.CONFLICT.value, share.operations)  # a place that names no key
     failure = find_conflict(share, state.open.locks, state.rows)

@@ -75,6 +75,7 @@ class JointCommit:
     ) -> Self:
         """Admit those of the checked transactions that have only these partitions and need not wait."""
         for each in partitions.values():
+            # From now on these partitions answer no write with `acks=leader` before it is applied.
             each.admission.is_transactional = True
         if range_rows(chain.from_iterable(map(dict.values, transactions))):
             late = beyond_budget([range_rows(shares.values()) for shares in transactions])

@@ -19,6 +19,11 @@ decided within that second, and the participants would abort them.
 
 If a keyspace is dropped, its partitions need no decisions any more, and transactions that they had to decide are
 aborted. A drop therefore waits for their earlier decisions (`server/admin/drop_keyspace.py`).
+
+If a keyspace's quota refuses a share, the whole transaction is *weighed*. If it adds no more to that keyspace than it
+removes, the share is sent again with an exemption. A *fingerprint* is a hash of a transaction's content, which tells a
+retry from another transaction with the same id. *Group 0* has the cluster's metadata, and the *ring* is this node's
+copy of it.
 """
 
 from collections import OrderedDict
