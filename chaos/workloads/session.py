@@ -97,8 +97,10 @@ class Sessions(Workload):
             return
         user.smallest_allowed[key] = max(number, user.smallest_allowed.get(key, 0))
         self._acknowledged[key] = number
+        # The write was retried, so an earlier attempt may still be executed at another node. With last writer wins, it
+        # could then replace a later number under this key.
         if answer.receipt is not None and me.may_exist_twice(key, began, answer.receipt):
-            user.use_new_key()  # the other try may still arrive, and win over later writes where the last one does
+            user.use_new_key()
 
     async def _read(self, me: RecordingClient, user: User, key: str) -> None:
         least = user.smallest_allowed.get(key, 0)
@@ -122,6 +124,7 @@ class Sessions(Workload):
                 self._lost.append(f"no node has what {me.name} has seen")
             if is_lost or (user.failures >= FAILURES_MAX and self.config.mode == MULTILEADER):
                 self._refused[user.session.token, key] = user.smallest_allowed.get(key, 0)
+                # An excuse is counted in the verdict, but does not fail it. `finish` reads with this session again.
                 self._excused.append(Excused(Reason.SESSION_REFUSED, f"{me.name} at {me.calls.now():.3f} s"))
                 user.begin_session(me)
             raise

@@ -24,6 +24,8 @@ changes.
     ring.py              the ring: keyspaces, partitions and their replicas at one epoch
     keyspaces.py         keyspaces: settings and the table of partitions
     keyspace_table.py    all keyspaces, in a table whose versions share what has not changed
+    alteration.py        which settings of a keyspace can change
+    member_list.py       the peers that a node needs before it has the metadata
     nodes.py             members of the cluster, and offline leaders
     ring_plan.py         the planner; shared groups
     balancing.py         quotas, the planner's table, and the choice of preferred leaders
@@ -38,6 +40,9 @@ changes.
     move_plan.py         the tasks that lead there; the voters of group 0
     plan_review.py       what refuses a plan, what it loses, and what is less safe
     keyspace_advice.py   the keyspaces that the cluster has outgrown
+    recovery_plan.py     how groups continue that have lost their quorum for good
+    replica_change.py    the steps in which the replicas of a group change
+    commit_order.py      the multileader replica that runs causal transactions
     hand_over.py         the stages in which a partition moves to another group
     split.py             the stages in which a keyspace gets more partitions
     spreading.py         when a busy keyspace spreads over several groups

@@ -164,6 +164,7 @@ class AssignmentTable:
         self.rows[partition].append(node)
         self.held[node][partition] = None
         zone = self.zone_of[node]
+        # A replica beyond the least of its zone uses up one of the row's `extras`.
         self._spare[partition] -= self._counts[partition][zone] >= self.spread.least[zone]
         self._counts[partition][zone] += 1
 
@@ -317,6 +318,7 @@ def next_price(count: int, price: int) -> int:
     """Return the cost of one more unit for a node with `count` units. Load is fair if each unit goes to the cheapest
     node.
     """
+    # This is the growth of price x count², whose sum over the nodes is least if their loads follow their weights.
     return (2 * count + 1) * price
 
 

@@ -108,6 +108,7 @@ def _arriving_bytes(ring: Ring, size_of: SizeOf) -> Counter[NodeId]:
     arriving = Counter[NodeId]()
     for keyspace in ring.keyspaces if copying else ():
         for partition in keyspace.partitions:
+            # A change names the shared group that carries the partition, or else the partition itself.
             for node in copying.get(partition.carrier or partition.group, ()):
                 arriving[node] += size_of(keyspace.id, partition.group)
     return arriving

@@ -1,4 +1,8 @@
-"""Machines and zones: how much the replicas of a row depend on each other, and each node's fair share of replicas."""
+"""Machines and zones: how much the replicas of a row depend on each other, and each node's fair share of replicas.
+
+A *row* lists the nodes of a partition's replicas. If the replicas do not divide evenly among the zones, a zone gets a
+*surplus* one, preferably the *home* zone (`zones.py`).
+"""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence

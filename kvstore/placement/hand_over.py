@@ -1,6 +1,7 @@
 """A hand-over: a partition leaves one Raft group and joins another one on the same nodes. No data is copied.
 
-The metadata has one hand-over at a time. It advances when every replica has reported its part of the stage:
+The metadata, which *group 0* replicates, has one hand-over at a time. It advances when every replica has reported its
+part of the stage:
 
     stage      the groups                                     each replica reports when
     PREPARING  continue as usual                              it has flushed the source, and both groups are healthy

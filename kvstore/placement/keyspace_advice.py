@@ -34,6 +34,7 @@ def keyspace_advice(
         return ()
 
     advice = []
+    # This leaves out keyspaces that are being dropped or restored, and the hidden ones of leaderless transactions.
     keyspaces = [each for each in ring.keyspaces if not (each.is_marked or is_intents(each.name))]
     enough_replicas = {mode: min(REPLICAS_DEFAULT, default_replicas(mode, holders)) for mode in MODES}
     if fragile := [each for each in keyspaces if each.settings.replicas < enough_replicas[each.settings.mode]]:

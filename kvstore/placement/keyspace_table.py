@@ -184,6 +184,7 @@ class KeyspaceTable:
 
         A keyspace that was changed and changed back counts, too: a reader may have the version in between.
         """
+        # Pages compare by identity, so the differences of these sets have only the pages that were copied.
         ours = set(self.pages)
         theirs = set(older.pages)
         before = {keyspace.id: keyspace for page in theirs - ours for keyspace in page.keyspaces}

@@ -1,4 +1,8 @@
-"""Keyspaces: name, mode, limits, and the table of their partitions."""
+"""Keyspaces: name, mode, limits, and the table of their partitions.
+
+Each partition has an id that is unique in the cluster, its `group`. A partition either has replicas of its own, or is
+*carried* by a *shared group*: a Raft group whose one log replicates many partitions in leader mode.
+"""
 
 import re
 from collections.abc import Iterable

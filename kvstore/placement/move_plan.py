@@ -6,6 +6,11 @@ three quarters of the data, and each byte is copied once.
 
 A change adds, removes or replaces one member. Tasks are in order: one may begin when no earlier one concerns any of its
 groups. A group that the plan creates has a negative number until it exists.
+
+A *bundle* (`target_layout.py`) is a set of partitions, its `items`, that are in the group `origin` on the nodes
+`before` now, and that get the nodes `row`, the leader first. A *shared group* is a Raft group that carries many
+partitions, and *group 0* that of the metadata. The *overlap* of a row counts its pairs of nodes on one machine or in
+one zone (`failure_domains.py`).
 """
 
 from collections import Counter
@@ -203,6 +208,7 @@ class _Tasks:
             by_origin.setdefault(bundle.origin, []).append(bundle)
 
         for origin, parts in by_origin.items():
+            # The largest part keeps the group, so that the fewest partitions are handed over.
             parts.sort(key=lambda part: (-len(part.items), tuple(part.row) != part.before))
             groups[parts[0]] = origin
             rows = {parts[0]: parts[0].before}

@@ -1,4 +1,8 @@
-"""Checks of a plan: what refuses it, what it loses, and what is less safe during it or after it (pure)."""
+"""Checks of a plan: what refuses it, what it loses, and what is less safe during it or after it (pure).
+
+A plan consists of *bundles*: partitions (`items`) that get the same nodes (`row`). The *receivers* of its `Goal` are
+the nodes that hold replicas in the end (`target_layout.py`). *Group 0* is the Raft group of the metadata.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -95,6 +99,7 @@ def losses(ring: Ring, dying: Collection[NodeId]) -> list[str]:
             return "all replicas are lost, and the change ends only after `keyspace drop` or `cluster recover`"
         if keyspace.settings.mode == "leader" and living < majority_of(len(row)):
             return "the majority is lost, and only `cluster recover` restores it"
+        # A leaderless write may be on only this many replicas, and all of them may be dead.
         written = min(len(row), keyspace.settings.write_quorum or majority_of(len(row)))
         if keyspace.settings.mode == "leaderless" and len(row) - living >= written:
             return "acknowledged writes may be lost"

@@ -8,6 +8,9 @@ Every remaining node lists its replicas (`Inventory`). A group without a quorum 
 
 Groups that have a quorum are left alone. If acknowledged writes may be gone, the cluster gets a new timeline: sessions
 and cursors may name positions that no replica has any more. Clients import this module for `RecoveryPlan`.
+
+*Group 0* is the Raft group of the metadata. The *causal* partitions are the leaderless and multileader ones. `joined`
+is the number of the change that brought a replica to its node, and distinguishes it from an earlier replica there.
 """
 
 from collections import Counter
@@ -167,6 +170,7 @@ def _recover_raft(replicas: ReplicaSet, states: Mapping[NodeId, ReplicaState]) -
         return None
     if newest is None:
         return (), Loss.EVERYTHING
+    # If the missing replicas are a majority, they may have committed entries that no remaining one has.
     could_commit = any(len(set(voters) - complete) >= majority_of(len(voters)) for voters in majorities)
     return (newest,), Loss.RECENT_WRITES if could_commit else Loss.NOTHING
 

@@ -1,5 +1,9 @@
 """The ring: an immutable map of keyspaces, partitions and their replicas. A new plan makes a new Ring with a higher
 epoch.
+
+A `GroupId` names *group 0*, which replicates the metadata, a *shared group*, which is a Raft group that carries many
+partitions, or a single partition. `changes` are the changes of replicas in progress, and `lineages` record which change
+brought each present replica (`replica_change.py`).
 """
 
 from collections.abc import Iterable, Mapping

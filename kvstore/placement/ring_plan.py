@@ -1,6 +1,9 @@
 """The planner: creates and rebalances the table partition → ordered replicas of a keyspace, and lists the moves.
 
-It works in five steps, each of which leaves the rows legal: *keep* replicas that may stay, *fill* gaps with the nodes
+A *row* lists the nodes of a partition's replicas, the preferred leader first. A node's *quota* is the
+number of rows that it should be in.
+
+A plan has five steps, each of which leaves the rows legal: *keep* replicas that may stay, *fill* gaps with the nodes
 furthest below their quota, *shift* rows from nodes above their quota directly to nodes below, *chain* the rest through
 third nodes, and *lead*: choose a preferred leader per row so that these are spread too. The first three place nearly
 everything; the fourth is complete, so every node ends at its quota, or one off where only a surplus replica is in
@@ -138,6 +141,7 @@ def plan_rows(
         part = plan_rows(members, partitions=partitions, replicas=count, before=before, other_load=other_load)
         rows = [row + more for row, more in zip(rows, part.rows, strict=True)]
     planner = _Planner(usable, partitions, replicas, rows, other_load)
+    # The first node of these rows was chosen within one zone, so it has no claim to lead.
     planner.old_leaders = [None] * partitions
     planner.keep()
     planner.fill()  # replaces what would crowd a machine
@@ -380,6 +384,7 @@ def plan_groups(nodes: Collection[NodeInfo], replicas: int, home: str | None = N
     far. Raises InvalidRequest if there are fewer nodes than replicas.
     """
     count = sum(node.may_hold_replicas for node in nodes)
+    # This is a power of two, as `plan_rows` requires, with at least eight rows for each node.
     rows = plan_rows(nodes, partitions=8 << (count - 1).bit_length(), replicas=replicas, home=home).rows
     load: Counter[NodeId] = Counter()
     chosen = []

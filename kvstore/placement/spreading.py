@@ -198,6 +198,7 @@ class SpreadPolicy:
         throughput = self._throughput(now, keyspace)
         if throughput is None or not keyspace.is_in_one_group:
             return None
+        # All replicas have a window by now, or the throughput would be unknown. The busy leader is no helper.
         helpers = [
             each.id for each in groups_on(ring.groups, first.replicas) if self._can_help(now, ring, each.replicas[0])
         ]

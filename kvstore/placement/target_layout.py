@@ -16,6 +16,9 @@ reason, so is a keyspace in one group that an operator wants divided.
 
 A node gets only what its disk has room for (`disk_room.py`). If a replica must move and fits nowhere, the layout has
 it all the same, as a *shortfall*: such a plan cannot be committed, and such a move does not begin.
+
+A *shared group* is a Raft group that carries many partitions. The *overlap* of a bundle counts the pairs of its nodes
+on one machine or in one zone.
 """
 
 from collections import Counter
@@ -141,6 +144,7 @@ class Bundle:
         """Return partitions of about this cost, at least one, and of each keyspace in proportion."""
         ordered = sorted(self.items, key=lambda item: -item.cost)
         fraction = amount / self.cost
+        # Each partition earns its fraction, and the remainder of the rounding is carried over to the next one.
         credit = 0.0
         chosen = []
         for item in ordered:
@@ -462,6 +466,7 @@ class _Pool:
         take = self._share[taker]
         amount = min(self._excess(giver), -self._excess(taker))
         fitting = amount + TOLERANCE * min(give, take)
+        # Only a move that costs less than this lowers the sum of load² / share of the two nodes.
         limit = 2 * (self._load[giver] / give - self._load[taker] / take) / (1 / give + 1 / take)
         limit *= 1 - self._goal.tolerance  # a move that only exchanges the roles gains nothing
         least = min(amount / 2, NEGLIGIBLE * min(give, take))

@@ -3,6 +3,10 @@
 Groups on the same nodes have different leaders, because a hand-over names its target by the leader. If there are more
 such groups than nodes, the surplus ones are merged into others. Leaders are balanced by the operations of their
 partitions, and between equal nodes by those of their machines.
+
+A *bundle* (`target_layout.py`) is a set of partitions, its `items`, that are in the group `origin` on the nodes
+`before` now, and that get the nodes `row`, the leader first. *Siblings* are bundles that get the same nodes. The
+*level* of a node is the operations per second that it leads, divided by its weight.
 """
 
 from collections import Counter

@@ -3,6 +3,10 @@
 A node's *load* is the rate of operations on the partitions of which it has a replica. A busy node gives busy partitions
 to a quiet one, and takes idle ones in return if the bytes require that. So the bytes stay balanced, and nothing moves
 back when the load ends.
+
+A *bundle* (`target_layout.py`) is a set of partitions, its `items`, that are in the group `origin` on the nodes
+`before` now, and that get the nodes `row`, the leader first. Their `cost` stands for their bytes, and is balanced
+within each *pool* of bundles. The *level* of a node is its load divided by its fair share of the load.
 """
 
 from collections import defaultdict

@@ -5,6 +5,12 @@ So a keyspace stays *whole* if an operator has pinned it, or if it is whole now 
 
 The planner sees a whole keyspace as one large partition, which it can move but not divide. The partitions of a pinned
 keyspace that are in other groups are *strays*: they move to the nodes of that partition, and are then handed over.
+
+A *bundle* (`target_layout.py`) is a set of partitions, its `items`, that are in the group `origin` on the nodes
+`before` now, and that get the nodes `row`, the leader first. It `is_shared` if that group is a Raft group that can
+carry many partitions. A *pool* is a list of bundles that are balanced together. The *home* of a whole keyspace is the
+bundle that gets its one, *fused* item. A *hand-over* moves a partition to another group on the same nodes, and copies
+nothing.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -96,6 +102,7 @@ class WholeKeyspaces:
         on_same_nodes = [part for part in parts if set(part.before) == set(home.before)]
 
         items = [item for part in parts for item in part.items]
+        # The fused item borrows the number of one partition, and has the cost and the size of all, strays included.
         fused = found[home][0]._replace(
             cost=sum(part.cost for part in parts), size_bytes=bytes_of(items), partitions=len(items)
         )
@@ -127,6 +134,7 @@ class WholeKeyspaces:
             for stray in [stray for item in bundle.items for stray in self._strays.get(item, ())]:
                 stray.row = list(bundle.row)
                 bundles.append(stray)
+                # The stray ends in the group of its home, or in the group into which the home itself is merged.
                 merged[stray] = merged.get(bundle, bundle)
                 # A node that is new to the bundle has reserved room for the whole keyspace already.
                 for node in set(bundle.row).intersection(bundle.before):

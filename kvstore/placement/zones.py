@@ -3,6 +3,9 @@
 With fewer zones than replicas, one zone has a *surplus* replica of a partition, and quorums fail without that zone. If
 partitions had it in different zones, the cluster would need all of them. So the planner puts the surplus replicas of
 all partitions, and the surplus voter of the metadata, into one *home zone*.
+
+A *row* lists the nodes of a partition's replicas. The *leader zone* is the one that the setting `raft.leader_zone`
+prefers for leaders.
 """
 
 from collections import Counter

@@ -168,6 +168,9 @@ class AsyncMirror(Mapping[bytes, V]):
             self._state.apply(record, wall)
 
         if not self.is_complete and not event.during_snapshot:
+            # A watch fails with UnknownKeyspace when a restore replaces its keyspace. The backup may lack the keys of
+            # running leases, which can register them again. So a missing key that expires within `LEASE_S_MAX` stays
+            # until its expiry.
             awaits_leases = isinstance(self.error, UnknownKeyspace) and not self._has_local_expiry
             self._state.end_snapshot(wall + LEASE_S_MAX if awaits_leases else wall)
             self.is_complete = True
@@ -190,6 +193,7 @@ class AsyncMirror(Mapping[bytes, V]):
 
     def _update_cut_off(self) -> None:
         has_no_events = self.error is not None or self._watch.is_cut_off()
+        # Unconfirmed keys are those that the mirror still has, although its latest snapshot lacked them.
         has_missing_keys = self.is_complete and self._state.has_unconfirmed_keys
         self.is_cut_off = has_no_events or has_missing_keys or self._is_unanswered or self._has_overdue_keys
 

@@ -1,4 +1,9 @@
-"""The Redis port of a node: its connections and its metrics."""
+"""The Redis port of a node: its connections and its metrics.
+
+The connections share two means against conflicts between their transactions. `KeyTurns` runs those that write the same
+keys one after the other, and `SharedCommits` lets scripts and MULTI blocks that wait for the same keys commit together.
+The node's *gate* (`server/access/gate.py`) calls its watchers when users, roles or tokens change, or a token expires.
+"""
 
 import asyncio
 from itertools import count
@@ -66,6 +71,8 @@ class RedisServer:
 
     def _close_lost_logins(self) -> None:
         for connection in self.connections:
+            # `check_login` updates whether the connection may run commands. One that may not stays open for AUTH,
+            # unless it has lost a login, or has used data before a login became necessary.
             if not connection.session.check_login() and connection.session.has_lost_login:
                 connection.close()
 

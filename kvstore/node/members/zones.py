@@ -33,6 +33,8 @@ class Zones:
             {name: peer.round_trip.ms for name, peer in self._liveness.peers.items() if peer.round_trip.ms},
             neighbours={name for name, node in ring.nodes.items() if node.zone == self._zone},
         )
+        # This is the node's own setting. While a peer has another one, the agreed zone is empty, and `_favour` must
+        # still run to withdraw the preference.
         if self._liveness.leader_zone:
             self._favour(out, self._running_in_leader_zone(ring.nodes))
 
@@ -45,5 +47,6 @@ class Zones:
     def _favour(self, out: StepOutput, favoured: frozenset[NodeId]) -> None:
         for group in list(self._replicas.raft_groups()):
             if favoured != group.favoured_to_lead:
+                # The new preference may step the group, and the node completes a step only for touched replicas.
                 self._replicas.touch(group.group)
                 group.favour_as_leaders(out, favoured)

@@ -3,6 +3,10 @@
 A session must never see the data go back in time, even if it changes to another leader. So its requests carry a
 *vector*: for each writer (*actor*), the number of the last write that the session has seen. If the leader's own vector
 does not include that one, the partition adds the request here, and calls `on_applied` after each of its steps.
+
+A client without a session also sends the latest vector that it has seen, so that a change of leaders rarely takes it
+back in time (`client/rpc/seen_positions.py`). It marks that vector with the prefix `BRIEF_WAIT`, because it would
+rather try another leader than wait long.
 """
 
 from collections.abc import Callable
@@ -82,6 +86,8 @@ def decode_seen(after: bytes, actor: int, counter: int) -> Context:
     Whether other actors have written that much is unknown here: if not, the request times out.
     """
     seen = decode_position(after)
+    # Writes beyond the leader's own counter were lost, which ends a session. A client without one must not fail for
+    # that: its request times out here, and it tries another leader or gives the vector up.
     if seen.get(actor, 0) > counter and not after.startswith(BRIEF_WAIT):
         raise InvalidRequest(UNKNOWN_WRITES)
     return seen

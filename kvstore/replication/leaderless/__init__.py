@@ -50,6 +50,7 @@ replicas may still have what it sent before that, so it writes as a new actor af
     reconfiguration.py from one step of a change to the next      catch_up.py       how a new replica gets the records
 
     early_writes.py                   writes that wait for the value which they replace
+    publications.py                   the records of committed transactions
     handoff.py                        hints that a coordinator keeps in memory; fallback nodes for sloppy writes
     hint_store.py                     the hints of a fallback node, on disk
     anti_entropy/driver.py            connects anti-entropy to the steps of a replica

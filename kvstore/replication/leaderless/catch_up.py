@@ -117,6 +117,7 @@ class CatchUp:
         if self.phase is not Phase.RECORDS:
             return FetchOperations(self._request_id, self._bound, self._operations_cursor)
         settings = replica.settings
+        # With `is_repair`, the source skips a damaged row instead of leaving the request unanswered.
         return FetchPage(self._request_id, self.cursor, b"", settings.batch_records_max, settings.batch_bytes_max, True)
 
     def _enter(self, replica: "LeaderlessReplica", phase: Phase) -> None:
@@ -154,10 +155,11 @@ class CatchUp:
             self._bound = reply.stamp
             self._actor = reply.actor
             self._enter(replica, Phase.RECORDS)
-        elif reply.actor != self._actor:
+        elif reply.actor != self._actor:  # the source may have lost records since it sent the bound
             self._begin_again(replica)
         else:
             remember_runs(replica, reply.runs)
+            # For the throttle, ten operations count as one key.
             self._charge(replica, now, sum(count for _, _, count, _ in reply.runs) / 10, RUN_BYTES * len(reply.runs))
             self._operations_cursor = reply.upto
             self._enter(replica, Phase.OPERATIONS if reply.upto else Phase.DISK)

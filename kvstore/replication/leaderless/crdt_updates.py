@@ -5,6 +5,9 @@ readers join them in the same way. For storage, comparison and repair a CRDT is 
 
 The state after an update contains not only this update but everything that its coordinator had. So neither of two
 attempts of one operation may replace the other, as is done for plain values (`record_store.py`).
+
+A *dot* (actor, counter) identifies a write, and a *context* is the set of writes that a client or a record has seen
+(`core/causality.py`). A put carries a whole CRDT, which is merged into the present one.
 """
 
 from collections.abc import Sequence

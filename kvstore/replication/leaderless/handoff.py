@@ -9,6 +9,9 @@ differences instead.
 stores the write for one of the missing replicas and returns it later (`hint_store.py`). For writes that allow it, a
 hint on the disk of such a fallback node counts like that replica. Reads never query fallback nodes: until the hint is
 returned, R + W > N does not guarantee that a read finds the write.
+
+The `tag` of records is the last round of tombstone collection in which their sender had voted when it read them
+(`tombstone_gc.py`).
 """
 
 from collections.abc import Container

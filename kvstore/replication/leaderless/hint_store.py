@@ -12,6 +12,10 @@ a Log-Structured File System", SOSP 1991). After a crash, hints that were alread
 merging them changes nothing.
 
 Hints for a node that is dead, or no replica any more, become hints for all other replicas.
+
+The `tag` of records is the last round of tombstone collection in which their sender had voted when it read them
+(`tombstone_gc.py`). An owner drops records whose tag is too old, so hints that are merged or sent together get the
+smallest of their tags.
 """
 
 from collections import Counter

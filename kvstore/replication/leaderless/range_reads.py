@@ -2,6 +2,10 @@
 
 As with reads by key (`reads.py`), a page of several replicas is returned only when R replicas have its records on disk.
 So no later read of a majority is older than a scan of a majority.
+
+While the replicas change, the *second set* is the side, old or new, that reads do not query, but that must store their
+results, too (`configuration.py`). In a `before_any_change` block, an unexpected exception fails only the request
+(RequestFailed), instead of ending the node.
 """
 
 from collections import deque
@@ -206,6 +210,7 @@ class Pages:
         elif peer in page.requested and not reply.recovering:
             page.responses[peer] = reply
             size = len(reply.records) + sum([len(record) for _, record in reply.records]) // RECORD_BYTES
+            # The window grows by one page with each response, and shrinks at once if the pages are large.
             self._window = min(self._window + 1, OPEN_PAGES_MAX, 1 + WINDOW_RECORDS // (1 + size))
             self._finish_if_complete(replica, now, reply.id, page, out)
             self._begin_queued(replica, now, out)

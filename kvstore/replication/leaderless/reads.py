@@ -6,13 +6,17 @@ records before the answer leaves (*blocking read repair*). With R more than half
 reads never go back in time. For the same reason, a read of several replicas is answered only when its result is on
 their disks. A read of one replica returns what that replica has at the moment, without any such guarantee.
 
-While the replicas change, a quorum of the second set stores the result as well (`configuration.py`).
+While the replicas change, reads query either the old or the new ones. In some steps a quorum of the other side, the
+*second set*, must store the result as well (`configuration.py`).
 
 If a replica is late and another one is available, the coordinator queries that one, too: see `hedging.py`.
 
 Requests that begin together form one *shared read*, with one message for all their keys. It only compares digests. If
 they differ or do not arrive, each request continues as a read of its own. So a key that needs a repair, or has a
 damaged row, does not affect the requests for other keys.
+
+In a `before_any_change` block, an unexpected exception fails only the request (RequestFailed), instead of ending the
+node.
 """
 
 from collections.abc import Collection
@@ -360,7 +364,9 @@ class QuorumReads:
         if read is None or peer not in read.requested or read.answered_by:
             return
 
-        # The damaged row may have held a tombstone that this replica voted for.
+        # The tag is the last round of tombstone collection in which the peer had voted (`tombstone_gc.py`). This
+        # replica's damaged or lost row may have held a tombstone that it voted for in a later round, and the response
+        # could bring the deleted value back. So the peer is asked to skip to that round, and `tick` repeats the read.
         if not read.counts_self and reply.tag < replica.gc_epochs.voted:
             replica.tombstone_collector.on_old_records(replica, peer, replica.gc_epochs.voted, out)
             return

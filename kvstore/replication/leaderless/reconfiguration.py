@@ -59,6 +59,8 @@ def plan_recovery(replica: "LeaderlessReplica", old: Configuration | None) -> No
     if not new.is_current:
         return
     if new.has_floor:
+        # Records from before the last completed round of tombstone collection are refused from now on. The vote skips
+        # all round numbers that were used before this change (`tombstone_gc.py`).
         replica.gc_epochs.set_floor(new.floor)
         replica.gc_epochs.vote(new.number << CHANGE_ROUND_BITS)
 
@@ -85,6 +87,7 @@ def _catch_up_of(replica: "LeaderlessReplica") -> CatchUp | None:
     is_new = me not in configuration.before
     if not (replica.lacks_records if is_new else _must_compare(configuration) and me in configuration.after):
         return None
+    # The first one is the source of the copy: a replica that leaves, if there is one.
     sources = sorted(set(configuration.before) - {me}, key=lambda node: (node in configuration.after, node))
     return CatchUp(sources, replica.copy_from if is_new else None)
 

@@ -9,6 +9,9 @@ reappear beside its replacement; a deleted value would come back. So replicas st
 a stored operation that is not among the siblings was replaced.
 
 The changes of one step (`StepLog`) are in the table at once, and in one log entry at the end of the step.
+
+An *operation* is a client's write, identified by (client, sequence) in all its attempts. A *dot* (actor, counter)
+identifies one execution of it (`core/causality.py`).
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,10 @@
-"""Leaderless replica: one node's copy of a partition, as a function from events to effects."""
+"""Leaderless replica: one node's copy of a partition, as a function from events to effects.
+
+The replica numbers its writes as an *actor*, a random id that it replaces whenever it may have lost count
+(`core/causality.py`). A *fallback node* has no replica, but stores hints for one that is down (`handoff.py`). While the
+replicas change, a write may need a further quorum in the *second set* (`configuration.py`). `gc_epochs` has the rounds
+of tombstone collection, by which a `tag` shows whether records are too old (`tombstone_gc.py`).
+"""
 
 from collections.abc import Callable, Container
 from random import Random
@@ -457,7 +463,7 @@ class LeaderlessReplica:
                 self.merge(message.records)
         except Corruption:
             for key, _ in message.records:
-                self.known_or_unknown(key)
+                self.known_or_unknown(key)  # starts the repair of a damaged row
             return
         out.send_after_fsync.append((sender, Stored(message.id)))
 
@@ -465,8 +471,9 @@ class LeaderlessReplica:
         """Reject records that may be older than a tombstone which was removed. The requester sends its request
         again.
         """
+        # A fallback node would repeat its hints for ever, so it gets an acknowledgement although they are dropped.
         if isinstance(message, Store) and sender not in self.written_peers and not self.gc_epochs.needs_floor:
-            out.send.append((sender, Stored(message.id)))  # the coordinator delivered it before it voted in that round
+            out.send.append((sender, Stored(message.id)))  # their coordinator delivered them before it voted
         self.tombstone_collector.on_old_records(self, sender, self.gc_epochs.collected, out)
 
     def _on_fetch(self, now: Instant, sender: NodeId, message: Fetch, out: Effects) -> None:

@@ -455,6 +455,7 @@ class TombstoneCollector:
         must first vote.
         """
         if sender in replica.written_peers and not replica.gc_epochs.needs_floor:
+            # A proposal without keys only makes its receiver skip to that round, which raises the tag of its records.
             out.send.append((sender, Propose(0, least, [], [])))
 
     def _request_floor(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
@@ -490,6 +491,7 @@ def _free_expired_siblings(
     replica: "LeaderlessReplica", due: Tombstones, now: Instant, keys: list[bytes], out: Effects
 ) -> None:
     """Replace expired values beside live ones by tombstones, on all replicas. Their records may never be collected."""
+    # While no peer confirms the wall clock, values may only seem to have expired.
     if not replica.clock.is_wall_checked:
         due.retry_at(keys, Millis(now.wall + _RETRY_DELAY_MS))
         return

@@ -3,6 +3,9 @@
 One `Store` goes to every replica that is up, and is repeated while a request waits for the acknowledgement. Afterwards,
 and for replicas that are down, the coordinator keeps a hint (`handoff.py`). If hints may count for the
 quorum, fallback nodes are asked to store some for the replicas that are down (`handoff.py`).
+
+The `tag` of records is the last round of tombstone collection in which their sender had voted when it read them
+(`tombstone_gc.py`). A replica that has completed a later round rejects them.
 """
 
 from typing import TYPE_CHECKING, Protocol

@@ -9,6 +9,11 @@ Many puts take a fast path that works on columns, because an object and a call f
 
 In all other cases the writes are handled one by one (`write_rules.py`, `LeaderlessReplica.merge`), with the same
 result.
+
+A *dot* (actor, counter) identifies a write, and a *context* is the set of writes that a client or a record has seen
+(`core/causality.py`). The writes of transactions have the actor `TRANSACTION_ACTOR`, and the stamp of their commit as
+the counter. In a `before_any_change` block, an unexpected exception fails only the request (RequestFailed), instead of
+ending the node.
 """
 
 from collections.abc import Sequence

@@ -26,6 +26,8 @@ Read `change_sets.py` first: it explains the idea in one page.
     causal_buffer.py      commits that arrive too early          row_repair.py       damaged rows
     log_retention.py      entries that the log keeps             kept_log.py         unsent writes of an older disk
     divergence.py         writes that an offline leader cannot send
+    transactions.py       the checks and writes of causal transactions
+    expired_crdts.py      deletes the CRDTs that have expired
     deferred_commits.py   a busy leader replicates in batches
     fetch_hold.py         keeps the log for a leader that fetches the state
     lagging_peers.py      slows writers and keeps the log, so that a leader that is far behind catches up

@@ -1,4 +1,8 @@
-"""Commits of other leaders that wait: for commits that they depend on, or for the next fsync of a busy leader."""
+"""Commits of other leaders that wait: for commits that they depend on, or for the next fsync of a busy leader.
+
+A commit has the writes `first` to `last` of one actor, its `origin`. A *vector* has, for each actor, the number of the
+last write that a leader has applied (`change_sets.py`).
+"""
 
 from typing import Final
 

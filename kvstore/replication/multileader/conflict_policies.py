@@ -104,6 +104,8 @@ class Siblings:
     def after(self, known: Versions, change: Change) -> Versions:
         sibling, get = change.sibling, change.context.get
         actor, counter = sibling.actor, sibling.counter
+        # A value stays unless the context covers it, or it is this write itself, applied again. A context may name a
+        # single write under the negative number of its actor (`core/causality.py`).
         left = [
             each
             for each in known.siblings

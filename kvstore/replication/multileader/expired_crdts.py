@@ -58,6 +58,7 @@ class ExpiredCrdts:
         if self._round_began is None:
             return True
 
+        # These peers may know of writers that this leader does not, so their vectors cannot end the round yet.
         uncertain = [link for link in replica.links.values() if link.knows_other_leaders(replica)]
         for link in uncertain:
             if link.peer not in replica.down:

@@ -4,6 +4,9 @@ Where the last writer wins, a tombstone is collected when all leaders have confi
 ran on another disk meanwhile, that disk gave the confirmation, and knew nothing of these writes. So a put may have lost
 to a tombstone that is gone. Such a put becomes a delete with the same dot and stamp, which leaves the key as it is, and
 its value goes to the conflict ledger. All other writes are applied and sent unchanged.
+
+The *conflict ledger* keeps dropped values, so that an operator can restore them. A *dot* (actor, counter) identifies a
+write, and its stamp decides which write is the last.
 """
 
 from msgspec.structs import replace

@@ -38,6 +38,7 @@ class LocalReads:
 
     def answer_after(self, index: Index, handle: int, answer: Answer, out: Effects) -> None:
         """Answer a read when this entry is on disk."""
+        # `_steps` begins with the oldest entry that is not on disk yet.
         if self._steps and index >= self._steps[0][0]:
             self._waiting.append((index, handle, answer))
         else:

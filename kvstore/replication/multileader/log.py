@@ -5,6 +5,10 @@ may continue from its own vector. An entry is a `LoggedStep` and contains the ve
 vector is found by binary search, and a restart reads one entry to restore the vector.
 
 At a start the entries are replayed into the table, which may contain some of them already.
+
+A *vector* has, for each writer (*actor*), the number of the last write that a leader has applied (`change_sets.py`).
+The *head* of an entry is the entry without its commits and records. The *tail* is the end of the log, which is also in
+memory.
 """
 
 from collections import deque

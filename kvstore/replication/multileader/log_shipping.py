@@ -347,6 +347,8 @@ class Link:
         log = replica.log
         actors = replica.vector if self._sends_all else self._actors(replica)
         relation = self.offline_relation
+        # An offline leader with a prefix has only parts of the commits that it has received. So it sends the writes of
+        # an actor only up to the last one that it has made itself.
         ends = None if relation is None or relation.can_forward else replica.own_writes
 
         commits: list[tuple[int, bytes]] = []

@@ -16,6 +16,9 @@ it is on all remaining leaders at the end.
 A tombstone may be collected without the arriving leader only before its admission. Then all leaders had applied the
 delete, so the state that it fetches later has the delete, too. A dead leader has no link, but its last writes may still
 spread. So collection continues only when no dead node is a replica, and with vectors that were sent after that.
+
+A *vector* has, for each writer (*actor*), the number of the last write that a leader has applied (`change_sets.py`). A
+leader has a *link* to each other one, with the vector that this peer has reported.
 """
 
 from collections.abc import Iterable

@@ -3,6 +3,12 @@
 Reads are answered from this leader's records as soon as these are on its disk. A client may use what it has read for
 writes elsewhere. So a read never returns what a crash could still undo: it waits for the log entries that changed its
 keys. Mostly there are none.
+
+A leader numbers its writes as an *actor*, and its *vector* has the last applied number of each actor
+(`change_sets.py`). It has a *link* to each other leader. An *offline leader* is a database outside the cluster, which
+is its *home*, and may have only the keys with a prefix (`log_shipping.py`). Then its actor has a *proof* (`actors.py`).
+In a `before_any_change` block, an unexpected exception fails only the request (RequestFailed), instead of ending the
+node.
 """
 
 from collections.abc import Iterable, Mapping
@@ -226,6 +232,7 @@ class MultileaderReplica:
             self.links[peer] = Link(peer, offline_relations[peer])
             self.down.add(peer)
         names = sorted(peer for peer, relation in offline_relations.items() if not relation.is_home)
+        # The digest is odd, so that it differs from 0, which means "none", and from `UNANNOUNCED_WRITES`.
         self.offline_digest = key_hash(" ".join(names).encode()) | 1 if names else 0
 
     def _set_membership(self, membership: Membership, out: Effects) -> None:
@@ -322,7 +329,7 @@ class MultileaderReplica:
             case Received(sender=sender, message=message):
                 if sender in self.links:
                     self._on_message(now, sender, message, out)
-                elif sender == self.me and isinstance(message, Commits):  # of a log that was put aside
+                elif sender == self.me and isinstance(message, Commits):  # from an older disk (`kept_log.py`)
                     self._accept(message)
             case WritesRequested(writes=writes):
                 self._on_writes_requested(now, writes, out)

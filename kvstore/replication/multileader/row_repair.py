@@ -6,9 +6,9 @@ keys: under load it always does. Until then the key counts as damaged for copies
 that is up has those writes.
 
 A leader that copies the state of one with a damaged row may lack writes to that key, and treats its own row as damaged,
-too. If that has happened at all leaders, those writes are gone. The leader with the first name then merges the rows
-that are still readable, and the others repair theirs from it. Without any readable row the key is *lost*: it is refused
-until a client deletes it.
+too. If that has happened at all leaders, those writes are gone. The leader with the smallest name then merges the
+rows that are still readable, and the others repair theirs from it. Without any readable row the key is *lost*: it is
+refused until a client deletes it.
 """
 
 from collections import Counter
@@ -156,6 +156,7 @@ class RowRepair:
                 number = replica.next_number()
                 self._requests[number] = key
                 self._attempts[key] += 1
+                # The request is for a page of one record that begins at the key.
                 out.send.append((peers[self._attempts[key] % len(peers)], FetchState(number, key, 1, 1)))
         for number in list(self._requests)[:-_OPEN_REQUESTS_MAX]:
             del self._requests[number]

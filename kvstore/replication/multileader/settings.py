@@ -40,7 +40,7 @@ class MultileaderSettings(NamedTuple):
     """Messages that may be sent to one leader before it acknowledges them."""
     batch_bytes: int = 256 << 10
     """Approximate size of one of these messages; a larger commit is sent alone."""
-    inbox_bytes_max: int = 16 << 20
+    inbox_bytes_max: int = 16 << 20  # of received commits that wait (`causal_buffer.py`)
     log_bytes_max: int = 64 << 20
     """Bytes of commits that are kept for leaders that are away. A leader that lacks more gets the state instead."""
     collect_after_ms: Millis = Millis(1_000)

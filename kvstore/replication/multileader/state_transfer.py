@@ -317,6 +317,7 @@ class StateTransfer:
         self._damaged_pages[source] += 1
         others = [link for link in replica.links.values() if link.is_source and link.peer != source]
         may_wait = replica.is_recovering and not replica.is_offline_leader
+        # The count stays below `DAMAGED_PAGES_MAX` while a leader is down, but can still cause a change of the source.
         if may_wait and any(link.peer in replica.down for link in others):
             self._damaged_pages[source] = min(self._damaged_pages[source], 2)
         if self._damaged_pages[source] > 1 and any(self._is_intact(replica, link) for link in others):

@@ -1,4 +1,9 @@
-"""Collects the changes of one step. They are in the table at once, and in the leader's log at the end of the step."""
+"""Collects the changes of one step. They are in the table at once, and in the leader's log at the end of the step.
+
+The leader's own writes of a step become one *commit*. A *vector* has, for each writer (*actor*), the number of the last
+write that a leader has applied (`change_sets.py`). Records that are merged or replaced are logged whole, because no
+commit describes them.
+"""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
@@ -196,6 +201,7 @@ class StepLog:
         """Return this leader's writes of this step as a commit."""
         changes, self._changes = self._changes, []
         actor, last = replica.actor, replica.counter
+        # Other leaders apply the commits of an actor in order, so a commit names only its new dependencies.
         needs = {
             each: count
             for each, count in replica.vector.items()

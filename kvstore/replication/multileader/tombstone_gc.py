@@ -139,7 +139,9 @@ class TombstoneCollector:
             self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
             for peer in replica.sources:
                 link = replica.links[peer]
-                if link.offline_relation is not None or link.knows_other_leaders(replica):  # the first: the cluster
+                # A source with an offline relation is a node of this offline leader's cluster, and sends the stable
+                # vector with its own.
+                if link.offline_relation is not None or link.knows_other_leaders(replica):
                     link.request_vector(replica, out)
 
     def _collect(self, replica: "MultileaderReplica", key: bytes, wall: Millis) -> bool:
@@ -149,7 +151,7 @@ class TombstoneCollector:
             siblings = replica.table.known(key).siblings
         except Corruption:
             self.tombstones.retry_at([key], Millis(wall + RETRY_DELAY_MS))
-            return True
+            return True  # the key is in the queue again, and does not wait for the stable vector
 
         gone = [each for each in siblings if each.value is None or 0 < each.expires <= wall]
         stable = [each for each in gone if covers(self._stable, each.dot)]
@@ -209,6 +211,8 @@ class TombstoneCollector:
                 link.require_new_vector(replica)
 
     def _update_stable(self, replica: "MultileaderReplica") -> None:
+        # The floor is what all leaders had applied at one time. It is kept until it becomes stable, because under load
+        # this leader might never have applied all of the latest vectors.
         if self._floor_requires is not None and descends(replica.vector, self._floor_requires):
             self._stable, self._floor_requires = self._floor, None
         if self._floor_requires is None:

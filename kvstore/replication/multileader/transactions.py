@@ -2,6 +2,9 @@
 
 A transaction is an atomic batch with checks. Its checks and writes happen in one step, so the transactions of one
 leader are serializable. The writes of a step are replicated as one commit, so all leaders show them together.
+
+A *check* is a key that the transaction has read, with a digest of what it found. In a `before_any_change` block, an
+unexpected exception fails only the request (RequestFailed), instead of ending the node.
 """
 
 from collections.abc import Callable, Sequence
@@ -55,6 +58,7 @@ def commit_each(
         commands = request.rows[own]
         try:
             with before_any_change:
+                # A retry of a committed transaction is not checked again: its own writes may have changed the keys.
                 is_repeated = replica.table.outcome(request.client, commands[0].sequence) is not None
                 changed = None if is_repeated else _first_changed(replica, now, transaction)
                 proposals = [_proposal(replica, *each) for each in zip(commands, contexts[own], strict=True)]

@@ -4,6 +4,10 @@ Many plain puts take a fast path, because an object and a call for each put cost
 always seen the only value of its key: the row begins with the context of the put. Then it replaces that value, under
 both policies for plain values, and the new row has one value; this holds at the leader that accepts the put and at all
 others. In all other cases the writes are handled one by one (`write_rules.py`), with the same result.
+
+A *dot* (actor, counter) identifies a write, and a *context* is the set of writes that a client or a record has seen
+(`core/causality.py`). An *early* write waits, because its context has writes that this leader has not applied. In a
+`before_any_change` block, an unexpected exception fails only the request (RequestFailed), instead of ending the node.
 """
 
 from collections import deque
@@ -348,7 +352,7 @@ def _check_rows(replica: "MultileaderReplica", request: WriteRequested, contexts
     errors = []
     lost_keys = set()
     for position, command in enumerate(request.rows):
-        replica.table.outcome(request.client, command.sequence)
+        replica.table.outcome(request.client, command.sequence)  # raises if the stored outcome is damaged
         try:
             repair.check(replica, command.key)
             replica.table.known(command.key)
@@ -395,6 +399,7 @@ def _resolve(replica: "MultileaderReplica", proposal: Proposal, sibling: Sibling
 
     seen = settings.policy.seen_by_writer(after, sibling.dot)
     if not covers(seen, sibling.dot):  # nothing of the write is left, yet its client has seen it
+        # The negative actor names this write alone, without the earlier ones of its actor.
         seen = {**seen, -sibling.actor: sibling.counter}
 
     lost = dropped_by_merge(command.key, known, after) if settings.merger is not None else []

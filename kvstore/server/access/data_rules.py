@@ -6,6 +6,11 @@ here: the ring may have it by the next step.
 
 Whatever makes an answer depend on a stored value or version needs `read`, also in a write. A range must be allowed as a
 whole: nothing is silently left out.
+
+A *share* is the part of a transaction in one partition: its writes, and the checks of what it has read. A *stamp* is a
+hybrid timestamp, such as that of a snapshot. A node advances its clock to the stamp of a request, so one from the
+future is refused (`stamps.py`). A *watch group* is a consumer group of a watch. It keeps its state in the keyspace
+`WATCH_GROUPS`, under keys that begin with `KEYSPACE_ID/GROUP/`.
 """
 
 from collections.abc import Callable, Iterable
@@ -122,6 +127,7 @@ class DataRules:
         self._keys(READ, keyspace, request.keys)
         if request.lock:  # even a shared lock blocks writers, and aborts younger transactions
             self._keys(WRITE, keyspace, request.keys)
+            # A read that `spans` several partitions has one lock for each key, and the node refuses a range there.
             if not request.spans and (locked := decode_lock_request(request.lock).range) is not None:
                 self._caller.require_range(READ, keyspace, locked.start, locked.end)
                 self._caller.require_range(WRITE, keyspace, locked.start, locked.end)
@@ -130,6 +136,7 @@ class DataRules:
     def page(self, keyspace: str, request: PageRequest) -> None:
         start = request.start
         end = request.end
+        # A watch group may list its own state: a range that ends at `KEYSPACE_ID/GROUP0`, as "0" follows "/" in ASCII.
         if not (self._is_own_group(keyspace, start) and end == b"/".join(start.split(b"/")[:2]) + b"0"):
             self._caller.require_range(READ, keyspace, start, end)
         self._stamp(request.as_of)

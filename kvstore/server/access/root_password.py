@@ -1,4 +1,8 @@
-"""Sets the password of `root` from a file on the node: to found a locked cluster, or after the password was lost."""
+"""Sets the password of `root` from a file on the node: to found a locked cluster, or after the password was lost.
+
+A *locked* cluster requires a login from its first start: `auth.root_password_file` gives `root` its password, and
+enables authentication in the same action.
+"""
 
 import asyncio
 import logging
@@ -50,6 +54,8 @@ def read_root_password(path: Path, setting: str = "") -> str:
 
 async def _set_passwords(runtime: "NodeRuntime", wanted: list[tuple[str, Path | None]]) -> None:
     for password, reset in wanted:
+        # `locks` also enables authentication, and voids the action if that has ever been enabled. So the configured
+        # file cannot undo a later password, whereas a reset always applies.
         action = SetRoot(await asyncio.to_thread(hash_password, password), locks=reset is None)
         await _commit(runtime, action)
         if reset is not None:
@@ -64,6 +70,8 @@ async def _commit(runtime: "NodeRuntime", action: SetRoot) -> None:
     """Submit the action until the metadata group accepts it."""
     attempts = 0
     while True:
+        # This is None until the node is a member of a cluster and has recovered its metadata. Until then it sends no
+        # request, so a slow start does not count towards the warning.
         if known_access(runtime.node.replicas, runtime.node.me) is not None:
             answer = await runtime.request(AccessRequest(action), REQUEST_MS_MAX)
             if not isinstance(answer, Failure):

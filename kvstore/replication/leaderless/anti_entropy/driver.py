@@ -2,6 +2,9 @@
 
 The Merkle tree is rebuilt after a crash. Until it covers all records, the replica begins no exchange, and responds
 to other replicas that it is busy.
+
+An *exchange* compares this replica with one peer, and repairs the differences. Its *ticket* routes the result: it is
+the handle of a client request, one of the constants below, or 0 for a scheduled exchange.
 """
 
 from collections.abc import Collection
@@ -240,6 +243,7 @@ class AntiEntropyDriver:
         self, replica: "LeaderlessReplica", now: Instant, sender: NodeId, message: Exchange, out: Effects
     ) -> None:
         """Handle a request or response of another replica."""
+        # Equal roots show that the sender has all records, also those whose hints were dropped.
         if isinstance(message, CompareTrees) and self._counted.is_complete and message.root == self._counted.tree.root:
             replica.hints.clear_overflow(sender)
         self._apply_effects(replica, now, self._ensure_scheduler(replica, now).on_message(now, sender, message), out)

@@ -221,6 +221,7 @@ class Comparison:
         if not leaves:
             return
         yield from self._compare_keys(sorted(leaves))
+        # If no key differs, leaves that still have the same differing hashes show that one of the trees is wrong.
         if outcome.differing == 0:
             snapshots = yield from self._fetch_differing(list(leaves))
             outcome.phantom = sum(snapshot == leaves[leaf] for leaf, snapshot in snapshots.items())

@@ -328,7 +328,7 @@ class ExchangeScheduler:
                 self._resume(now, exchange, None, out)
             elif exchange.tries == self._settings.tries_max:
                 self._finish(now, f"{exchange.outcome.peer} does not answer", out)
-            elif self._throttle.free_at > now.monotonic and not exchange.tries:
+            elif self._throttle.free_at > now.monotonic and not exchange.tries:  # repetitions are not throttled
                 exchange.wake_at = self._throttle.free_at
             else:
                 self._send_request(now, exchange, exchange.request, out)
