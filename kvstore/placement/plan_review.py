@@ -193,7 +193,7 @@ def _missing_replicas(ring: Ring, goal: Goal, plan: MovePlan, nodes: int) -> Ite
     for (number, size), partitions in sizes.items():
         keyspace = ring.keyspace_by_id(number)
         if keyspace is not None and size < (needed := goal.replicas.get(number, keyspace.settings.replicas)):
-            advice = "add nodes" if nodes < needed else "run `cluster rebalance`"
+            advice = "add nodes" if nodes < needed else "run `cluster balance now`"
             yield f"keyspace {keyspace.name} has only {size} of {needed} replicas in {partitions} partitions: {advice}"
 
 

@@ -65,7 +65,7 @@ class ScannedTable(PageReader, LoadingTable, Protocol):
     """The table that holds the records."""
 
     def known(self, key: bytes) -> Versions:
-        """Return the record of a key; UNKNOWN if there is none. Raises Corruption."""
+        """Return the record of a key; EMPTY_VERSIONS if there is none. Raises Corruption."""
         ...
 
     def digest(self, key: bytes) -> bytes:

@@ -38,7 +38,7 @@ class RecordTable(LoadingTable, Protocol):
     """The GC round voted in last and the one completed last (`tombstone_gc.py`), as they are in the log."""
 
     def known(self, key: bytes) -> Versions:
-        """Return the versions of a key; UNKNOWN if there is no record. Raise Corruption."""
+        """Return the versions of a key; EMPTY_VERSIONS if there is no record. Raise Corruption."""
         ...
 
     def record(self, key: bytes) -> bytes:
@@ -121,7 +121,7 @@ class RecordTable(LoadingTable, Protocol):
     ) -> bytes:
         """Encode changes as the payload of one log entry: records, and operations that the records do not show.
 
-        `removed`: keys that were deleted before the records were put. `rounds`: the new value of `rounds`, if it
+        `removed`: keys that were deleted before the records were put. `rounds`: the new `gc_rounds`, if it
         changed.
         """
         ...

@@ -602,7 +602,7 @@ class LeaderlessReplica:
         self.step_log.remove(key)
 
     def known_or_unknown(self, key: bytes) -> Versions:
-        """Return the versions of a key; UNKNOWN if the row is damaged, which also starts its repair."""
+        """Return the versions of a key; EMPTY_VERSIONS if the row is damaged, which also starts its repair."""
         try:
             return self.table.known(key)
         except Corruption:

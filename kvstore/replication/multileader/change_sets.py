@@ -96,7 +96,7 @@ class RecordTable(LoadingTable, Protocol):
     """Records by key. A change is visible at once; the log entry that is written with it makes it durable."""
 
     def known(self, key: bytes) -> Versions:
-        """Return the versions of a key; UNKNOWN if there is no record. Raise Corruption."""
+        """Return the versions of a key; EMPTY_VERSIONS if there is no record. Raise Corruption."""
         ...
 
     def record(self, key: bytes) -> bytes:
