@@ -46,7 +46,7 @@ WINDOW_S: Final = 8.0
 WARMUP_SHARE: Final = 0.2
 KEYS_PER_RECORD: Final = 5
 """The records of YCSB are ten times as large as the other values, so fewer are loaded."""
-ORDER: Final = ("get", "B", "E", "A", "put", "rmw")
+ORDER: Final = ("get", "E", "A", "put", "rmw")
 """Reads come first in a store's turn, since etcd reads slowly after many writes."""
 COLD_PLAN: Final = cold.Plan(loads=("get", "put_many"))
 IDLE_CORES: Final = 0.3
@@ -64,7 +64,7 @@ class Table(NamedTuple):
 
 
 TABLES: Final = (
-    Table("ycsb", ("A", "B", "E"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, "etcd")),
+    Table("ycsb", ("A", "E"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, "etcd")),
     Table("workers", ("put", "get"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, *PEERS)),
     Table("one worker", ("put", "get"), 1, has_workers=True, stores=(OURS, *PEERS)),
     Table("pipelined", ("put", "get", "rmw"), 64, has_workers=False, stores=(OURS, *PEERS)),
@@ -198,7 +198,7 @@ def filled(page: str, sections: Mapping[str, str]) -> str:
 def command(
     seconds: float, rounds: int, keys: int, with_cold: bool, write: bool, folder: Path | None, output: str
 ) -> None:
-    """Measure every table of the manual, beside etcd and Valkey. A round takes about seven minutes."""
+    """Measure every table of the manual, beside etcd and Valkey. A round takes about six minutes."""
     common = Measurement(
         op="put", outstanding=WORKERS, seconds=seconds, warmup_s=seconds * WARMUP_SHARE, key_count=keys
     )

@@ -6,9 +6,6 @@
 
 Commits and snapshots are encrypted before they leave this process. The encryption keys never reach the cluster.
 
-Rights: `load` and `states` need `read` on log/ and view/. `catch_up` and `rebuild` also need `write` on view/, `append`
-and `execute` also on log/, and `erase` also on erased/. All of them need the key folder, so they run on its machine.
-
 Limits:
 - Streams have no common order, and one append changes one stream.
 - A projection has a part for each person, which erasure needs. A query over all persons reads all parts.
