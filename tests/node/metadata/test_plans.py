@@ -410,6 +410,16 @@ def test_the_settings_have_the_larger_number_of_replicas_while_partitions_differ
     assert (cluster.held(mode).total(), cluster.held("neighbour").total()) == (8 * count, 24)
 
 
+def test_missing_replicas_are_restored_if_the_quorums_overlap_only_without_them(monkeypatch):
+    cluster = cluster_with(3, ())
+    cluster.create("weak", mode="leaderless", partitions=1, read_quorum=1, write_quorum=2)
+    monkeypatch.setattr(cluster, "_check_layout", lambda: None)
+    cluster.move(cluster.ring.keyspace("weak").partitions[0].group, ("n1", "n2"))
+    cluster.commit(Rebalance())
+    cluster.settle()
+    assert cluster.held("weak").total() == 3
+
+
 def test_missing_replicas_are_named_and_restored(monkeypatch):
     cluster = cluster_with()
     monkeypatch.setattr(cluster, "_check_layout", lambda: None)

@@ -71,7 +71,9 @@ def with_change(state: Metadata, begin: BeginChange) -> Metadata:
 
     kind = Kind.RAFT if place is None else KIND_OF_MODE[place.keyspace.settings.mode]
     if place is not None and kind == Kind.LEADERLESS:
-        check_quorums_overlap(place.keyspace.settings, len(present.replicas), len(after))
+        # A partition that lacks replicas may always get those of its keyspace, even if their quorums do not overlap.
+        settings = place.keyspace.settings
+        check_quorums_overlap(settings, max(len(present.replicas), settings.replicas), len(after))
 
     change = ReplicaChange(state.next_change, group, kind, present.replicas, after)
     return replace(state, epoch=state.epoch + 1, changes=(*state.changes, change), next_change=change.number + 1)
