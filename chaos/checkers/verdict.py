@@ -32,6 +32,15 @@ class Counterexample:
 
 
 @dataclass(frozen=True, slots=True)
+class Checked:
+    """How much a checker has compared."""
+
+    count: int
+    noun: str
+    """What it counts, in the singular: `read`."""
+
+
+@dataclass(frozen=True, slots=True)
 class Verdict:
     """The result of one checker. `findings` are sentences: the errors found, or why the result is unknown."""
 
@@ -43,13 +52,21 @@ class Verdict:
     """The anomalies that it found, and that are inherent in the mode."""
     lost_writes: int | None = field(default=None, kw_only=True)
     """The number of acknowledged writes that are lost, if the checker counts them. One finding may cover many."""
+    checked: Checked | None = field(default=None, kw_only=True, compare=False)
+    """None if the checker stopped early, and in the recordings of older releases."""
 
     def __str__(self) -> str:
         return self.answer.value + (f": {'; '.join(self.findings)}" if self.findings else "")
 
 
-def verdict_of(findings: tuple[str, ...], excused: Iterable[Excused] = (), lost_writes: int | None = None) -> Verdict:
+def verdict_of(
+    findings: tuple[str, ...],
+    excused: Iterable[Excused] = (),
+    lost_writes: int | None = None,
+    *,
+    checked: Checked | None = None,
+) -> Verdict:
     """Return the verdict of a checker that always finishes: valid exactly if there are no findings."""
     if not findings:
-        return Verdict(Answer.VALID, excused=frozenset(excused))
-    return Verdict(Answer.INVALID, findings, excused=frozenset(excused), lost_writes=lost_writes)
+        return Verdict(Answer.VALID, excused=frozenset(excused), checked=checked)
+    return Verdict(Answer.INVALID, findings, excused=frozenset(excused), lost_writes=lost_writes, checked=checked)
