@@ -11,6 +11,7 @@ version.
                              repetition, corruption, partitions, limited bandwidth
     disk.py                  a disk whose fsync takes time, and which loses what is not synced
     data_file.py             what the node reads of it: the rows of the journal are not visible at once
+    cpu.py                   the virtual time that a step costs, for runs about overload
     machine.py               a computer: its clocks, disk and links, and the node process that runs on it
     recorded_environment.py  the effects of a step as a list, so that a process can be killed or sleep in the middle
     cluster.py               all machines, and the injection of faults
