@@ -65,7 +65,10 @@ class SimTestbed:
         self._clients += 1
         target = Target(endpoints or tuple(f"{node}:1" for node in self.nodes), zone=zone)
         name = name or f"client {self._clients}"
-        return AsyncSimClient(self.cluster, self.loop, name, home, target, transport or SimTransport, timeout=timeout_s)
+        transport = transport or SimTransport
+        client = AsyncSimClient(self.cluster, self.loop, name, home, target, transport, timeout=timeout_s)
+        client._runtime.cluster_map.spread()
+        return client
 
     async def inject(self, fault: Fault) -> None:
         self.cluster.inject(fault)
