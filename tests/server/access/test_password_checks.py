@@ -1,6 +1,7 @@
 """The cache and the queue of password checks. Hashes are cheap here, and counted."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -75,3 +76,37 @@ async def test_a_login_works_again_after_no_thread_could_be_started(hashed, monk
         patch.setattr(asyncio, "to_thread", no_thread)
         await asyncio.wait_for(checks.check("ada", "right", STORED, "a"), 10)
     assert await checks.check("ada", "right", STORED, "a")
+
+
+@pytest.mark.parametrize("users", [1, 3 * WAITING_MAX])
+async def test_a_fleet_with_correct_passwords_costs_one_hash_for_each_user(hashed, users):
+    checks = PasswordChecks()
+
+    async def log_in(number):
+        while True:
+            with suppress(Overloaded):
+                return await checks.check(f"user{number % users}", "right", STORED, f"host {number}")
+            await asyncio.sleep(0)
+
+    assert all(await asyncio.gather(*map(log_in, range(200))))
+    assert len(hashed) == users
+
+
+async def test_retries_of_a_refused_login_do_not_turn_the_cache_off(hashed, monkeypatch):
+    checks = PasswordChecks()
+    with monkeypatch.context() as patch:
+        patch.setattr(password_checks, "WAITING_MAX", 0)
+        for number in range(2 * QUICK_GUESSES_MAX):
+            with pytest.raises(Overloaded):
+                await checks.check("ada", "right", STORED, f"host {number}")
+            await asyncio.sleep(0)
+    assert all([await checks.check("ada", "right", STORED, host) for host in "abc"])
+    assert hashed == ["right"]
+
+
+async def test_hosts_with_an_outdated_password_do_not_delay_the_others(hashed):
+    checks = PasswordChecks()
+    given = ["old"] * 100 + ["right"] * 100
+    results = await asyncio.gather(*(checks.check("ada", each, STORED, str(host)) for host, each in enumerate(given)))
+    assert results == [False] * 100 + [True] * 100
+    assert hashed == ["old", "right"]
