@@ -2,7 +2,8 @@
 
 A node's *load* is the rate of operations on the partitions of which it has a replica. A busy node gives busy partitions
 to a quiet one, and takes idle ones in return if the bytes require that. So the bytes stay balanced, and nothing moves
-back when the load ends.
+back when the load ends. In a plan that copies anyway, as after a join, the exchanges choose which partitions the new
+nodes get, and add no copy to another node.
 
 A *bundle* (`target_layout.py`) is a set of partitions, its `items`, that are in the group `origin` on the nodes
 `before` now, and that get the nodes `row`, the leader first. Their `cost` stands for their bytes, and is balanced
@@ -21,6 +22,7 @@ from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import (
     BUSY_OPERATIONS,
     GROUPS_PER_NODE_MAX,
+    NEGLIGIBLE,
     TOLERANCE,
     Bundle,
     Goal,
@@ -51,25 +53,30 @@ class _Pool:
     def __init__(self, bundles: list[Bundle], fractions: dict[NodeId, float]) -> None:
         self.bundles = bundles
         cost = sum(bundle.cost for bundle in bundles)
-        self._slack = {node: TOLERANCE * fraction * cost for node, fraction in fractions.items()}
         self.excess = {node: -fraction * cost for node, fraction in fractions.items()}
         for bundle in bundles:
             for node in bundle.row:
                 self.excess[node] += bundle.cost
 
+        # Large partitions can leave every node beyond the tolerance. That must not keep small, busy ones together.
+        self._slack = {
+            node: max(TOLERANCE * fraction * cost, abs(self.excess[node]) + NEGLIGIBLE * fraction * cost)
+            for node, fraction in fractions.items()
+        }
+
     def stays_balanced(self, node: NodeId, gained: int) -> bool:
-        """Return whether a node that gains this cost is within the tolerance, or no further from it than now."""
-        return abs(self.excess[node] + gained) <= max(self._slack[node], abs(self.excess[node]))
+        """Return whether a node that gains this cost is within the tolerance, or hardly further from it than before."""
+        return abs(self.excess[node] + gained) <= self._slack[node]
 
 
 def balance_load(
     ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle], room: DiskRoom
 ) -> list[Bundle]:
-    """Return the bundles after the exchanges. There are none if the layout needs other copies, as for a join."""
+    """Return the bundles after the exchanges. There are none while a node that leaves or is dead has replicas."""
     if not goal.balance or sum(goal.load.values()) < BUSY_OPERATIONS or ring.changes:
         return bundles
     nodes = set(goal.receivers(ring))
-    if not all(set(bundle.before) == set(bundle.row) <= nodes for bundle in bundles):
+    if not all({*bundle.before, *bundle.row} <= nodes for bundle in bundles):
         return bundles
     return _Exchanges(ring, goal, domains, bundles, room).run()
 
@@ -80,6 +87,8 @@ class _Exchanges:
     def __init__(self, ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle], room: DiskRoom) -> None:
         self._room = room
         self._nodes = goal.receivers(ring)
+        arriving = {node for bundle in bundles for node in bundle.row if node not in bundle.before}
+        self._may_copy_to = arriving or set(self._nodes)
         self._rates = goal.partition_rates(ring)
         self._overlap = domains.overlap
         self._level_max = 1 + max(LOAD_TOLERANCE, goal.tolerance)
@@ -160,7 +169,8 @@ class _Exchanges:
 
     def _movable(self, pool: _Pool, giver: NodeId, taker: NodeId) -> Iterator[Bundle]:
         for bundle in [each for each in pool.bundles if giver in each.row and taker not in each.row]:
-            if self._overlap({*bundle.row, taker} - {giver}) <= self._overlap(bundle.row):
+            may_take = taker in bundle.before or taker in self._may_copy_to
+            if may_take and self._overlap({*bundle.row, taker} - {giver}) <= self._overlap(bundle.row):
                 yield bundle
 
     def _part(self, bundle: Bundle, items: list[Item]) -> _Part:

@@ -572,6 +572,28 @@ def test_a_join_copies_only_to_the_new_node_although_the_load_is_uneven():
     assert set(cluster.copied) == {new}
 
 
+@pytest.mark.parametrize("joins", [[6], [1] * 6, [9]])
+@pytest.mark.parametrize("size", [MB, 100 * MB])
+def test_growth_spreads_the_only_busy_keyspace_and_no_replica_moves_afterwards(size, joins):
+    cluster = ModelCluster(3, zones=3)
+    cluster.create("busy", size=size)
+    for name in ("idle", "archive"):
+        cluster.create(name, size=100 * MB)
+    cluster.load = {1: 4_000.0}
+    for count in joins:
+        new = {cluster.join() for _ in range(count)}
+        cluster.settle()
+        assert set(+cluster.copied) == new
+    assert max(cluster.held("busy").values()) <= 3
+
+    moves = cluster.moves()
+    for cluster.load in ({}, {1: 6_000.0}):
+        for _ in range(plan_executor.UNEVEN_CHECKS + 1):
+            cluster.step(plan_executor.REST_MS)
+        cluster.settle()
+    assert cluster.moves() == moves
+
+
 def test_a_new_node_gets_a_large_partition_from_a_group_that_also_has_small_ones():
     cluster = ModelCluster(8)
     for name, size in (("small", MB), ("large", 1_000 * MB)):
