@@ -99,7 +99,7 @@ class MovePlan:
 
 def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
     """Plan the tasks that follow the changes in progress. The same input gives the same plan."""
-    home = home_zone(ring, goal.receivers(ring), goal.leader_zone, may_move=goal.balance)
+    home = home_zone(ring, goal.receivers(ring), goal.leader_zone)
     domains = FailureDomains(ring.nodes.values(), home)
     room = DiskRoom(ring, goal.room, goal.size_of)
 

@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from kvstore.client.cluster_view import combine_reports
 from kvstore.errors import KvError
 from kvstore.placement.cluster_plan import Leave, Rebalance, SetWeight, StageChange, describe_losses
 from kvstore.placement.keyspaces import MODES
@@ -61,16 +62,19 @@ def test_a_second_zone_that_joins_gets_one_replica_of_each_partition_evenly():
 
 
 @pytest.mark.detects("surplus-replicas-are-at-home")
-def test_the_home_follows_the_weights_and_then_the_leader_zone():
+def test_the_leader_zone_moves_the_home_but_joins_and_weights_do_not():
     cluster = with_all_modes(ModelCluster(6, zones=2))
+    new = cluster.join(zone="z1")
+    cluster.settle()
+    assert set(+cluster.copied) == {new}
     cluster.commit(SetWeight("n2", 200))
     cluster.settle()
-    assert spare_zones(cluster) == ["z0"]
+    assert spare_zones(cluster) == ["z1"]
 
-    cluster.executor.leader_zone = "z0"
+    cluster.executor.leader_zone = "z1"
     cluster.commit(Rebalance())
     cluster.settle()
-    assert spare_zones(cluster) == ["z1"]
+    assert spare_zones(cluster) == ["z0"]
 
 
 def test_a_leave_and_a_new_keyspace_do_not_move_the_home():
@@ -106,6 +110,27 @@ def test_a_leave_says_beforehand_that_a_node_will_be_alone_in_its_zone():
     assert cluster.show().warnings == ()
     cluster.act(StageChange(Leave("n2")))
     assert cluster.show().warnings == ("n5 stores everything because it is alone in zone z1: add a node there",)
+
+
+def test_the_home_zone_has_all_leaders_until_a_third_zone_joins():
+    with SimCluster(2) as cluster:
+        db = cluster.client()
+
+        def zones_with_leaders():
+            db.cluster.wait()
+            cluster.sleep(15)
+            view = combine_reports(db.status().nodes, True)
+            return view.leader_zone, {cluster.zone_of(each.leader) for each in view.data}
+
+        for zone in ("z1", "z0"):
+            cluster.add_node(zone=zone)
+            db.cluster.wait()
+        db.create_keyspace("orders")
+        assert zones_with_leaders() == ("z1", {"z1"})
+
+        cluster.add_node(zone="z2")
+        leader_zone, zones = zones_with_leaders()
+        assert leader_zone == "" and len(zones) > 1
 
 
 def test_the_home_zone_goes_on_alone_as_the_status_says():

@@ -11,6 +11,7 @@ from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinat
 from kvstore.node.members.clock_guard import ClockGuard
 from kvstore.node.members.identity import Identity
 from kvstore.node.members.liveness import Liveness
+from kvstore.node.members.zones import leader_zone_of
 from kvstore.node.metadata.leader import MetadataLeader
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.open_requests import OpenRequests
@@ -128,4 +129,4 @@ def peers_section(now: Instant, liveness: Liveness, replicas: Replicas) -> Field
         )
         for name, peer in liveness.peers.items()
     }
-    return {"peers": peers, "leader_zone": liveness.agreed_leader_zone()}
+    return {"peers": peers, "leader_zone": leader_zone_of(replicas.metadata, liveness.agreed_leader_zone())}
