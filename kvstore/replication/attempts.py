@@ -9,6 +9,10 @@ with a dot and a stamp of its own. Two rules limit the harm:
 * Where the last writer wins, a retry is stamped with the time of the first attempt, and so loses against what was
   written since. The sender gives that time as an age, so its wall clock does not matter. The result is too late by the
   time that the retry was on its way, and never earlier than the call.
+
+An addition to a counter must not be executed twice at all. So its attempts name one replica, which does not forward
+them. That replica writes the addition to its disk before it sends it to others, and so recognises a retry after a
+crash. If it has lost its disk, it refuses the retry.
 """
 
 from typing import NamedTuple
@@ -26,11 +30,13 @@ class Attempt(NamedTuple):
     """From this time on it is refused; 0: never."""
     first_sent_at: int | None = None
     """When the first attempt was sent, if an earlier one than this may have been executed."""
+    is_for_one_replica: bool = False
+    """Whether a retry comes to this replica, which must then recognise it."""
 
     @classmethod
-    def arriving(cls, now: Instant, expires_at: int, age_ms: int) -> "Attempt":
+    def arriving(cls, now: Instant, expires_at: int, age_ms: int, is_for_one_replica: bool = False) -> "Attempt":
         """Return the timing of a request that arrives now with these fields."""
-        return cls(expires_at, now.monotonic - age_ms if age_ms else None)
+        return cls(expires_at, now.monotonic - age_ms if age_ms else None, is_for_one_replica)
 
     @property
     def is_retry(self) -> bool:

@@ -51,6 +51,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 tuple(write.quota_exemptions),
                 write.bulk_calls,
                 write.bulk_keys,
+                write.only_node,
             )
 
         case "read":
@@ -126,6 +127,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.divisible = request.divisible
             call.write.expires_at = request.expires_at
             call.write.age_ms = request.age_ms
+            call.write.only_node = request.only_node
             call.write.to_first_leader = request.to_first_leader
             call.write.quota_exemptions.extend(request.quota_exemptions)
             call.write.bulk_calls = request.bulk_calls

@@ -3,9 +3,11 @@
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.seen_positions import SeenPositions
+from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.requests.forwards import Forwards
 from kvstore.replication import attempts
 from kvstore.replication.attempts import Attempt
+from kvstore.replication.leaderless.record_store import StepLog
 from kvstore.replication.multileader import conflict_policies
 from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
 
@@ -56,6 +58,24 @@ RULES = (
         "deleted-retries-have-no-value",
         "A retry that loses against a tombstone is sent without its value: other leaders may have removed that one.",
         replace_with(conflict_policies, "fully_expired_at", do_nothing),
+        mode="multileader",
+    ),
+    Rule(
+        "additions-reach-the-disk-first",
+        "A coordinator sends an addition to others only from its disk, so that it recognises a retry after a crash.",
+        replace_with(StepLog, "hold_messages", do_nothing),
+        mode="leaderless",
+    ),
+    Rule(
+        "rebuilt-replicas-refuse-retries",
+        "A replica that has lost its disk refuses the retry of an addition, which it may have executed before.",
+        replace_with(CausalPartition, "_checked_attempt", lambda self, now, request: Attempt()),
+        mode="leaderless",
+    ),
+    Rule(
+        "deletes-wait-for-own-writes",
+        "A client does not delete a key at a leader that lacks the client's own write of it.",
+        replace_with(SeenPositions, "unconfirmed_write", do_nothing),
         mode="multileader",
     ),
 )

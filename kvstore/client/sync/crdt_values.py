@@ -46,9 +46,10 @@ class Counter(CrdtHandle):
 
         `at_least` and `at_most` are bounds for the sum. They need a keyspace with a leader; others raise WrongMode.
 
-        In a keyspace with a leader the addition takes effect exactly once, like every write. In a leaderless keyspace
-        it is not retried after an attempt that may have been executed, because another node might count it twice. Then
-        it raises OutcomeUnknown, QuorumNotMet or DeadlineExceeded: check with `outcome(error)`.
+        In a keyspace with a leader the addition takes effect exactly once, like every write. In the other modes, an
+        interrupted addition is retried only at the same replica, because another one might count it twice. If that
+        replica does not return in time, it raises OutcomeUnknown, QuorumNotMet or DeadlineExceeded: check with
+        `outcome(error)`.
         """
         return self._thread.run_direct(self._inner.add(amount, at_least=at_least, at_most=at_most, timeout=timeout))
 

@@ -119,6 +119,8 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     bulk_calls: int = 0
     bulk_keys: int = 0
     """The batches of the application in a spanning write, and their keys. They only count as load."""
+    only_node: str = ""
+    """Leaderless and multi-leader: the only replica that may execute it (`replication/attempts.py`); empty: any."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):

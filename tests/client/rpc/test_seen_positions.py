@@ -1,7 +1,10 @@
 """A multileader client without a session stays with the replicas that have what it has seen."""
 
+from contextlib import suppress
+
 import pytest
 
+from kvstore.core.errors import NotReady
 from kvstore.testing import LocalCluster, SimCluster
 
 
@@ -87,6 +90,50 @@ def test_a_client_continues_without_a_write_that_no_reachable_leader_has(cluster
     began = cluster.now
     assert [db.get("key") for _ in range(10)] == [None] * 10
     assert cluster.now - began < seconds_max
+
+
+def delete_in_batch(db, key):
+    with db.batch() as batch:
+        batch.delete(key)
+
+
+def strand_a_write(cluster, conflicts="lww"):
+    """Return a client whose write of "key" is only at n1, which is down. All replicas have its write of "old"."""
+    client = client_of(cluster, 1)
+    client.create_keyspace("own", mode="multileader", conflicts=conflicts, partitions=1)
+    db = client.keyspace("own")
+    db.put("old", b"everywhere", write="all")
+    cluster.partition([1], [2, 3])
+    db.put("key", b"only at n1")
+    cluster.kill(1)
+    cluster.heal()
+    return db
+
+
+@pytest.mark.detects("deletes-wait-for-own-writes")
+@pytest.mark.parametrize("conflicts", ["lww", "siblings"])
+@pytest.mark.parametrize("delete", [lambda db, key: db.delete(key), delete_in_batch])
+def test_a_delete_does_not_miss_the_own_write_at_a_crashed_leader(cluster, conflicts, delete):
+    db = strand_a_write(cluster, conflicts)
+    for _ in range(2):
+        with pytest.raises(NotReady, match="when n1 is back"):
+            delete(db, "key")
+    assert db.delete("old") and not db.delete("absent")
+
+    cluster.start(1)
+    delete(db, "key")
+    cluster.sleep(3)
+    assert not list(db.scan())
+
+
+def test_a_write_that_was_lost_with_its_disk_does_not_block_deletes_for_good(cluster):
+    db = strand_a_write(cluster)
+    assert db.get("key") is None
+    cluster.wipe(1)
+    cluster.start(1)
+    with suppress(NotReady):
+        db.delete("key")
+    assert not db.delete("key")
 
 
 def test_a_short_silence_does_not_move_a_client_to_a_leader_without_its_write(cluster):

@@ -1,0 +1,61 @@
+"""An addition that a crash interrupts is retried at the same replica, and counts once."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from kvstore.core.errors import KvError
+from kvstore.faults import Crash, SlowDisk
+from kvstore.testing import SimCluster
+from tests.support.seeds import heavy_after
+
+MODES = ("leaderless", "multileader")
+
+
+def add_during_crashes(mode, seed, *, loses_disk=False):
+    """Return how many additions were acknowledged, how many ended in doubt, and the sum of the counter."""
+    outcomes = Counter()
+
+    async def add(counter):
+        try:
+            for _ in range(6):
+                await counter.add(1)
+                outcomes["acknowledged"] += 1
+        except KvError as error:
+            outcomes["in doubt"] += error.maybe_applied
+
+    async def crash_after(seconds):
+        clients = [cluster.async_client(zone=cluster.zone_of(1), write=2, timeout=20) for _ in range(4)]
+        counters = [each.counter("likes") for each in clients]
+        await asyncio.gather(*(each.value() for each in counters))
+        adding = asyncio.gather(*map(add, counters))
+        await asyncio.sleep(seconds)
+
+        cluster.inject(Crash(("n1",), torn=False))
+        if loses_disk:
+            cluster.wipe(1)
+        cluster.start(1, wait=False)
+        await adding
+        await asyncio.sleep(3)
+
+    with SimCluster(mode=mode, conflicts="crdt", partitions=1, seed=seed) as cluster:
+        cluster.inject(SlowDisk("n1", 10_000, 10_000))
+        for milliseconds in range(5, 30, 6):
+            cluster.run(crash_after(milliseconds / 1000))
+        return outcomes["acknowledged"], outcomes["in doubt"], cluster.client().counter("likes").value()
+
+
+@pytest.mark.detects("additions-reach-the-disk-first")
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("seed", heavy_after(1, range(4)))
+def test_no_addition_ends_in_doubt_if_its_replica_returns(mode, seed):
+    assert add_during_crashes(mode, seed) == (120, 0, 120)
+
+
+@pytest.mark.detects("rebuilt-replicas-refuse-retries")
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("seed", heavy_after(1, range(4)))
+def test_a_replica_that_has_lost_its_disk_does_not_add_again(mode, seed):
+    acknowledged, in_doubt, total = add_during_crashes(mode, seed, loses_disk=True)
+    assert acknowledged <= total <= acknowledged + in_doubt
