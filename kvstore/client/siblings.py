@@ -26,11 +26,16 @@ Way = Resolver | str | None
 """How siblings are resolved, see `Options.resolver`."""
 
 
+def visible(known: Versions, way: Way) -> Versions:
+    """Return the siblings that a read considers. With last writer wins, the newest hides the others."""
+    return newest_only(known) if way == LAST_WRITER_WINS else known
+
+
 def is_present(known: Versions, way: Way) -> bool:
     """Return whether a read finds at least one value."""
     if len(known.siblings) == 1:
         return known.siblings[0].value is not None
-    return not (newest_only(known) if way == LAST_WRITER_WINS else known).is_deleted
+    return not visible(known, way).is_deleted
 
 
 def found(known: Versions, way: Way) -> list[Sibling]:
@@ -38,7 +43,7 @@ def found(known: Versions, way: Way) -> list[Sibling]:
 
     If a delete is concurrent with a put, the put's value remains, except with last writer wins.
     """
-    left = newest_only(known) if way == LAST_WRITER_WINS else known
+    left = visible(known, way)
     return sorted((one for one in left.writes if one.value is not None), key=lambda one: (one.stamp, one.dot))
 
 

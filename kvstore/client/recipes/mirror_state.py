@@ -7,7 +7,6 @@ from heapq import heapify, heappop, heappush
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from kvstore.client.codecs import Codec
-from kvstore.client.options import LAST_WRITER_WINS
 from kvstore.client.records import Record, Sibling
 from kvstore.client.results import EventKind
 from kvstore.client.siblings import Way
@@ -115,9 +114,7 @@ class MirrorState(Generic[V]):
         siblings = record.concurrent
         if callable(self._resolver) and len(siblings) > 1:
             return self._codec.encode(self._resolver(record.key, [self._codec.decode(each.value) for each in siblings]))
-
-        is_delete_newest = siblings and record.version and record.version.stamp > siblings[-1].version.stamp
-        return None if is_delete_newest and self._resolver == LAST_WRITER_WINS else record.content
+        return record.content
 
     # --- expiry -------------------------------------------------------------------------------------------------------
 

@@ -138,3 +138,40 @@ def test_a_value_that_cannot_be_decoded_is_left_out(caplog):
         assert "leaves out the key b'b'" in caplog.text
         with pytest.raises(InvalidRequest, match="async with"):
             cluster.async_client().mirror().get("a")
+
+
+def test_with_last_writer_wins_it_hides_the_siblings_that_get_hides():
+    with SimCluster(mode="leaderless") as cluster:
+        db = cluster.client()
+        db.put("plan", b"paid")
+        db.put("plan", b"trial", ttl=1)
+        latest = db.with_options(resolver="lww")
+        with latest.mirror() as mirror:
+            assert mirror["plan"] == b"trial"
+            cluster.sleep(2)
+            db.expire("plan", 60)
+            cluster.sleep(1)
+            assert mirror.get("plan") is latest.get("plan") is None
+
+
+@pytest.mark.parametrize("outage_s", [9, 9.5])
+def test_leases_that_end_just_before_an_outage_does_can_register_again(outage_s):
+    with SimCluster(seed=1) as cluster:
+        cluster.client().lease(ttl=10, reregister=True).put("server", b"address")
+        with cluster.client().mirror("server") as mirror:
+            cluster.sleep(1)
+            cluster.partition([1], [2], [3])
+            cluster.sleep(outage_s)
+            cluster.heal()
+            assert unread(mirror, 8) == []
+
+
+def test_an_orderly_change_of_leader_is_no_cut():
+    with SimCluster(partitions=1) as cluster:
+        db = cluster.client()
+        with db.mirror() as mirror:
+            cluster.sleep(1)
+            cluster.stop(db.write("key", b"value").receipt.node)
+            for _ in range(30):
+                cluster.sleep(0.1)
+                assert not mirror.is_cut_off
