@@ -486,15 +486,14 @@ def test_the_description_of_a_keyspace() -> None:
 # ── the choice of the coordinator ───────────────────────────────────────────────────────────────────────────────────
 
 
-def test_the_preferred_replica_of_a_client_coordinates_all_partitions() -> None:
+def test_each_partition_is_coordinated_by_its_first_replica_that_is_up() -> None:
     async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
-        keys = [f"k{number}" for number in range(60)]
-        await db.put_many(dict.fromkeys(keys, b"1"))
+        keys = [b"k%d" % number for number in range(10)]
+        for key in keys:
+            assert (await db.write(key, b"1")).receipt.node == cluster.requested(key)[0]
         first, second, _ = cluster.requested(b"k0")
-        assert {(await db.read(key)).receipt.node for key in keys[:10]} == {first}  # type: ignore[union-attr]
-        assert [node for node in cluster.nodes if cluster.calls(node)] == [first]
         cluster.kill(first)
-        assert {(await db.read(key)).receipt.node for key in keys[:10]} == {second}  # type: ignore[union-attr]
+        assert (await db.read(b"k0")).receipt.node == second
 
     play(scenario)
 

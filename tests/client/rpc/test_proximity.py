@@ -36,7 +36,7 @@ def test_a_configured_zone_comes_before_the_distance():
 
 
 @pytest.mark.parametrize("one_way_ms", [0, 20])
-def test_clients_stay_spread_over_equally_distant_nodes_although_disks_are_slow(one_way_ms, monkeypatch):
+def test_spread_clients_stay_spread_over_equally_distant_nodes_although_disks_are_slow(one_way_ms, monkeypatch):
     pinged = set()
     ping = NodeConnection.ping
     monkeypatch.setattr(NodeConnection, "ping", lambda self: pinged.add(self.node) or ping(self))
@@ -47,6 +47,7 @@ def test_clients_stay_spread_over_equally_distant_nodes_although_disks_are_slow(
         clients = Counter()
         for _ in range(12):
             db = cluster.client()
+            db._inner._runtime.cluster_map.spread()
             (node,) = {db.write(f"key{number}", b"v").receipt.node for number in range(20)}
             clients[node] += 1
         assert len(clients) == 3

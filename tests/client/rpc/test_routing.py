@@ -57,7 +57,7 @@ def test_follower_reads_are_spread_over_the_replicas() -> None:
     assert all(set(nodes[:3]) == {"n1", "n2", "n3"} and set(nodes[3:]) == {"n4", "n5"} for nodes in requested)
 
 
-def test_each_leaderless_client_prefers_few_nodes_and_all_clients_use_all() -> None:
+def leaderless_map(client: int) -> ClusterMap:
     ring = ring_pb2.Ring(epoch=1, cluster="c", timeline=1)
     names = [f"n{number}" for number in range(6)]
     for name in names:
@@ -65,10 +65,21 @@ def test_each_leaderless_client_prefers_few_nodes_and_all_clients_use_all() -> N
     keyspace = ring.keyspaces.add(id=1, name="k", mode="leaderless")
     for number in range(64):
         keyspace.partitions.add(group=number, replicas=[names[(number + more) % 6] for more in range(3)])
+    directory = ClusterMap(client)
+    directory.update(ring)
+    return directory
+
+
+def test_all_clients_prefer_the_same_replica_of_a_partition_and_the_partitions_use_all_nodes() -> None:
+    (preferred,) = {tuple(map(leaderless_map(client).preferred_node, range(64))) for client in range(10)}
+    assert len(set(preferred)) == 6
+
+
+def test_each_spread_client_prefers_few_nodes_and_all_clients_use_all() -> None:
     load: Counter[str] = Counter()
     for client in range(600):
-        directory = ClusterMap(client)
-        directory.update(ring)
+        directory = leaderless_map(client)
+        directory.spread()
         requested = Counter(directory.preferred_node(number) for number in range(64))
         assert len(requested) <= 4 and requested == Counter(order(directory, number)[0] for number in range(64))
         load += requested
