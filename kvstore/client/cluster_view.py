@@ -69,13 +69,13 @@ class NodeView:
     files: int | None = None
     """The size of its files, of which `disk` bytes are in use."""
     is_cut_off: bool = False
-    """Whether it is DOWN for its peers, but answers the client."""
+    """Whether it is DOWN for some peers, but the client or another peer hears it."""
     version: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class OutageView:
-    """A member that sent no report, and that other nodes consider down."""
+    """A member that sent no report, and that no other node hears."""
 
     node: str
     down_ms: int | None
@@ -252,6 +252,7 @@ class ClusterView:
 
 def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
     """Combine the nodes' reports."""
+    reports = _with_named_links(reports)
     answered = [report for report in reports if "groups" in report]
     newest = max(answered, key=lambda report: int(report["epoch"]), default={})
     partitions = tuple(_partitions(answered))
@@ -294,6 +295,34 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
     )
 
 
+def hears(report: Report, sender: str) -> bool:
+    """Return whether the reporting node gets the heartbeats of another one."""
+    return bool(report.get("peers", {}).get(sender, {}).get("up"))
+
+
+def _with_named_links(reports: Sequence[Report]) -> list[Report]:
+    """Correct the reports that call a running node down. One node alone cannot tell that from a cut link."""
+    reporting = {report["node"] for report in reports if "groups" in report}
+    heard = {name for report in reports for name in report.get("peers", ()) if hears(report, name)}
+    misnamed = {f"{name} is down": name for name in reporting | heard}
+
+    def corrected(report: Report) -> Report:
+        unheard = [misnamed[problem] for problem in report["problems"] if problem in misnamed]
+        if not unheard:
+            return report
+        verb = "runs" if len(unheard) == 1 else "run"
+        link = f"cannot hear {format_names(unheard)}, which {verb}; check the network between their peer addresses"
+        return {**report, "problems": [link, *(each for each in report["problems"] if each not in misnamed)]}
+
+    return [corrected(report) if "groups" in report else report for report in reports]
+
+
+def _is_cut_off(stub: Report, reports: Iterable[Report]) -> bool:
+    name = stub.get("node", "?")
+    opinions = {hears(report, name) for report in reports if name in report.get("peers", ())}
+    return bool(stub.get("cut_off")) or opinions == {True, False}
+
+
 def _node_warnings(answered: Sequence[Report]) -> tuple[str, ...]:
     reporters: dict[str, set[str]] = {}
     for report in answered:
@@ -302,16 +331,18 @@ def _node_warnings(answered: Sequence[Report]) -> tuple[str, ...]:
     return tuple(f"{format_names(nodes)}: {text}" for text, nodes in reporters.items())
 
 
-def _outages(nodes: Iterable[NodeView], answered: Sequence[Report]) -> Iterator[OutageView]:
+def _outages(nodes: Sequence[NodeView], answered: Sequence[Report]) -> Iterator[OutageView]:
     outlooks = {each["node"]: each for report in answered for each in report.get("replacements", ())}
+    cut_off = {node.id for node in nodes if node.is_cut_off}
     for name in sorted((node.id for node in nodes if node.state == "DOWN"), key=natural_order):
         seen = [report["peers"][name] for report in answered if name in report.get("peers", ())]
-        silences = [peer.get("heard_ms_ago") for peer in seen if not peer["up"]]
-        if not silences:
+        if not seen or any(peer["up"] for peer in seen):
             continue
+        silences = [peer.get("heard_ms_ago") for peer in seen]
         down_ms = min((ms for ms in silences if ms is not None), default=None)
         if outlook := outlooks.get(name):
-            yield OutageView(name, down_ms, outlook["due_in_s"], outlook["obstacle"], outlook["command"])
+            command = "" if name in cut_off else outlook["command"]
+            yield OutageView(name, down_ms, outlook["due_in_s"], outlook["obstacle"], command)
         else:
             yield OutageView(name, down_ms)
 
@@ -342,7 +373,7 @@ def _node(report: Report, committed: Mapping[int, int], answered: Sequence[Repor
     name = str(report.get("node", "?"))
     problems = tuple(map(str, report.get("problems", ())))
     if "groups" not in report:
-        return NodeView(name, "DOWN", problems=problems, is_cut_off=report.get("cut_off", False))
+        return NodeView(name, "DOWN", problems=problems, is_cut_off=_is_cut_off(report, answered))
     # the log positions of other modes cannot be compared between replicas
     led = [group for group in report["groups"] if _has_leader_mode(group)]
     lags = [committed.get(group["group"], 0) - group["applied"] for group in led]
@@ -376,15 +407,17 @@ def _hints(report: Report) -> int:
     return kept + sum(sum(group.get("hints", {}).values()) for group in report["groups"])
 
 
-def _partitions(reports: Iterable[Report]) -> list[PartitionView]:
+def _partitions(reports: Sequence[Report]) -> list[PartitionView]:
     seen: dict[int, list[tuple[str, Mapping[str, Any]]]] = {}
     unlisted: dict[str, int] = {}
     for report in reports:
         unlisted |= report.get("unlisted", {})
         for group in report["groups"]:
             seen.setdefault(group["group"], []).append((report["node"], group))
+    by_node = {report["node"]: report for report in reports}
     found = [
-        _partition(members) if _has_leader_mode(members[0][1]) else _replicas(members) for members in seen.values()
+        _partition(members, by_node) if _has_leader_mode(members[0][1]) else _replicas(members)
+        for members in seen.values()
     ]
     for index, members in enumerate(seen.values()):
         if rest := unlisted.pop(str(members[0][1].get("raft_group")), 0):
@@ -398,20 +431,24 @@ def _has_leader_mode(group: Mapping[str, Any]) -> bool:
     return bool(group.get("mode", LEADER) == LEADER)
 
 
-def _partition(members: Sequence[tuple[str, Mapping[str, Any]]]) -> PartitionView:
+def _partition(members: Sequence[tuple[str, Mapping[str, Any]]], reports: Mapping[str, Report]) -> PartitionView:
     leaders = [member for member in members if member[1]["role"] == "leader"]
     name, leading = max(leaders or members, key=lambda member: int(member[1]["term"]))
     down = [follower["node"] for follower in leading["followers"] if follower["down"]] if leaders else []
     up = [follower["node"] for follower in leading["followers"] if not follower["down"]] if leaders else []
     others = [node for node, _ in members if node != name] if not leaders else []
     lags = [leading["commit"] - follower["match"] for follower in leading["followers"] if not follower["down"]]
+
+    # A leader whose report is missing still leads while a follower hears it.
+    followed = [group["leader"] for node, group in members if hears(reports[node], group["leader"])]
+    unreported = [] if leaders else [leader for leader in followed if leader not in reports][:1]
     return PartitionView(
         keyspace=str(leading["keyspace"]) if leading["group"] != METADATA_GROUP else CLUSTER,
         number=int(leading["partition"]),
         group=int(leading["group"]),
-        leader=name if leaders else None,
+        leader=name if leaders else next(iter(unreported), None),
         term=int(leading["term"]),
-        up=(name, *up, *others),
+        up=(*unreported, name, *up, *others),
         down=tuple(down),
         lag=max([0, *lags]) if leaders else 0,
         commit=int(leading["commit"]),
@@ -478,9 +515,10 @@ def _problems(reports: Sequence[Report]) -> list[tuple[str, str]]:
     for report in reports:
         for problem in dict.fromkeys(report["problems"]) if "groups" in report else ():
             reporters.setdefault(str(problem), []).append(str(report["node"]))
-    for node in (str(report.get("node", "?")) for report in reports if "groups" not in report):
+    for stub in (report for report in reports if "groups" not in report):
+        node = str(stub.get("node", "?"))
         if witnesses := reporters.get(f"{node} is down"):
             del witnesses[1:]
-        else:
+        elif not _is_cut_off(stub, reports):
             reporters.setdefault(NO_ANSWER, []).append(node)
     return [(node, problem) for problem, nodes in reporters.items() for node in nodes]

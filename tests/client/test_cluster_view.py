@@ -49,7 +49,7 @@ def test_every_node_with_the_same_problem_is_named() -> None:
 
 
 def test_a_partition_without_leader() -> None:
-    reports = [report("n2"), report("n3"), silent("n1")]
+    reports = [*(report(name, problems=["n1 is down"]) for name in ("n2", "n3")), silent("n1")]
     view = combine_reports(reports, healthy=False)
     assert view.data[0].leader is None
     assert view.data[0].state == "NO LEADER"

@@ -24,7 +24,6 @@ ADVICE: Final = {
     "different versions": ("Finish the upgrade. A fix holds only once all nodes have it.", ""),
     "of its quota": ("Delete keys, or raise the quota with kvstore keyspace alter.", ""),
     NO_ANSWER: ("The other nodes consider it up, but its report is late. Check its load.", "kvstore top"),
-    " is down": ("Both nodes run. Check the network between their peer addresses.", ""),
 }
 """By a part of the text of a problem or warning: the advice, and a command."""
 
@@ -77,7 +76,8 @@ def health_of(findings: Sequence[Finding]) -> Health:
 
 def findings_of(view: ClusterView, unserved: Sequence[str], local: LocalNodes | None = None) -> list[Finding]:
     """Return the findings, the worst first. `unserved` are the keyspaces that the serving node cannot serve."""
-    silent = [node.id for node in view.nodes if node.state == "DOWN" and node.membership != "dead"]
+    members = [node for node in view.nodes if node.membership != "dead"]
+    silent = [node.id for node in members if node.state == "DOWN" and not node.is_cut_off]
     slow = [name for name in silent if (name, NO_ANSWER) in view.problems]
     down = [name for name in silent if name not in slow]
     found = [*_unavailable(view, unserved), *_down(view, down, local)]

@@ -58,13 +58,13 @@ def test_status_as_json(kvstore: CommandLine) -> None:
 def test_status_of_an_unhealthy_cluster_exits_with_5(kvstore: CommandLine) -> None:
     sick = {"node": "n3", "healthy": False, "ready": False, "problems": ["x"]}
     kvstore.client.store.reports = [
-        report("n1", healthy=False, problems=["n3 is down"]), report("n2"), sick
+        report("n1", healthy=False, problems=["n3 is down"]), report("n2", problems=["n3 is down"]), sick
     ]  # fmt: skip
     run = kvstore("status", "-o", "table")
     assert run.code == 5
     assert run.text.startswith("fake: NOT HEALTHY   2 of 3 nodes up")
     assert "n3    DOWN   -         -         -    -         -      -\n" in run.text
-    assert run.text.endswith("\n  n1: n3 is down\n")
+    assert "\n  n3 is down, last seen " in run.text
     assert json.loads(kvstore("status", "-o", "json").out)["problems"] == [{"node": "n1", "problem": "n3 is down"}]
     assert kvstore("status", "-o", "json").code == 5
 

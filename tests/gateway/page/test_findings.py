@@ -70,7 +70,7 @@ def test_a_partition_without_a_leader_is_named():
 
 @pytest.mark.parametrize(
     ("problem", "advice"),
-    [("n3 is down", "Check the network"), ("the disk is nearly full: 3 MiB are left", "Free disk space"), ("new", "")],
+    [("the disk is nearly full: 3 MiB are left", "Free disk space"), ("new", "")],
 )
 def test_a_problem_has_its_node_and_advice(problem, advice):
     (found,) = findings(n2=report("n2", problems=[problem]))

@@ -125,7 +125,7 @@ function partitionsOn(view, partitions, faults) {
   };
   const ring = partitions.map(segment);
   if (view.state === "DOWN")
-    return { ring, tone: "bad", caption: faults?.cut_off.includes(view.id) ? "cut off" : "down" };
+    return { ring, tone: "bad", caption: view.is_cut_off || faults?.cut_off.includes(view.id) ? "cut off" : "down" };
   return { ring, tone: "idle", caption: `leads ${number(view.leads)} · ${count(view.replicas, "replica")}` };
 }
 

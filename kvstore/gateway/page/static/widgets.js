@@ -15,9 +15,9 @@ export const nodeColours = (cluster) =>
 export const state = (tone, text) =>
   h("span.state", { class: tone }, h("span.sign", { "aria-hidden": "true" }, SIGNS[tone]), text);
 
-export function nodeState({ id, state: answer, membership, is_drained: isDrained }, faults) {
+export function nodeState({ id, state: answer, membership, is_drained: isDrained, is_cut_off: isCutOff }, faults) {
   if (membership === "dead") return state("idle", "dead");
-  if (answer === "DOWN" && faults?.cut_off.includes(id)) return state("bad", "cut off");
+  if (isCutOff || (answer === "DOWN" && faults?.cut_off.includes(id))) return state("bad", "cut off");
   const notes = [answer.toLowerCase(), membership !== "up" && membership, isDrained && "drained"].filter(Boolean);
   return state({ up: "good", DOWN: "bad" }[answer] ?? "warn", notes.join(", "));
 }
