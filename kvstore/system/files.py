@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import stat
 import tempfile
 from collections.abc import Iterator
@@ -174,3 +175,14 @@ def is_private_folder(folder: Path) -> bool:
     except FileNotFoundError:
         return False
     return stat.S_ISDIR(facts.st_mode) and facts.st_uid == os.getuid() and not facts.st_mode & 0o022
+
+
+def check_local_path(path: str) -> None:
+    """Raise ValueError if a path begins like s3:/bucket or user@host:/folder, which name a place on another machine.
+
+    A drive letter is valid, and so is a time of day, as in backup-08:00.
+    """
+    first_part = re.split(r"[/\\]", path)[0]
+    place, colon, _ = re.sub(r"\d\d(:\d\d)+", "", first_part).partition(":")
+    if colon and len(place) > 1:  # the message omits the rest, which may have a password
+        raise ValueError(f"a path that begins with {place}: is on this machine; if you mean that, make it absolute")

@@ -121,6 +121,16 @@ def check_file_sizes(target: Target, manifest: Manifest) -> None:
         _check_size(target.describe(path), target.size(path), expected)
 
 
+def check_readable(target: Target, manifest: Manifest) -> None:
+    """Read a byte of the largest data file, because lifecycle rules may skip small ones. Raises BackupError.
+
+    An archived file still has its size.
+    """
+    if manifest.files:
+        largest = manifest.files.index(max(manifest.files))
+        target.read(_path(manifest.name, largest), 0, 1)
+
+
 def _check_size(shown: str, size: int, expected: int) -> None:
     if size != expected:
         cause = "is truncated" if size < expected else "is too long"

@@ -117,17 +117,22 @@ class Catalog:
         try:
             manifest = self.find(name)
         except BackupError as error:
-            return BackupInfo(name, "damaged", problems=(_as_damage(error),))
+            return _with_problem(BackupInfo(name, "incomplete"), _unless_outage(error))
         if manifest is None:
             return BackupInfo(name, "incomplete", problems=(f"{self.target.describe(name)} has no {FILE_NAME}",))
         return info_of(manifest)
 
 
-def _as_damage(error: BackupError) -> str:
+def _unless_outage(error: BackupError) -> BackupError:
     """Return the problem of a file. Raise the error if it is an outage, which says nothing about the file."""
     if error.facts.get("is_outage"):
         raise error
-    return str(error)
+    return error
+
+
+def _with_problem(info: BackupInfo, problem: BackupError) -> BackupInfo:
+    may_be_intact = problem.facts.get("is_unreadable") and info.state != "damaged"
+    return replace(info, state="unreadable" if may_be_intact else "damaged", problems=(*info.problems, str(problem)))
 
 
 def info_of(manifest: Manifest) -> BackupInfo:
@@ -177,7 +182,7 @@ def verify_backups(target: Location, backup: str = "", *, progress: ProgressCall
     for name in [name for name, info in infos.items() if info.state == "complete"]:
         for size, problem in check_files(catalog.target, catalog.get(name)):
             if problem:
-                infos[name] = replace(infos[name], state="damaged", problems=(*infos[name].problems, problem))
+                infos[name] = _with_problem(infos[name], problem)
             done += size
             if progress is not None:
                 progress(BackupProgress(done, total, done))
@@ -185,8 +190,8 @@ def verify_backups(target: Location, backup: str = "", *, progress: ProgressCall
     return _with_missing_parents(catalog, infos)
 
 
-def check_files(target: Target, manifest: Manifest) -> Iterator[tuple[int, str]]:
-    """Yield the size of each data file, and its first problem; "" if it has none. Raises BackupError."""
+def check_files(target: Target, manifest: Manifest) -> Iterator[tuple[int, BackupError | None]]:
+    """Yield the size of each data file, and its first problem if it has one. Raises BackupError."""
     blocks: list[list[Block]] = [[] for _ in manifest.files]
     for keyspace in manifest.keyspaces:
         for block in (block for copy in keyspace.partitions for block in copy.pages + copy.log):
@@ -197,18 +202,19 @@ def check_files(target: Target, manifest: Manifest) -> Iterator[tuple[int, str]]
             for block in sorted(blocks[file]):
                 read_block(target, manifest, block)
         except BackupError as error:
-            yield size, _as_damage(error)
+            yield size, _unless_outage(error)
         else:
-            yield size, ""
+            yield size, None
 
 
 def _with_missing_parents(catalog: Catalog, infos: dict[str, BackupInfo]) -> list[BackupInfo]:
-    """Return the backups oldest first. One that needs a missing or damaged backup counts as damaged."""
+    """Return the backups oldest first. One whose parent cannot be restored gets a problem, too."""
     for name in sorted(infos):
         info = infos[name]
         parent = infos.get(info.parent)
         if info.parent and (parent is None or parent.problems):
             cause = "is missing" if parent is None else f"is {parent.state}"
             problem = f"{catalog.target.describe(info.parent)} {cause}, and the incremental backup {name} needs it"
-            infos[name] = replace(info, state="damaged", problems=(*info.problems, problem))
+            is_unreadable = parent is not None and parent.state == "unreadable"
+            infos[name] = _with_problem(info, BackupError(problem, is_unreadable=is_unreadable))
     return [infos[name] for name in sorted(infos)]

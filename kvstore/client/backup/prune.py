@@ -136,7 +136,7 @@ class Prune:
         for _, problem in check_files(self._catalog.target, self._catalog.get(name)):
             self._on_progress()
             if problem:
-                self._problems.append(problem)
+                self._problems.append(str(problem))
                 self._backups[name] = replace(self._backups[name], state=State.DAMAGED)
                 return False
         self._verified.add(name)

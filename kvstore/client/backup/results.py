@@ -14,8 +14,8 @@ class BackupInfo:
     """One backup in a target. Only `name` and `problems` are known of a backup without a valid manifest."""
 
     name: str
-    state: Literal["complete", "incomplete", "damaged"]
-    """`incomplete`: it is still being written, or was interrupted."""
+    state: Literal["complete", "incomplete", "damaged", "unreadable"]
+    """`incomplete`: it is still being written, or was interrupted. `unreadable`: a file is archived or forbidden."""
     cluster: str = ""
     instant: datetime | None = None
     """The time whose state it has."""

@@ -114,3 +114,33 @@ def test_a_broken_chain_is_followed_by_a_full_backup_only_with_full_every(cluste
         cluster.client().backup(tmp_path, incremental=True)
     info = cluster.client().backup(tmp_path, incremental=True, full_every="1d")
     assert not info.parent and "is missing" in info.warnings[0]
+
+
+def archive(monkeypatch, prefix):
+    """As in S3, the files keep their names and sizes."""
+    read = FolderTarget._read
+
+    def read_unless_archived(target, path, *part):
+        if path.startswith(prefix):
+            raise PermissionError("InvalidObjectState")
+        return read(target, path, *part)
+
+    monkeypatch.setattr(FolderTarget, "_read", read_unless_archived)
+
+
+def test_an_archived_backup_is_kept_and_hides_no_other(cluster, tmp_path, monkeypatch):
+    names = take_chains(cluster, tmp_path)
+    archive(monkeypatch, names[0])
+    for infos in (list_backups(tmp_path), verify_backups(tmp_path)):
+        assert [info.state for info in infos] == ["unreadable", "unreadable", "complete", "complete"]
+    pruned = prune_after(WEEK_S, tmp_path)
+    assert pruned.removed == (names[1],) and pruned.problems
+
+
+def test_archived_data_is_not_continued_and_replaces_no_backup(cluster, tmp_path, monkeypatch):
+    names = take_chains(cluster, tmp_path)
+    archive(monkeypatch, f"{names[2]}/0")
+    assert not prune_after(WEEK_S, tmp_path).removed
+    with pytest.raises(errors.BackupError, match="take a full backup"):
+        cluster.client().backup(tmp_path, incremental=True)
+    assert not cluster.client().backup(tmp_path, incremental=True, full_every="1d").parent
