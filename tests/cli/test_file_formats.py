@@ -468,3 +468,26 @@ def test_a_table_of_sqlite_is_chosen() -> None:
 def test_values_of_cloudflare_are_decoded() -> None:
     data = b'[{"key": "a", "value": "YmFy", "base64": true}, {"key": "b", "value": "YmFy", "base64": false}]'
     assert pairs(data) == [("a", "bar"), ("b", "YmFy")]
+
+
+def test_generated_columns_do_not_shift_the_others():
+    sql = (
+        b"CREATE TABLE t (id, key AS ('k' || id), size AS (length(value)), value);\nINSERT INTO t VALUES (1, 'tea');\n"
+    )
+    assert read(sql)[-1] == Pair(1, b"k1", b"tea")
+    assert read(sql, whole_rows=True)[-1].value == b'{"id":1,"key":"k1","size":3,"value":"tea"}'
+
+
+def test_a_dump_may_have_unistr_and_virtual_tables():
+    dump = rb"""CREATE TABLE t (key, value);
+        INSERT INTO t VALUES ('k', unistr('a\u000d\u000a\\u0041'));
+        INSERT INTO sqlite_schema VALUES ('table', 'f', 'f', 0, 'CREATE VIRTUAL TABLE f USING fts5(x)');
+        CREATE VIEW found AS SELECT * FROM f;
+    """
+    assert read(dump) == [Pair(1, b"k", b"a\r\n\\u0041")]
+
+
+def test_the_rest_of_an_overlong_line_is_no_row(monkeypatch):
+    monkeypatch.setattr("kvstore.cli.file_formats.csv_pairs.CELL_CHARS_MAX", 200_000)
+    with pytest.raises(CommandRefused, match="line 2 has more than"):
+        read(b"key,value\nk," + b"x" * 200_010 + b",v\n")
