@@ -1,7 +1,5 @@
 """Changes of a key that need no value from the caller: its expiry, and additions to a number."""
 
-from datetime import datetime
-from http import HTTPStatus
 from typing import Annotated, Final
 
 from msgspec import Meta
@@ -19,12 +17,11 @@ from kvstore.gateway.http.schema import (
     bytes_of,
     space_of,
 )
-from kvstore.server.http.messages import HttpError
 
 
 class ExpiryQuery(WriteOptions):
     ttl: Duration | None = None
-    at: Annotated[datetime, Meta(tz=True, title="In place of ttl: the time of the expiry")] | None = None
+    at: Annotated[str, Meta(title="In place of ttl: a time in RFC 3339, or seconds since 1970")] | None = None
     only: Annotated[ExpiryCondition, Meta(title="A condition on the present expiry")] | None = None
 
 
@@ -51,7 +48,6 @@ async def set_expiry(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: E
     A time in the past deletes the key. In a leaderless or multileader keyspace the values are read and written again,
     so they outlast a concurrent delete.
     """
-    await _refuse_body(call)
     space = space_of(call, keyspace, query)
     return Changed(changed=await space.expire(bytes_of(key), query.ttl, at=query.at, only=query.only))
 
@@ -67,14 +63,7 @@ async def increment(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: In
     A missing key counts as 0. With a leader the value is decimal text. The other modes need `conflicts=crdt`; there it
     is a counter, and concurrent requests may return the same sum.
     """
-    await _refuse_body(call)
     return Sum(sum=await space_of(call, keyspace, query).increment(bytes_of(key), query.amount, ttl=query.ttl))
-
-
-async def _refuse_body(call: Call) -> None:
-    """An amount or a condition in the body would be ignored, and the write would use the defaults."""
-    if (await call.request.read_body()).strip() not in (b"", b"{}"):
-        raise HttpError(HTTPStatus.BAD_REQUEST, "this route takes no body: give its parameters in the query of the URL")
 
 
 ROUTES: Final = (

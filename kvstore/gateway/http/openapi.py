@@ -79,6 +79,9 @@ def _parameters(route: Route, schemas: _Schemas) -> list[dict[str, Any]]:
     ]
     for field in msgspec.structs.fields(route.types["query"]) if "query" in route.types else ():
         schema = schemas.of(field.type)
-        schema = schema["anyOf"][0] if field.default is None else schema | {"default": field.default}  # no null in URLs
+        if field.default is None:  # a URL has no null
+            schema = schema["anyOf"][0]
+        elif field.default is not msgspec.UNSET:
+            schema = schema | {"default": field.default}
         found.append({"name": field.name, "in": "query", "schema": schema})
     return found + [{"name": name, "in": "header", "schema": schemas.of(kind)} for name, kind in route.headers.items()]

@@ -95,6 +95,8 @@ class Route:
             raise HttpError(HTTPStatus.BAD_REQUEST, "this route takes no query parameters")
         if "body" in self.types:
             found["body"] = decode_json(await request.read_body(), self.types["body"])
+        elif self.takes is None and not self.public:
+            await _refuse_body(request)
         return found
 
 
@@ -122,6 +124,13 @@ def decode_json(body: bytes, kind: Any) -> Any:
         return msgspec.json.decode(body or b"{}", type=kind)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise HttpError(HTTPStatus.BAD_REQUEST, f"the body is not valid: {error}") from None
+
+
+async def _refuse_body(request: Request) -> None:
+    """A condition or a range in the body would be ignored, so the request would do more than was meant."""
+    if (await request.read_body()).strip() not in (b"", b"{}", b"null"):
+        message = "this route takes no body: give parameters in the query of the URL, and a version in If-Match"
+        raise HttpError(HTTPStatus.BAD_REQUEST, message)
 
 
 def _check_header(name: str, text: str, kind: Any) -> None:

@@ -36,8 +36,15 @@ BytesInUrl = Annotated[str, Meta(description="Percent-encoded bytes.")]
 OperationText = Annotated[str, Meta(pattern="^[0-9a-f]{1,16}-[0-9a-f]{1,16}$", description="The id of a write.")]
 Token = Annotated[str, Meta(pattern="^[A-Za-z0-9_-]+$", description="An opaque text from an earlier response.")]
 Duration = Annotated[
-    str, Meta(pattern=r"^([0-9]+(\.[0-9]+)?(ms|s|m|h|d|w)?)$", description="Seconds, or a time such as 500ms or 7d.")
+    str,
+    Meta(
+        min_length=1,
+        max_length=1_000,
+        examples=["30s"],
+        description="Seconds, or a duration such as 500ms, 1h30m or 7d.",
+    ),
 ]
+"""The client parses it."""
 Ttl = Duration | Annotated[float, Meta(gt=0)]
 Integer = Annotated[float, Meta(multiple_of=1, extra_json_schema={"type": "integer"})]
 """In JSON Schema 2.0 is an integer, which the type `int` would refuse."""
@@ -179,7 +186,10 @@ class Timed(Input):
 class ReadOptions(Timed):
     consistency: Literal["linearizable", "leader", "follower"] | None = None
     max_staleness: Duration | None = None
-    as_of: Annotated[str, Meta(description="With a leader: a version, a time in RFC 3339, or an age.")] | None = None
+    as_of: (
+        Annotated[str, Meta(description="With a leader: a version, a time in RFC 3339, seconds since 1970, or an age.")]
+        | None
+    ) = None
     read: Replicas | None = None
 
 

@@ -55,6 +55,28 @@ async def test_parameters_of_an_edit_in_the_body_are_refused(api):
     assert await api.db.get("sum") == b"2"
 
 
+async def test_a_request_that_was_meant_otherwise_deletes_nothing(api):
+    await api.db.put("meant", b"v")
+    for path in ("default/keys/meant", "default/keys?prefix=meant", "default/expiry/meant"):
+        assert (await api.delete(path, {"if_version": "old"})).problem == (400, "BadRequest")
+    for bounds in ("start=meant&end=", "start=&end=n"):
+        assert (await api.delete(f"default/keys?{bounds}")).status == 422
+    for query in ("at=3600", "at=", "at=1h", "at=2001-01-01T00:00:00", "ttl=soon"):
+        assert (await api.put(f"default/expiry/meant?{query}", b"")).status == 422
+    assert await api.db.exists("meant")
+
+
+async def test_times_and_durations_are_spelt_as_in_the_library(api):
+    await api.put("default/keys/spelt?ttl=1h30m&timeout=1min", b"v")
+    record = await api.db.read("spelt")
+    written = record.written.timestamp()
+    assert record.expires.timestamp() - written == pytest.approx(5400, abs=60)
+    assert (await api.get(f"default/keys/spelt?as_of={written:.3f}")).status == 200
+
+    await api.put(f"default/expiry/spelt?at={int(written) + 600}", b"")
+    assert (await api.db.read("spelt")).expires.timestamp() == int(written) + 600
+
+
 async def test_a_ttl_is_shown_as_an_expiry(api):
     await api.put("default/keys/ttl?ttl=1h", b"v")
     answer = await api.get("default/keys/ttl?format=json")
