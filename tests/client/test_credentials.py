@@ -86,3 +86,9 @@ def test_a_profile_names_a_password_file_that_is_read_for_each_connection(tmp_pa
     assert sent(authorization) == "ada: first "
     file.write_text("second")
     assert sent(authorization) == "ada:second"
+
+
+def test_a_line_break_after_a_token_is_ignored():
+    token = f"kvt_{'0' * 12}_{'0' * 64}"
+    credentials = ClientCredentials.from_environment({"KVSTORE_TOKEN": f"{token}\r\n"})
+    assert credentials.metadata() == (("authorization", f"Bearer {token}"),)

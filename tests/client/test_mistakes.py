@@ -1,9 +1,11 @@
 """Usual mistakes in a first program: their messages and tracebacks."""
 
 import asyncio
+import pickle
 import socket
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -127,3 +129,11 @@ def test_a_client_in_a_second_event_loop(name: str) -> None:
     asyncio.run(begin())
     with pytest.raises(RuntimeError, match="a client belongs to the event loop that used it first: create another"):
         asyncio.run(go_on())
+
+
+def test_a_client_explains_why_it_cannot_be_pickled(tmp_path):
+    url = "kv://127.0.0.1:1"
+    with kvstore.open(tmp_path / "data") as embedded, closing(kvstore.Client(url)) as db:
+        for each in (db, db.keyspace("carts"), kvstore.AsyncClient(url), embedded):
+            with pytest.raises(TypeError, match="connect there"):
+                pickle.dumps(each)

@@ -15,7 +15,7 @@ from opentelemetry.trace import SpanKind
 
 import kvstore
 from kvstore import errors, tracing
-from kvstore.testing import LocalCluster
+from kvstore.testing import LocalCluster, SimCluster
 
 pytestmark = pytest.mark.cluster
 
@@ -182,3 +182,14 @@ def test_uninstrument_restores_the_methods():
 def test_a_client_does_not_import_opentelemetry(url):
     script = f"import sys; from kvstore import *; connect({url!r}).get('a'); assert 'opentelemetry' not in sys.modules"
     subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_background_work_adds_no_spans(recorder):
+    with SimCluster(1, partitions=1) as cluster:
+        db = cluster.client()
+        with db.lease(3) as lease, db.election("e", ttl=3) as election, db.watch(group="g"), db.mirror("m"):
+            lease.put("k", b"v")
+            election.campaign(b"v")
+            before = recorder.tree()
+            cluster.sleep(20)
+            assert recorder.tree() == before and not lease.lost

@@ -169,3 +169,22 @@ def test_a_lease_that_registers_again_leaves_the_key_of_a_successor_alone(cluste
         old.put("api", b"changed")
         cluster.sleep(4)
         assert db.get("api") == b"changed"
+
+
+def test_a_block_that_is_cancelled_at_each_await_deletes_its_keys_before_the_client_closes(cluster):
+    async def hold(db, is_held):
+        async with db.lease(60) as lease:
+            await lease.put("k", b"v")
+            is_held.set()
+            await lease.wait_lost()
+
+    async def cancel(db):
+        is_held = asyncio.Event()
+        holder = asyncio.create_task(hold(db, is_held))
+        await is_held.wait()
+        while holder.cancel():  # noqa: ASYNC110 - as a cancel scope of anyio does
+            await asyncio.sleep(0)
+        await db.close()
+
+    cluster.run(cancel(cluster.async_client()))
+    assert not cluster.client().exists("k")
