@@ -29,6 +29,8 @@ B64_BEGINS = '{"b64":'
 def key_from(text: str, key_format: str) -> bytes:
     """Return the key that a word denotes. Raises InvalidRequest if the word is not in the key format."""
     try:
+        if key_format != "text" and text and not text.replace("=", "").strip():
+            raise ValueError("it would denote the empty prefix")
         if key_format == "hex":
             return bytes.fromhex(text)
         if key_format == "base64":

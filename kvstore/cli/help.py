@@ -34,9 +34,14 @@ own shell requires. There a value of - reads standard input, @FILE reads a file,
     "options": """
 Global options
 
-Every verb accepts the global options, before or after it. Each has an environment variable; an option takes precedence.
+Every verb accepts the global options, before or after it. Each has an environment variable. A setting comes from the
+first of these that has it: its option, the URL of -c, its variable, the URL in a variable, the profile of that cluster.
+
 The cluster to connect to is the first of these that is set: -c, KVSTORE_CLUSTER, KVSTORE_URL, the configuration file
 ~/.config/kvstore/config.toml, a running local cluster, kv://127.0.0.1:7401. See: kvstore --help
+
+An empty option or name is refused, because it mostly comes from a shell variable that is not set. A value, or the
+prefix of a read, may be empty. An empty KVSTORE_ variable counts as not set.
 
 An option on the command line that has no effect on its verb is reported by a warning, which --quiet omits. It is
 refused if writes would be less durable than it asks for.
@@ -310,7 +315,7 @@ EQUIVALENTS = {
     "exec": ("", "commit", ""),
     "exists": ("KEY", "get KEY", "exit status 3 if there is no such key"),
     "flushall": ("", "keyspace drop NAME", "or, to delete the keys with a prefix: del --prefix P"),
-    "flushdb": ("", "keyspace drop NAME", "or, to delete the keys with a prefix: del --prefix P"),
+    "flushdb": ("", "del --all", "or, to delete the keys with a prefix: del --prefix P"),
     "getdel": ("KEY", "pop KEY", ""),
     "hdel": ("KEY ...", "hash KEY remove ...", ""),
     "hget": ("KEY", "hash KEY", "shows all fields"),

@@ -42,6 +42,8 @@ class Argument:
     required: bool = True
     choices: tuple[str, ...] = ()
     help: str = ""
+    may_be_empty: bool = False
+    """Whether an empty word is valid. That of the type VALUE always is."""
 
     def __str__(self) -> str:
         shown = self.metavar or "|".join(self.choices) or self.name.upper()
@@ -73,6 +75,8 @@ class Option:
     """The value of the option if none of its choices follows it."""
     may_be_hidden: bool = False
     """A global option that does not exist for commands with an argument or option of the same name."""
+    may_be_empty: bool = False
+    """Whether an empty word is valid. That of the type VALUE always is."""
 
     @property
     def long(self) -> str:

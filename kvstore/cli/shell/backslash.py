@@ -19,6 +19,7 @@ from kvstore.cli.parameters import Argument, ArgumentType
 from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, ReportResult, StyledLine, TableResult, TextResult
 from kvstore.cli.shell.interpreter import Shell, run_file
+from kvstore.cli.verbs.data import SCAN_LIMIT
 from kvstore.cli.verbs.users import whoami
 from kvstore.core.errors import NotConnected
 from kvstore.core.text_format import seconds_from
@@ -61,7 +62,7 @@ def connect(context: Context, parsed: Parsed) -> CliResult:
             raise CommandRefused(
                 "cannot change the cluster while a transaction is open", "end it with commit or rollback"
             )
-        context.switch_cluster(replace(context.settings, cluster=where, keyspace=None))
+        context.switch_cluster(replace(context.settings.with_given({"cluster": where}), keyspace=None))
     connection = context.connection
     return TextResult(text=f"connected to {connection.cluster_name()} ({connection.address})")
 
@@ -78,7 +79,12 @@ def use(context: Context, parsed: Parsed) -> CliResult:
     connection = context.connection
     mode = connection.mode_of(name)  # raises UnknownKeyspace
     before = connection.mode_of(connection.keyspace_name(context.settings))
-    context.settings = replace(context.settings, keyspace=None if name == KEYSPACE_DEFAULT else name)
+
+    # Without a keyspace in the settings, commands use that of the URL or the profile.
+    unset = replace(context.settings, keyspace=None)
+    is_implied = name == KEYSPACE_DEFAULT and connection.keyspace_name(unset) == name
+    context.settings = unset if is_implied else replace(context.settings, keyspace=name)
+
     if mode == before or not context.settings.levels:
         return TextResult(text=f"keyspace {name} ({mode})")
     context.settings = context.settings.without_levels()
@@ -230,7 +236,7 @@ _ABOUT_PREFERENCES = {
     "vi": "vi key bindings instead of Emacs ones",
     "pager": "show long output in $PAGER",
     "null": "text of an empty cell",
-    "limit": "rows of a scan without --limit; 0: all",
+    "limit": f"rows of a scan; 0: all; unset: {SCAN_LIMIT} on a terminal, else all",
 }
 
 
@@ -254,13 +260,13 @@ def preferences(context: Context, parsed: Parsed) -> CliResult:
 def _parse_preference(old: Any, text: str) -> Any:
     if isinstance(old, bool):
         return flag_from(text)
-    return number_from(text) if isinstance(old, int) else text
+    return text if isinstance(old, str) else number_from(text)
 
 
 def _format_preference(value: Any) -> str:
     if isinstance(value, bool):
         return "on" if value else "off"
-    return str(value)
+    return "unset" if value is None else str(value)
 
 
 DEMO_VERBS = ("ls", "status", "kill", "stop", "start", "restart", "pause", "resume", "partition", "heal", "logs")
@@ -339,7 +345,7 @@ COMMANDS = (
                Argument("file", ArgumentType.FILE, required=False)),
     _backslash("\\set", "show or change preferences", preferences,
                Argument("name", ArgumentType.CHOICE, choices=tuple(_ABOUT_PREFERENCES), metavar="NAME", required=False),
-               Argument("value", required=False), examples=(Example("\\set vi on"),)),
+               Argument("value", required=False, may_be_empty=True), examples=(Example("\\set vi on"),)),
     _backslash("\\demo", "inject and repair faults in the local cluster: " + " ".join(DEMO_VERBS), demo,
                Argument("line", ArgumentType.LINE, metavar="VERB NODE", required=False, choices=DEMO_VERBS),
                examples=(Example("\\demo kill 2"), Example("\\demo start 2"))),

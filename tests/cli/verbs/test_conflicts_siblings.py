@@ -102,7 +102,7 @@ def test_del_removes_the_current_siblings_or_those_of_a_context(line: Line) -> N
     assert kvstore("del", "a", "--context", version).code == 0 and db.get("a") == b"2"
     assert kvstore("del", "cart:42").code == 0 and kvstore("del", "cart:42").code == 3
     assert kvstore("del", "a", "user:1", "nobody", "-o", "table").text.startswith("OK  2 keys deleted, 1 did not exist")
-    assert kvstore("del", "--prefix", "", "--yes").code == 0
+    assert kvstore("del", "--all", "--yes").code == 0
 
 
 def test_a_scan_continues_after_siblings_and_reports_them(line: Line) -> None:

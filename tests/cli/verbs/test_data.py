@@ -194,7 +194,7 @@ def test_scan_reports_that_there_are_more_keys(kvstore: CommandLine) -> None:
     assert kvstore("scan", "--keys", "--limit", "2").err == ""
     for number in range(150):
         kvstore.client.write(f"n{number}".encode(), b"")
-    assert kvstore("scan", "--keys").text.count("\n") == 100
+    assert kvstore("scan", "--keys").text.count("\n") == 152
     assert kvstore("scan", "--keys", "--limit", "0").text.count("\n") == 152
 
 
