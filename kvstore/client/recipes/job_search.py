@@ -58,7 +58,7 @@ class JobSearch:
     def __init__(self, store: JobStore, retries: Retries) -> None:
         self._store = store
         self._runtime = store.runtime
-        self._clock = store.runtime.clock
+        self._clock = store.location.now
         self._retries = retries
         self._due_watch = DueWatch(store)
         self._candidates: deque[Entry] = deque()
@@ -81,8 +81,9 @@ class JobSearch:
 
     async def take(self, delivery: Delivery, wait_s: float) -> Claim | None:
         """Return the next job; None after `wait_s` or a stop."""
-        if self._due_watch.client != self._runtime.operation_ids.client:
-            # The waiting workers belong to the parent of this forked process.
+        if self._due_watch.cluster_map is not self._runtime.cluster_map:
+            # The waiting workers belong to the parent of this forked process, or to an earlier simulation.
+            self._candidates = deque()
             self._due_watch = DueWatch(self._store)
             self._searches = set()
 

@@ -57,7 +57,7 @@ class Retries:
 
     def __init__(self, location: Location[Any], waiter: str) -> None:
         self._keyspace = MissingKeyspace(location)
-        self._clock = location.view.runtime.clock
+        self._clock = location.now
         self._waiter = waiter
         self.error: KvError | None = None
         """The latest error since the last success."""
