@@ -166,12 +166,10 @@ class Run:
         closing.push_async_callback(client.close)
         return client
 
-    def aborted(self, why: str) -> RunResult:
-        """Return the results so far of a run that was aborted because a node failed."""
-        seen = CheckResult(check=CHECK_SERVING, verdict=Verdict(Answer.INVALID, (why,)))
-        return RunResult(
-            self.calls.history.operations(), tuple(self.injector.injected), self.cluster.now(), (seen,), ()
-        )
+    def result_so_far(self) -> RunResult:
+        """Return the results of a run that has ended before its last reads."""
+        history = self.calls.history.operations()
+        return RunResult(history, tuple(self.injector.injected), self.cluster.now(), (), ())
 
     @asynccontextmanager
     async def _with_background_load(self, me: RecordingClient) -> AsyncIterator[None]:

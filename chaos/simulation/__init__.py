@@ -4,7 +4,8 @@ The clients are the public ones, and their requests those of `chaos/workloads`, 
 
     config/               what a seed draws: cluster, limits, load and kinds of faults
     checks/               invariants at every step, and final checks after the faults
-    run.py                runs one seed from the first event to the verdict
+    driver.py             builds the cluster of every run, and executes a script under the invariants
+    run.py                the script of a drawn seed
     traffic.py            the clients, and the checks of what they saw
     alterations.py        changes of the keyspace's settings beside the faults
     offline_leader.py     an offline leader of the keyspace

@@ -23,6 +23,7 @@ from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from chaos.simulation.config.transaction_config import draw_transaction_config
+from chaos.simulation.driver import Driver
 from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import Traffic
 from kvstore.client.aio.client import AsyncClient
@@ -31,7 +32,6 @@ from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.core.errors import KvError
 from kvstore.faults import Crash, Heal, Restart
 from kvstore.faults.units import MILLI, SECOND
-from kvstore.sim.cluster import Simulator
 
 CONCURRENT_RUNS: Final = 4
 """Number of scenarios that run at the same time."""
@@ -310,32 +310,31 @@ def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks
     )
     config = replace(config, fault_gap_ms=max(config.fault_gap_ms, GAP_MS_MIN))
 
-    invariants = Invariants()
-    cluster = Simulator(config.cluster, invariants)
-    invariants.set_cluster(cluster)
-    testbed = SimTestbed(cluster)
+    driver = Driver(config.cluster, settings.mode)
+    testbed = driver.testbed
+    invariants = driver.invariants
     order = list(scenarios)
     runner = AnomalyRunner(testbed, config, invariants, rng.sample(order, len(order)), locks=locks)
     nemesis = SimNemesis(testbed, config, invariants, runner)
+    results: list[AnomalyResult] = []
 
-    try:
-        cluster.start()
+    def script() -> None:
         runner.begin()
         _expect(runner, lambda: runner.is_set_up, "the keyspace could not be created")
 
         nemesis.begin()
         testbed.run_for(FAULTS_SECONDS * SECOND, lambda: runner.is_over)
         nemesis.stop()
-        cluster.inject(Heal())
+        driver.cluster.inject(Heal())
         _expect(runner, lambda: runner.is_over, "some transactions never end")
         testbed.run_for(4 * SECOND)  # delayed requests arrive or expire
 
-        results: list[AnomalyResult] = []
         runner.start(_finish(runner, results))
         _expect(runner, lambda: runner.is_over, "the outcomes of transactions cannot be looked up")
-        return results
-    finally:
-        testbed.close()
+
+    if (violation := driver.execute(script)) is not None:
+        raise violation
+    return results
 
 
 async def _finish(runner: AnomalyRunner, results: list[AnomalyResult]) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from chaos.runner.sim_cluster import PinnedTransport
 from chaos.simulation.checks.multileader_invariants import MultileaderInvariants
 from chaos.simulation.config.run_config import KEYSPACE
+from chaos.simulation.driver import Driver
 from chaos.workloads.causal_register import CausalRegisters
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.effects import Effects
@@ -52,7 +53,9 @@ class OfflineLeaderDriver:
     def __init__(self, traffic: "Traffic") -> None:
         self._traffic = traffic
         self._rng = traffic.cluster.streams.stream(NAME)
-        invariants = traffic.cluster.observer
+        driver = traffic.cluster.observer
+        assert isinstance(driver, Driver), "the driver has built the cluster"
+        invariants = driver.invariants
         assert isinstance(invariants, MultileaderInvariants), "only multileader keyspaces have offline leaders"
         self._machine = OfflineMachine(traffic.cluster, NAME, OfflineLeaderInvariants(invariants, traffic.groups))
 

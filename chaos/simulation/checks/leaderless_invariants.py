@@ -10,6 +10,7 @@ import msgspec
 
 from chaos.checkers.excuses import Excused, Reason
 from chaos.simulation.checks.disk_losses import check_refused_key, was_flipped
+from chaos.simulation.checks.intent_invariants import IntentInvariants
 from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.checks.leaderless_disk_state import DiskView, is_leaderless
 from chaos.simulation.checks.oracle import Violation
@@ -26,6 +27,7 @@ from kvstore.node.requests.messages import (
     Acks,
     Answer,
     Found,
+    ReadLevel,
     ReadRequest,
     Receipt,
     Request,
@@ -50,6 +52,7 @@ class LeaderlessInvariants(Invariants):
         self.cluster: Simulator
         self._tombstones: TombstoneInvariants
         self._views: dict[tuple[NodeId, GroupId], DiskView] = {}
+        self._intents = IntentInvariants(self, self._view)
         self.alters_quorums = False
         self._first_answers: dict[bytes, Written] = {}
         self.logged_at: dict[Sibling, Micros] = {}
@@ -69,6 +72,7 @@ class LeaderlessInvariants(Invariants):
             for sibling in (each for _, record in step.records for each in decode(record).siblings):
                 self.logged_at.setdefault(sibling, machine.now)
         super().stepped(machine, effects)
+        self._intents.observe(machine.now)
 
     def replied(self, machine: Machine, request: Request, answer: Answer, asked_at: Micros) -> None:
         if request.group in self.placement.splits.switched_at:
@@ -94,6 +98,17 @@ class LeaderlessInvariants(Invariants):
                 for key, record in zip(request.keys, found, strict=True):
                     versions = decode(record) if record else EMPTY_VERSIONS
                     self._check_expiry(machine, request.group, key, versions, answer.receipt)
+
+    def _check_written(self, machine: Machine, request: WriteRequest, answer: Written, asked_at: Micros) -> None:
+        super()._check_written(machine, request, answer, asked_at)
+        self._intents.check_commit(request, answer)
+
+    def _check_read(self, machine: Machine, request: ReadRequest, answer: Found, asked_at: Micros) -> None:
+        if request.group in self._intents.owners and request.level == ReadLevel.LINEARIZABLE and not request.lock:
+            self._check_latest(request, answer.receipt, asked_at)
+            self._intents.check_read(request, answer)
+        else:
+            super()._check_read(machine, request, answer, asked_at)
 
     def _record_executions(self, request: WriteRequest, answer: Written) -> None:
         first = self._first_answers.setdefault(request.commands, answer)

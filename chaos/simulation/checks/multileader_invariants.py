@@ -20,9 +20,11 @@ from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.checks.ledger_invariants import LedgerInvariants
 from chaos.simulation.checks.multileader_disk_state import applied_on_disk
 from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.checks.spanning import batch_of
 from chaos.simulation.checks.split_invariants import Child
+from kvstore.core.causal_commits import DIGEST_BYTES
 from kvstore.core.causality import Context, Dot, Sibling, Versions, covers, decode, includes, joined, write_order
-from kvstore.core.commands import Status, decode_batch, decode_results
+from kvstore.core.commands import Status, decode_results
 from kvstore.core.crdt.deltas import EMPTY_CONTEXT, without
 from kvstore.core.crdt.deltas import decode as decode_delta
 from kvstore.core.crdt.maps import Fields, merged_fields
@@ -31,7 +33,7 @@ from kvstore.core.ids import ClientId, GroupId, Index, NodeId, OperationId
 from kvstore.faults.units import Micros
 from kvstore.node.effects import Effects
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.requests.messages import Answer, Found, Request, WriteRequest, Written
+from kvstore.node.requests.messages import Answer, Found, ReadRequest, Request, WriteRequest, Written
 from kvstore.replication.multileader.change_sets import Change, LoggedCommit, decode_commit
 from kvstore.replication.multileader.conflict_policies import (
     CRDT,
@@ -322,13 +324,13 @@ class MultileaderInvariants(Invariants):
         if isinstance(answer, Written) and isinstance(request, WriteRequest):
             self.placement.splits.check_executed_once(machine, request, answer)
             self._check_stored(request, answer, request.write_quorum or place.keyspace.settings.w, asked_at)
-        elif isinstance(answer, Found):
-            self._check_returned(request.group, answer, asked_at)
+        elif isinstance(answer, Found) and isinstance(request, ReadRequest):
+            self._check_returned(request, answer, asked_at)
 
     def _check_stored(self, request: WriteRequest, answer: Written, needed: int, asked_at: Micros) -> None:
         receipt = answer.receipt
         group = request.group
-        batch = decode_batch(request.commands)
+        batch = batch_of(request)
         commits = self._commits[group]
         results = decode_results(answer.results)
         if all(result.status != Status.WRITTEN for result in results):
@@ -382,14 +384,21 @@ class MultileaderInvariants(Invariants):
         """Return the commits that some leader has, as bits. A crash may have undone the first ones of an actor."""
         return reduce(or_, (leader.applied for leader in self._open_leaders.values() if leader.group == group), 0)
 
-    def _check_returned(self, group: GroupId, answer: Found, asked_at: Micros) -> None:
+    def _check_returned(self, request: ReadRequest, answer: Found, asked_at: Micros) -> None:
         """Check that a read returns only versions on the leader's disk, which a crash cannot take back."""
+        found = _FOUND.decode(answer.versions)
+        records = found[: len(request.keys) - request.digests]
+        digest_sizes = [len(digest or b"") for digest in found[len(records) :]]
+        if len(found) != len(request.keys) or digest_sizes != [DIGEST_BYTES] * request.digests:
+            raise Violation("responses match requests", f"{answer.receipt.node} answers {request} with {answer}")
+
+        group = request.group
         node = self.machines[NodeId(answer.receipt.node)]
         has_left = any(node.name not in each.nodes for each in self.placement.sets_since(group, asked_at))
         if has_left or self.losses.overlaps(node, asked_at):
             return  # another node may pass an answer on after the replica is deleted
         vector = self._applied_on_disk(node, group)
-        for record in _FOUND.decode(answer.versions):
+        for record in records:
             siblings: tuple[Sibling, ...] = decode(record).siblings if record else ()
             lost = [sibling.dot for sibling in siblings if not covers(vector, sibling.dot)]
             if lost:

@@ -10,7 +10,7 @@ What a snapshot read returns for a timestamp is correct, and no later write chan
 from bisect import bisect_right
 
 from chaos.simulation.checks.oracle import AppliedWrite, GroupOracle, Oracle, Violation
-from kvstore.core.change_feed import COMMANDS_OF_NEXT, decode_changes
+from kvstore.core.change_feed import COMMANDS_OF_NEXT, FeedChange, decode_changes
 from kvstore.core.ids import GroupId
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.requests.messages import FeedFound, FeedRequest
@@ -26,6 +26,13 @@ def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: Fee
     if not request.after:
         return
 
+    changes = [change for _, together in decode_changes(answer.feed) for change in together]
+    if request.expirations:
+        for change in filter(_is_expiration, changes):
+            if not oracle.has_expired(change.key, change.stamp, change.expires):
+                raise Violation("no early expiry", f"group {oracle.group}: {node} reports the expiration {change}")
+        changes = [change for change in changes if not _is_expiration(change)]
+
     begin = _command_before(request.after)
     end = _command_before(answer.position)
     first = bisect_right(oracle.writes, begin, key=_command_of)
@@ -37,8 +44,7 @@ def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: Fee
     ]
     received = [
         (change.key, change.stamp, change.value, change.expires)
-        for _, together in decode_changes(answer.feed)
-        for change in together
+        for change in changes
         if change.value is not None or oracle.has_deleted(change.key, change.stamp)
     ]
 
@@ -50,6 +56,10 @@ def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: Fee
             f"group {oracle.group}: {node} returns {len(received)} writes from {begin} to {end}, "
             f"the log has {len(expected)}; missing {missing[:3]}, too many {more[:3]}",
         )
+
+
+def _is_expiration(change: FeedChange) -> bool:
+    return change.value is None and change.expires > 0
 
 
 def _command_before(position: bytes) -> tuple[int, int]:

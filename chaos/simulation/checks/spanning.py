@@ -8,11 +8,18 @@ from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
 from chaos.simulation.checks.oracle import Oracle
-from kvstore.core.commands import CommandBatch, decode_batch, decode_results
+from kvstore.core.commands import CommandBatch, PutBatch, WriteBatch, decode_batch, decode_results
 from kvstore.core.ids import GroupId
 from kvstore.core.transaction_messages import CommitBatch, CommitRequest, decode_any, decode_commit_results
 from kvstore.node.requests.messages import Found, ReadRequest, WriteRequest, Written
 from kvstore.placement.keyspace_table import Place
+
+
+def batch_of(request: WriteRequest) -> WriteBatch:
+    """Return the writes of a request to a leaderless or multileader partition, also those of causal transactions."""
+    batch = decode_any(request.commands)
+    assert isinstance(batch, CommandBatch | PutBatch), "clients send no other batches to such a partition"
+    return batch
 
 
 def by_partition(
@@ -46,7 +53,7 @@ def by_partition(
         receipt = replace(answer.receipt, group=partition, index=oracle.group(partition).position_of(log, index))
         found = encode([results[position] for position in some])
         if isinstance(request, ReadRequest):
-            own = replace(request, group=partition, keys=[keys[position] for position in some], lock=b"", spans=False)
+            own = replace(request, group=partition, keys=[keys[position] for position in some], spans=False)
             yield own, Found(found, receipt)
         else:
             part = encode(CommandBatch(batch.client, 0, False, [commands[position] for position in some]))

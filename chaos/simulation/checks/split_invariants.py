@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 
 from chaos.simulation.checks.disk_losses import was_flipped
 from chaos.simulation.checks.oracle import Violation
-from kvstore.core.commands import Status, decode_batch, decode_results
+from chaos.simulation.checks.spanning import batch_of
+from kvstore.core.commands import Status, decode_results
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.faults.units import Micros
 from kvstore.node.causal.causal_partition import CausalPartition
@@ -119,7 +120,7 @@ class SplitHistory:
         host = machine.node.replicas.causal_partition(request.group) if machine.node is not None else None
         if host is None or host.group_metadata.joined or answer.receipt.node != machine.name:
             return
-        batch = decode_batch(request.commands)
+        batch = batch_of(request)
         for command, result in zip(batch.commands, decode_results(answer.results), strict=True):
             if result.status != Status.WRITTEN:
                 continue

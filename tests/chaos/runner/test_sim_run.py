@@ -113,12 +113,18 @@ def test_a_broken_rule_is_broken_for_that_run_only() -> None:
     assert CliRunner().invoke(sim, [*words, "--workload", "register"]).exit_code == 0
 
 
-@pytest.mark.parametrize("function, check", [("_apply", run.CHECK_SERVING), ("_resolve", run.CHECK_NO_FAILURES)])
-def test_an_unexpected_error_in_a_node_makes_the_run_invalid(monkeypatch, function, check):
+@pytest.mark.parametrize(
+    "function, checks",
+    [
+        ("_apply", ["no node crashes"]),
+        ("_resolve", [run.CHECK_NO_FAILURES, "no request meets an unexpected exception"]),
+    ],
+)
+def test_an_unexpected_error_in_a_node_makes_the_run_invalid(monkeypatch, function, checks):
     """An error while a write is applied ends the node. One while it is decided ends only the request."""
     monkeypatch.setattr(writes, function, lambda *arguments: 1 / 0)
     recording, played = run_simulated(RunPlan("sim", "leaderless", "atomic", "kill", seconds=1.0, seed=4, nodes=3))
-    assert [each.check for each in recording.check_results if each.verdict.answer is Answer.INVALID] == [check]
+    assert [each.check for each in recording.check_results if each.verdict.answer is Answer.INVALID] == checks
     assert played.history
 
 

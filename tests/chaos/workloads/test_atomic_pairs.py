@@ -14,7 +14,9 @@ from chaos.simulation.run import SimulationRun, config_of
 from chaos.workloads import atomic_pairs
 
 
-@pytest.mark.parametrize("broken, failed", [("", []), ("batches-have-one-stamp", [atomic_pairs.CHECK])])
+@pytest.mark.parametrize(
+    "broken, failed", [("", []), ("batches-have-one-stamp", [atomic_pairs.CHECK, write_invariants.CHECK])]
+)
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 def test_pairs_are_whole_only_with_one_stamp(mode, broken, failed):
     recording, _ = run_simulated(RunPlan("sim", mode, "atomic", "kill", seconds=1.0, seed=1, nodes=3, broken=broken))
