@@ -7,10 +7,12 @@ import shutil
 import subprocess
 import time
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from kvstore.testing import LocalCluster
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.certificate_files import Authority
@@ -90,3 +92,77 @@ def test_promtool_accepts_the_rules_and_the_queries_of_the_dashboard(tmp_path):
     rules = [{"record": f"query_{number}", "expr": query} for number, query in enumerate(queries)]
     (tmp_path / "queries.yml").write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
     subprocess.run(["promtool", "check", "rules", FOLDER / "rules.yml", tmp_path / "queries.yml"], check=True)
+
+
+# ── outages ──
+
+
+def outage(nodes, lost, expected, *, offline=0, up_when_lost="0+0x4"):
+    """Return a test for promtool: the first nodes fail after a minute. The first three have a Raft group."""
+    series = []
+    for node in range(nodes):
+        leads = node == lost and lost < 2
+        metrics = {"up": (1, 1), "kvstore_partitions_offline": (0, offline)}
+        if node < 3:
+            metrics["kvstore_raft_is_leader"] = (int(node == 0), int(leads))
+
+        for name, (before, after) in metrics.items():
+            when_lost = up_when_lost if name == "up" else "stale"
+            later = when_lost if node < lost else f"{after}+0x4"
+            series.append({"series": f'{name}{{job="kvstore",instance="n{node}"}}', "values": f"{before}+0x4 {later}"})
+
+    query = 'count by (alertname) (ALERTS{severity="critical",alertstate="firing"})'
+    firing = [{"labels": f'{{alertname="Kvstore{name}"}}', "value": 1} for name in expected]
+    by_time = {"1m": [], "2m": firing}
+    checks = [{"expr": query, "eval_time": at, "exp_samples": samples} for at, samples in by_time.items()]
+    return {"name": f"{lost} of {nodes}", "interval": "15s", "input_series": series, "promql_expr_test": checks}
+
+
+@needs_promtool
+def test_the_critical_alerts_for_each_number_of_lost_nodes(tmp_path):
+    tests = [
+        outage(1, 1, ["MajorityDown"]),
+        outage(3, 0, []),
+        outage(3, 1, []),
+        outage(3, 1, ["PartitionsOffline"], offline=1),  # it had the only replica of a keyspace
+        outage(3, 2, ["GroupWithoutLeader", "MajorityDown"]),
+        outage(3, 3, ["MajorityDown"]),
+        outage(3, 3, ["MajorityDown"], up_when_lost="stale"),  # service discovery has removed the targets
+        outage(9, 1, []),
+        outage(9, 2, ["GroupWithoutLeader"]),
+        *(outage(9, lost, ["PartitionsOffline"], offline=1) for lost in (3, 4)),
+        *(outage(9, lost, ["PartitionsOffline", "MajorityDown"], offline=1) for lost in (5, 6, 7, 8)),
+        outage(9, 9, ["MajorityDown"]),
+    ]
+    file = tmp_path / "outages.yml"
+    file.write_text(
+        json.dumps({"rule_files": [str(FOLDER / "rules.yml")], "evaluation_interval": "15s", "tests": tests})
+    )
+    subprocess.run(["promtool", "test", "rules", file], check=True)
+
+
+@pytest.mark.cluster
+def test_another_node_reports_the_loss_of_an_only_replica_in_each_mode():
+    with LocalCluster(3) as cluster:
+        db = cluster.client(timeout=30)
+        alone = 0
+        for mode in ("leader", "leaderless", "multileader"):
+            db.create_keyspace(mode, mode=mode, replicas=1, partitions=4)
+            alone += sum(list(each.replicas) == ["n3"] for each in db.keyspace(mode).partitions())
+        address = next(node.http_address for node in db.nodes() if node.id == "n1")
+
+        def await_offline(count):
+            deadline = time.monotonic() + 60
+            while True:
+                with urlopen(f"http://{address}/metrics", timeout=30) as reply:
+                    (sample,) = samples_of(reply.read().decode(), "kvstore_partitions_offline")
+                if sample.value == count:
+                    return
+                assert time.monotonic() < deadline, sample
+                time.sleep(0.2)
+
+        assert alone
+        cluster.kill("n3")
+        await_offline(alone)
+        cluster.start("n3")
+        await_offline(0)
