@@ -66,7 +66,11 @@ class Recording:
 
     @property
     def answer(self) -> Answer:
-        """Invalid if any checker found a violation, else unknown if any checker could not decide."""
+        """Invalid if any checker found a violation, else unknown if any checker could not decide, or none has
+        compared anything.
+        """
+        if self.check_results and all(result.verdict.is_unchecked for result in self.check_results):
+            return Answer.UNKNOWN
         answers = {result.verdict.answer for result in self.check_results}
         return next((answer for answer in (Answer.INVALID, Answer.UNKNOWN) if answer in answers), Answer.VALID)
 

@@ -14,10 +14,12 @@ from collections.abc import Hashable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from chaos.checkers.excuses import Excused, Reason
 from chaos.checkers.isolation.check import IsolationVerdict
 from chaos.checkers.isolation.versions import Anomaly
-from chaos.checkers.verdict import Answer, Counterexample, Verdict
+from chaos.checkers.verdict import Answer, Checked, Counterexample, Verdict
 from chaos.history import Operation, decoded, encoded, fields_of, to_json_lines
 from chaos.readers.json_lines import operation_from
 from chaos.readers.reading import MalformedHistory
@@ -123,6 +125,8 @@ def _verdict_fields(verdict: Verdict) -> Fields:
         fields["excused"] = sorted(verdict.excused)
     if verdict.lost_writes is not None:
         fields["lost_writes"] = verdict.lost_writes
+    if verdict.checked is not None:
+        fields["checked"] = [verdict.checked.count, verdict.checked.noun]
     if isinstance(verdict, IsolationVerdict):
         fields["anomalies"] = [[anomaly.name, anomaly.description] for anomaly in verdict.anomalies]
     if (counterexample := verdict.counterexample) is not None:
@@ -144,12 +148,12 @@ def _verdict(fields: Fields) -> Verdict:
         _counterexample(counterexample) if counterexample else None,
         fields["steps"],
     )
+    checked = Checked(*msgspec.convert(fields["checked"], tuple[int, str])) if "checked" in fields else None
     if "anomalies" not in fields:
         excused = frozenset(Excused(Reason(reason), subject) for reason, subject in fields.get("excused", ()))
-        return Verdict(*common, excused=excused, lost_writes=fields.get("lost_writes"))
-    return IsolationVerdict(
-        *common, anomalies=tuple(Anomaly(name, tuple(lines)) for name, lines in fields["anomalies"])
-    )
+        return Verdict(*common, excused=excused, lost_writes=fields.get("lost_writes"), checked=checked)
+    anomalies = tuple(Anomaly(name, tuple(lines)) for name, lines in fields["anomalies"])
+    return IsolationVerdict(*common, anomalies=anomalies, checked=checked)
 
 
 def _counterexample(fields: Fields) -> Counterexample:

@@ -2,7 +2,7 @@
 
 from collections.abc import Hashable, Iterable, Iterator
 
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.history import Operation, Outcome
 
 
@@ -12,11 +12,13 @@ def check(operations: Iterable[Operation], total: int | None = None) -> Verdict:
     Raises ValueError for operations other than read and transfer.
     """
     findings: list[str] = []
+    reads = 0
     for operation in operations:
         if operation.kind not in ("read", "transfer"):
             raise ValueError(f"a bank supports read and transfer, not {operation.kind!r}: {operation}")
         if operation.kind == "transfer" or operation.outcome is not Outcome.OK:
             continue
+        reads += 1
         balances = dict(_balances(operation))
         found = sum(balances.values())
         total = found if total is None else total
@@ -25,7 +27,7 @@ def check(operations: Iterable[Operation], total: int | None = None) -> Verdict:
         debts = [account for account, balance in balances.items() if balance < 0]
         if debts:
             findings.append(f"account {debts[0]!r} had {balances[debts[0]]}: {operation}")
-    return verdict_of(tuple(findings))
+    return verdict_of(tuple(findings), checked=Checked(reads, "read"))
 
 
 def _balances(operation: Operation) -> Iterator[tuple[Hashable, int]]:

@@ -36,6 +36,7 @@ from chaos.readers import MalformedHistory, ParsedHistory, read_history
 from chaos.readers.configuration_changes import read_cases
 from chaos.readers.edn import EdnError, hashable, parse
 from chaos.readers.sessions import read_cobra, read_dbcop
+from chaos.reporting.formatting import coverage_of
 
 STEPS_MAX = 10_000_000  # bounds memory when the time limit is hours
 OPERATIONS_SHOWN_MAX = 10  # operations shown of the longest order: the last ones, since the error follows them
@@ -201,6 +202,8 @@ def _as_far_as_known(reading: ParsedHistory, verdict: Verdict) -> Verdict:
     if verdict.answer is Answer.VALID and all(one.outcome is Outcome.UNKNOWN for one in reading.operations):
         what = "no operation in it has an answer" if reading.operations else "no operation was read"
         why = (what, *reading.notes)
+    elif verdict.is_unchecked:
+        why = (coverage_of(verdict), *reading.notes)
     elif verdict.answer is Answer.INVALID and reading.lacks_operation:
         why = ("the line that is cut short may hold what is missing here", *verdict.findings)
     return replace(verdict, answer=Answer.UNKNOWN, findings=why) if why else verdict
@@ -289,6 +292,8 @@ def _format_reading(name: str, reading: ParsedHistory) -> Iterator[str]:
 
 
 def _format_verdict(verdict: Verdict) -> Iterator[str]:
+    if coverage := coverage_of(verdict):
+        yield coverage
     yield excused_line(count_by_reason(verdict.excused))
     if verdict.counterexample is not None:
         yield from _format_counterexample(verdict.counterexample)

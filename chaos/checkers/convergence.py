@@ -2,7 +2,7 @@
 
 from collections.abc import Hashable, Mapping
 
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 
 
 def check(digests: Mapping[Hashable, Mapping[str, Hashable]]) -> Verdict:
@@ -19,7 +19,7 @@ def check(digests: Mapping[Hashable, Mapping[str, Hashable]]) -> Verdict:
         elif len(groups) > 1:
             differing = " and ".join(f"{', '.join(nodes)} ({_shorten(digest)})" for digest, nodes in groups.items())
             findings.append(f"partition {partition}: replicas differ: {differing}")
-    return verdict_of(tuple(findings))
+    return verdict_of(tuple(findings), checked=Checked(sum(map(len, digests.values())), "replica"))
 
 
 def _shorten(digest: Hashable) -> str:

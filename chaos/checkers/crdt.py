@@ -13,7 +13,7 @@ from itertools import accumulate
 from typing import Self
 
 from chaos.checkers.excuses import Excused, returned_write
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.history import Instant, Operation, Outcome
 from chaos.models.crdt import KeyHistory, Value
 
@@ -136,20 +136,25 @@ def check_reads(histories: Iterable[KeyHistory], replicas: int) -> Verdict:
     """
     findings: list[str] = []
     excused: set[Excused] = set()
+    reads = 0
     for history in histories:
+        if history.counts or history.includes:
+            reads += len(history.reads)
         if history.counts:
             findings += impossible_reads(history, replicas)
         if history.includes:
             findings += _read_errors(history, replicas)
         excused |= history.excused
-    return verdict_of(tuple(findings), excused)
+    return verdict_of(tuple(findings), excused, checked=Checked(reads, "read"))
 
 
 def check_final(histories: Iterable[KeyHistory], final: Mapping[str, Value | None]) -> Verdict:
     """Check the final value of each key."""
     findings: list[str] = []
     excused: set[Excused] = set()
+    keys = 0
     for history in histories:
+        keys += bool(history.counts or history.includes)
         value = final.get(str(history.key))
         errors = list(final_value_errors(history, value)) if history.counts else []
         if history.includes:
@@ -160,7 +165,7 @@ def check_final(histories: Iterable[KeyHistory], final: Mapping[str, Value | Non
     # A wrong sum does not show how many additions it lacks.
     missing = sum(_MISSING in finding for finding in findings)
     has_counters = any(_WRONG_SUM in finding for finding in findings)
-    return verdict_of(tuple(findings), excused, None if has_counters else missing)
+    return verdict_of(tuple(findings), excused, None if has_counters else missing, checked=Checked(keys, "key"))
 
 
 def _read_errors(history: KeyHistory, replicas: int) -> Iterator[str]:

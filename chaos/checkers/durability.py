@@ -8,7 +8,7 @@ client reads the key.
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
 
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.models.register import is_write, written_value
 
@@ -32,12 +32,13 @@ def check(
 
     findings: list[str] = []
     lost_writes = 0
-    for key in dict.fromkeys((*writes, *final)):
+    keys = dict.fromkeys((*writes, *final))
+    for key in keys:
         finding = _check_key(key, writes.get(key, []), final.get(key, ABSENT), initial(key))
         if finding:
             findings.append(finding)
             lost_writes += _count_lost(writes.get(key, []), final.get(key, ABSENT))
-    return verdict_of(tuple(findings), lost_writes=lost_writes)
+    return verdict_of(tuple(findings), lost_writes=lost_writes, checked=Checked(len(keys), "key"))
 
 
 def _count_lost(writes: list[Operation], held: Hashable) -> int:

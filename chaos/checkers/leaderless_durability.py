@@ -9,7 +9,7 @@ from collections.abc import Hashable, Iterable, Iterator, Mapping
 
 from chaos.checkers.excuses import Excused
 from chaos.checkers.siblings import sibling_errors
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.models.causal_register import KeyHistory, Version
 
 
@@ -18,6 +18,7 @@ def check(
 ) -> Verdict:
     """Check the final versions of each key, tombstones included. A key that is not in `final` was never written."""
     findings: list[str] = []
+    writes = 0
     lost_writes = 0
     judged_keys = set()
     excused: set[Excused] = set()
@@ -31,6 +32,7 @@ def check(
 
         # A set of writes is a number with one bit for each.
         acknowledged = sum(1 << index for index, write in enumerate(history.writes) if write.is_acknowledged)
+        writes += acknowledged.bit_count()
         missing = history.find_missing(acknowledged, versions, lww)
         if missing:
             lost_writes += missing.bit_count()
@@ -41,7 +43,7 @@ def check(
     findings += (
         f"key {key!r}: {versions} were never written" for key, versions in final.items() if key not in judged_keys
     )
-    return verdict_of(tuple(findings), excused, lost_writes)
+    return verdict_of(tuple(findings), excused, lost_writes, checked=Checked(writes, "write"))
 
 
 def _returned_versions(history: KeyHistory, versions: tuple[Version, ...], lww: bool) -> Iterator[str]:

@@ -18,8 +18,8 @@ from chaos.checkers.model import Model
 from chaos.checkers.pruning import SearchPruner
 from chaos.checkers.search import Search
 from chaos.checkers.timeline import Timeline
-from chaos.checkers.verdict import Answer, Counterexample, Verdict
-from chaos.history import Operation
+from chaos.checkers.verdict import Answer, Checked, Counterexample, Verdict
+from chaos.history import Operation, Outcome
 
 _STEPS_MAX = 20_000  # for one prefix
 _STEPS_ALL_MAX = 100_000  # for all prefixes together: a few seconds
@@ -111,13 +111,15 @@ def check(
     """
     budget = _Budget(steps_max, out_of_time)
     unknown_reasons: list[str] = []
+    answered = 0
     for key, group in sorted(by_key(operations).items(), key=lambda item: len(item[1])):
         verdict = _check_key(key, group, model, budget)
+        answered += sum(each.outcome is Outcome.OK for each in group)
         if verdict.answer is Answer.INVALID:
-            return verdict
+            return replace(verdict, checked=Checked(answered, "operation"))
         unknown_reasons.extend(verdict.findings)
     answer = Answer.UNKNOWN if unknown_reasons else Answer.VALID
-    return Verdict(answer, tuple(unknown_reasons), steps=budget.steps)
+    return Verdict(answer, tuple(unknown_reasons), steps=budget.steps, checked=Checked(answered, "operation"))
 
 
 def by_key(operations: Iterable[Operation]) -> dict[Hashable, list[Operation]]:

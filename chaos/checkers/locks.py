@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from chaos.checkers.verdict import verdict_of
+from chaos.checkers.verdict import Checked, verdict_of
 from chaos.recording import CheckResult
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Millis
@@ -58,6 +58,7 @@ class LockChecker:
     """The largest fence that a client received."""
     findings: dict[str, list[str]] = field(default_factory=lambda: {FENCES: [], ONE_HOLDER: [], LATE_WRITES: []})
     """By check."""
+    _writes: int = 0
     _written: int = 0
     """The largest fence of an accepted write."""
     _grants: list[Grant] = field(default_factory=list)
@@ -89,9 +90,11 @@ class LockChecker:
         """Record that the resource accepted a write. No later holder may have written before."""
         if fence < self._written:
             self.findings[LATE_WRITES].append(f"{holder} writes with fence {fence}, after {self._written}")
+        self._writes += 1
         self._written = max(self._written, fence)
 
     def results(self) -> Iterator[CheckResult]:
         """Yield the result of each check."""
         for check, findings in self.findings.items():
-            yield CheckResult(check=check, verdict=verdict_of(tuple(findings)))
+            checked = Checked(self._writes, "write") if check == LATE_WRITES else Checked(len(self._grants), "grant")
+            yield CheckResult(check=check, verdict=verdict_of(tuple(findings), checked=checked))

@@ -8,7 +8,7 @@ from collections.abc import Hashable, Iterable
 from itertools import pairwise
 
 from chaos.checkers.isolation.transactions import READ, WRITE, parts_of
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.history import Operation, Outcome
 
 _Keys = frozenset[Hashable]
@@ -31,4 +31,5 @@ def check(operations: Iterable[Operation]) -> Verdict:
                 first = next(iter(less - more))
                 second = next(iter(more - less))
                 findings.append(f"{first!r} came before {second!r} for {first_read}, after it for {other}")
-    return verdict_of(tuple(findings))
+    compared = sum(len(reads) for reads in groups.values() if len(reads) > 1)
+    return verdict_of(tuple(findings), checked=Checked(compared, "read"))

@@ -7,7 +7,7 @@ the flag `autoleave` is kept while the configuration is joint. (Our leaders alwa
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from chaos.checkers.verdict import Answer, Verdict, verdict_of
+from chaos.checkers.verdict import Answer, Checked, Verdict, verdict_of
 from chaos.readers.configuration_changes import ENTER_JOINT, LEAVE_JOINT, SIMPLE, ChangeCase, Members
 from kvstore.core.ids import NodeId
 from kvstore.replication.raft.configuration import Configuration, Membership, Refusal, RefusedChangeError
@@ -63,7 +63,8 @@ def check(comparisons: list[Comparison]) -> Verdict:
     """Return whether every result is the expected one."""
     if not comparisons:
         return Verdict(Answer.UNKNOWN, ("no command was read",))
-    return verdict_of(tuple(str(each) for each in comparisons if not each.agrees))
+    findings = tuple(str(each) for each in comparisons if not each.agrees)
+    return verdict_of(findings, checked=Checked(len(comparisons), "command"))
 
 
 def _apply(configuration: Configuration, case: ChangeCase) -> Configuration:

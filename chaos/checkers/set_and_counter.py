@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Set
 from itertools import accumulate
 
-from chaos.checkers.verdict import Answer, Verdict, verdict_of
+from chaos.checkers.verdict import Answer, Checked, Verdict, verdict_of
 from chaos.history import Instant, Operation, Outcome
 
 _SHOWN_MAX = 5  # elements named in a finding
@@ -33,7 +33,7 @@ def check_set(operations: Iterable[Operation], *, twice_is_wrong: bool = False) 
     twice = {element for element, count in Counter(elements).items() if count > 1} if twice_is_wrong else set()
     if twice:
         findings.append(f"{len(twice)} more than once: {_format_elements(twice)}")
-    return verdict_of(tuple(findings))
+    return verdict_of(tuple(findings), checked=Checked(len(acknowledged.union(elements)), "element"))
 
 
 def check_counter(operations: Iterable[Operation]) -> Verdict:
@@ -53,7 +53,7 @@ def check_counter(operations: Iterable[Operation]) -> Verdict:
         high = gained.until(read.returned_at) + surely_spent.before(read.invoked_at)
         if not isinstance(read.output, int) or not low <= read.output <= high:
             findings.append(f"not between {low} and {high}: {read}")
-    return verdict_of(tuple(findings))
+    return verdict_of(tuple(findings), checked=Checked(len(reads), "read"))
 
 
 class _Sums:

@@ -8,7 +8,7 @@ contain both a write and another one whose client had read it. Whether a concurr
 from collections.abc import Iterable, Iterator
 
 from chaos.checkers.excuses import Excused
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.history import Instant
 from chaos.models.causal_register import KeyHistory, Version
 
@@ -17,14 +17,16 @@ def check(histories: Iterable[KeyHistory], *, lww: bool = False) -> Verdict:
     """Check every read. With `lww` (last writer wins) a key never has more than one version."""
     findings = []
     excused: set[Excused] = set()
+    reads = 0
     for history in histories:
+        reads += len(history.reads)
         for read in history.reads:
             findings += [
                 f"{finding}, in {read.operation}"
                 for finding in sibling_errors(history, read.versions, read.returned_at, lww)
             ]
         excused |= history.excused
-    return verdict_of(tuple(findings), excused)
+    return verdict_of(tuple(findings), excused, checked=Checked(reads, "read"))
 
 
 def sibling_errors(history: KeyHistory, versions: tuple[Version, ...], at: Instant | None, lww: bool) -> Iterator[str]:

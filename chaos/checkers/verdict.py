@@ -5,7 +5,7 @@ from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 
 from chaos.checkers.excuses import Excused
-from chaos.history import Operation
+from chaos.history import Operation, Outcome
 
 
 class Answer(enum.Enum):
@@ -55,8 +55,18 @@ class Verdict:
     checked: Checked | None = field(default=None, kw_only=True, compare=False)
     """None if the checker stopped early, and in the recordings of older releases."""
 
+    @property
+    def is_unchecked(self) -> bool:
+        """Whether it is valid only because there was nothing to compare."""
+        return self.answer is Answer.VALID and self.checked is not None and not self.checked.count
+
     def __str__(self) -> str:
         return self.answer.value + (f": {'; '.join(self.findings)}" if self.findings else "")
+
+
+def successful(history: Iterable[Operation], kind: str, noun: str = "") -> Checked:
+    """Count the successful operations of a kind, for a checker that compares each of them."""
+    return Checked(sum(each.kind == kind and each.outcome is Outcome.OK for each in history), noun or kind)
 
 
 def verdict_of(

@@ -15,7 +15,7 @@ from random import Random
 from typing import Final, cast
 
 from chaos.availability import is_acknowledged_write
-from chaos.checkers.verdict import Answer, verdict_of
+from chaos.checkers.verdict import Answer, Checked, verdict_of
 from chaos.demo.names import WELL_KNOWN, Names
 from chaos.demo.showcase import Showcase
 from chaos.nemesis.nemesis import Nemesis
@@ -243,11 +243,12 @@ class Demo:
         await self.laptop.sync(timeout=SEARCH_TIMEOUT_S)
         carts = self.laptop.keyspace(self.carts.keyspace)
         findings = []
-        for key, read in final_reads(played.history).items():
+        final = final_reads(played.history)
+        for key, read in final.items():
             found = tuple(sorted(map(str, await carts.set(str(key)).value())))
             if found != read.output:
                 findings.append(f"{key} on the laptop: {found}; in the cluster: {read.output}")
-        verdict = verdict_of(tuple(findings))
+        verdict = verdict_of(tuple(findings), checked=Checked(len(final), "cart"))
         return CheckResult(check="the laptop has what all have", verdict=verdict, keyspace=self.carts.keyspace)
 
     def check_run(self, run: Run, played: RunResult) -> list[CheckResult]:
@@ -258,7 +259,7 @@ class Demo:
         worst = next((answers[answer] for answer in (Answer.INVALID, Answer.UNKNOWN) if answer in answers), found[0])
         writes = counted(sum(map(is_acknowledged_write, played.history)), "acknowledged write")
         text = (
-            ", ".join(each.check for each in found)
+            ", ".join(each.check for each in found if not each.verdict.is_unchecked)
             if worst.verdict.answer is Answer.VALID
             else f"{worst.check}: {worst.verdict.answer.value}: {first_finding(worst)}"
         )

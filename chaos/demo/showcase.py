@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from chaos.checkers.verdict import verdict_of
+from chaos.checkers.verdict import Checked, verdict_of
 from chaos.recording import CheckResult
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.transaction import AsyncTransaction
@@ -73,4 +73,4 @@ class Showcase:
 
 def _check(name: str, found: object, *, expected: object) -> CheckResult:
     findings = () if found == expected else (f"expected {expected}, found {found}",)
-    return CheckResult(check=name, verdict=verdict_of(findings), keyspace=KEYSPACE)
+    return CheckResult(check=name, verdict=verdict_of(findings, checked=Checked(1, "result")), keyspace=KEYSPACE)

@@ -4,7 +4,7 @@ Everything is computed from a `Recording` by pure functions:
 
 `statistics`       counts, intervals of time, latencies
 `findings`         the findings of checkers in words, and the operations that they name
-`violations`       selects one smallest example of each violated check (`examples`, `missing_writes`)
+`violations`       selects one smallest example of each violated check (`examples`, `missing_writes`, `replaced_writes`)
 `example_timeline` the operations and faults of an example as rows
 `charts`           throughput and latency, below the faults of each node, on one time `axis`
 `operation_chart`  the operations around a violation, client by client

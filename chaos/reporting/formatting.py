@@ -1,10 +1,11 @@
 """Texts that the page and the terminal share: durations, counts, foreign values, and the verdict in one line."""
 
 import re
+from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 
 from chaos.availability import FaultFreePeriod, FaultImpact, is_read, recovery_times
-from chaos.checkers.verdict import Answer
+from chaos.checkers.verdict import Answer, Verdict
 from chaos.history import LOOKED_UP, REFUSED, Operation, Outcome
 from chaos.recording import CheckResult, FaultInterval, Recording
 from chaos.reporting.statistics import Figures
@@ -22,6 +23,7 @@ _TIMED_GAP_S = 0.5
 _RECOVERY_S = 5.0
 """Seconds after a fault in which its nodes may still catch up."""
 SIGNS = {Answer.VALID: "✓", Answer.INVALID: "✗", Answer.UNKNOWN: "?"}
+UNCHECKED_SIGN = "–"
 
 
 def duration(seconds: float | None) -> str:
@@ -255,14 +257,24 @@ def first_finding(result: CheckResult) -> str:
     return shorten(findings[0].replace("\n", " "), LINE_WIDTH) if findings else ""
 
 
+def coverage_of(verdict: Verdict) -> str:
+    """Return how much a checker has compared: `2,040 reads checked`. Empty if it does not say."""
+    checked = verdict.checked
+    if checked is None:
+        return ""
+    return f"{counted(checked.count, checked.noun)} checked" if checked.count else f"no {checked.noun} was compared"
+
+
 def violation_title(condition: str) -> str:
-    """Return `not linearizable`, or `violated: nothing acknowledged is lost`."""
-    return f"not {condition}" if _ADJECTIVES.fullmatch(condition) else f"violated: {condition}"
+    """Return `not linearizable`, or `violation of "monotonic reads"`."""
+    return f"not {condition}" if _ADJECTIVES.fullmatch(condition) else f'violation of "{condition}"'
 
 
 def verdict_line(recording: Recording, figures: Figures) -> str:
     """Summarize the run in one line, which begins with `valid`, `INVALID` or `unknown`."""
     parts = [_answer_text(recording, figures)]
+    if unchecked := [result.check for result in recording.check_results if result.verdict.is_unchecked]:
+        parts.append(f"NOT checked: {', '.join(dict.fromkeys(unchecked))}")
     if injected := [f"{name} ×{count}" for name, count in recording.injected if count]:
         parts.append(f"injected: {', '.join(injected)}")
     if missed := [name for name, count in recording.injected if not count]:
@@ -274,12 +286,25 @@ def _answer_text(recording: Recording, figures: Figures) -> str:
     relevant = [result for result in recording.check_results if result.verdict.answer is recording.answer]
     checks = ", ".join(dict.fromkeys(result.check for result in relevant))
     match recording.answer:
-        case Answer.VALID if not relevant:
+        case _ if not relevant:
             return "unknown: nothing was checked"
         case Answer.VALID:
             lost = "" if figures.lost_writes is None else f", {figures.lost_writes:,} lost"
             return f"valid: {counted(figures.acknowledged_writes, 'acknowledged write')}{lost}"
         case Answer.INVALID:
-            return f"INVALID: {violation_title(checks)}"
+            return f"INVALID: {', '.join(_damage_in(relevant))}"
         case Answer.UNKNOWN:
             return f"unknown: {checks}: {first_finding(relevant[0])}".removesuffix(": ")
+
+
+def _damage_in(failed: Sequence[CheckResult]) -> Iterable[str]:
+    """Name what went wrong, the lost writes first. The name of a check alone would say the opposite."""
+    if lost := sum(result.verdict.lost_writes or 0 for result in failed):
+        yield f"{counted(lost, 'acknowledged write')} lost"
+
+    violations: Counter[str] = Counter()
+    for result in failed:
+        if not result.verdict.lost_writes:
+            violations[result.check] += len(result.verdict.findings)
+    for check, count in violations.items():
+        yield violation_title(check) if _ADJECTIVES.fullmatch(check) else f'{counted(count, "violation")} of "{check}"'

@@ -12,7 +12,9 @@ from chaos.reporting.example_timeline import timeline_of
 from chaos.reporting.findings import FindingReader
 from chaos.reporting.formatting import (
     SIGNS,
+    UNCHECKED_SIGN,
     affected_nodes,
+    coverage_of,
     duration,
     fault_free_sentence,
     format_interval,
@@ -60,6 +62,11 @@ def checks_section(recording: Recording) -> Markup:
 def _check_item(result: CheckResult, reader: FindingReader) -> Markup:
     verdict = result.verdict
     word = {Answer.VALID: "holds", Answer.INVALID: "VIOLATED", Answer.UNKNOWN: "unknown"}[verdict.answer]
+    sign = SIGNS[verdict.answer]
+    if verdict.is_unchecked:
+        sign = UNCHECKED_SIGN
+        word = "not checked"
+
     shown = verdict.findings[:_FINDINGS_MAX]
     findings = [element("p", shorten(reader.in_words(finding), _FINDING_LENGTH)) for finding in shown]
     if more := len(verdict.findings) - len(shown):
@@ -68,10 +75,11 @@ def _check_item(result: CheckResult, reader: FindingReader) -> Markup:
         findings = [_details(count_of(verdict), join(*findings))]
     return element(
         "li",
-        element("span", SIGNS[verdict.answer], class_="sign", aria_hidden="true"),
+        element("span", sign, class_="sign", aria_hidden="true"),
         element("span", element("strong", result.check), " ", element("span", word, class_="answer")),
+        element("p", coverage_of(verdict)) if verdict.checked else None,
         *findings,
-        class_=verdict.answer.value,
+        class_="unknown" if verdict.is_unchecked else verdict.answer.value,
     )
 
 

@@ -109,6 +109,8 @@ def tally(operations: Iterable[Operation]) -> OutcomeCounts:
 def _lost(recording: Recording) -> int | None:
     """Return the number of lost writes; None if no check looked for them, or one could not count them."""
     verdicts = [result.verdict for result in recording.check_results if "lost" in result.check]
-    if not verdicts or any(verdict.answer is not Answer.VALID and verdict.lost_writes is None for verdict in verdicts):
+    if all(verdict.is_unchecked for verdict in verdicts):
+        return None
+    if any(verdict.answer is not Answer.VALID and verdict.lost_writes is None for verdict in verdicts):
         return None
     return sum(verdict.lost_writes or 0 for verdict in verdicts)

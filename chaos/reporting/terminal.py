@@ -13,8 +13,10 @@ from chaos.reporting.example_timeline import timeline_of
 from chaos.reporting.formatting import (
     LINE_WIDTH,
     SIGNS,
+    UNCHECKED_SIGN,
     affected_nodes,
     counted,
+    coverage_of,
     duration,
     fault_free_sentence,
     first_finding,
@@ -49,7 +51,7 @@ def print_report(recording: Recording, console: "Console") -> None:
     _print_timeline(console, recording, figures)
 
     for result in recording.check_results:
-        _print(console, _format_check(result), STYLES[result.verdict.answer])
+        _print(console, _format_check(result), None if result.verdict.is_unchecked else STYLES[result.verdict.answer])
     _print(console, excused_line(recording.excused))
     for violation in violations_of(recording):
         _print_violation(console, violation, recording.nodes)
@@ -119,9 +121,14 @@ def _is_active(band: FaultInterval, since: float, until: float) -> bool:
 
 
 def _format_check(result: CheckResult) -> str:
-    answer = result.verdict.answer
-    detail = count_of(result.verdict) if answer is Answer.INVALID else first_finding(result)
-    return f"{SIGNS[answer]} {result.check}: {answer.value}" + (f": {detail}" if detail else "")
+    verdict = result.verdict
+    if verdict.is_unchecked:
+        return f"{UNCHECKED_SIGN} {result.check}: not checked: {coverage_of(verdict)}"
+
+    answer = verdict.answer
+    detail = count_of(verdict) if answer is Answer.INVALID else first_finding(result)
+    line = f"{SIGNS[answer]} {result.check}: {answer.value}" + (f": {detail}" if detail else "")
+    return f"{line} ({coverage_of(verdict)})" if verdict.checked and verdict.checked.count else line
 
 
 def _print_violation(console: "Console", violation: ViolationContext, nodes: Sequence[str]) -> None:

@@ -18,6 +18,7 @@ from chaos.reporting.examples import Example
 from chaos.reporting.findings import FindingReader
 from chaos.reporting.formatting import counted, format_request, format_result, format_value
 from chaos.reporting.missing_writes import explain_missing_write
+from chaos.reporting.replaced_writes import explain_replaced_write
 
 OPERATIONS_MAX = 8
 """Maximum number of operations in an example, unless more are blamed."""
@@ -59,12 +60,19 @@ class ViolationContext:
 
 
 def violations_of(recording: Recording) -> tuple[ViolationContext, ...]:
-    """Return one violation for each failed check."""
+    """Return one violation for each failed check, with different examples as far as there are any."""
     failed = [result for result in recording.check_results if result.verdict.answer is Answer.INVALID]
     if not failed:
         return ()
     reader = FindingReader(recording.history)
-    return tuple(_with_context(result, _example_of(result.verdict, reader, recording), recording) for result in failed)
+
+    violations = []
+    shown: set[Operation] = set()
+    for result in failed:
+        example = _example_of(result.verdict, reader, recording, shown)
+        shown.update(example.blamed, example.context)
+        violations.append(_with_context(result, example, recording))
+    return tuple(violations)
 
 
 def count_of(verdict: Verdict) -> str:
@@ -77,14 +85,15 @@ def count_of(verdict: Verdict) -> str:
     return f"at least {found}" if is_lower_bound else found
 
 
-def _example_of(verdict: Verdict, reader: FindingReader, recording: Recording) -> Example:
+def _example_of(verdict: Verdict, reader: FindingReader, recording: Recording, shown: set[Operation]) -> Example:
     anomalies = [anomaly for anomaly in getattr(verdict, "anomalies", ()) if str(anomaly) in verdict.findings]
     if verdict.counterexample is not None:
         return _from_counterexample(verdict.counterexample, recording.history)
     if anomalies:
         return _from_anomalies(anomalies, reader)
     if verdict.findings:
-        return _from_findings(verdict.findings, reader, recording.history)
+        new = [each for each in verdict.findings[:_COMPARED_MAX] if shown.isdisjoint(reader.operations_in(each))]
+        return _from_findings(new or verdict.findings, reader, recording.history)
     return Example([])
 
 
@@ -231,7 +240,7 @@ def _from_findings(findings: Sequence[str], reader: FindingReader, history: Sequ
 
     finding = min(findings[:_COMPARED_MAX], key=size)
     named = reader.operations_in(finding)
-    if example := explain_missing_write(finding, named, history):
+    if example := explain_missing_write(finding, named, history) or explain_replaced_write(finding, named, history):
         return example
 
     sentences = [reader.as_sentence(finding)]

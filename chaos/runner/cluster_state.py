@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from typing import Any, Final
 
-from chaos.checkers.verdict import Answer, Verdict
+from chaos.checkers.verdict import Answer, Checked, Verdict
 from chaos.workloads.workload import LEADER, LEADERLESS
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError, Unavailable
@@ -38,11 +38,12 @@ async def wait_converged(
     until = now() + within_s
     while True:
         try:
-            missing = [each async for each in _missing(client, keyspace, mode)]
+            status = (await client.status()).nodes
+            missing = [each async for each in _missing(client, status, keyspace, mode)]
         except KvError as error:
             missing = [f"{type(error).__name__}: {error}"]
         if not missing:
-            return Verdict(Answer.VALID)
+            return Verdict(Answer.VALID, checked=Checked(len(list(_groups(status, keyspace))), "replica"))
         if now() > until:
             return Verdict(Answer.INVALID, tuple(f"after {within_s:.0f} s: {each}" for each in missing))
         await asyncio.sleep(POLL_INTERVAL_S)
@@ -65,9 +66,10 @@ def _problems(status: tuple[dict[str, Any], ...], keyspace: str) -> Iterator[str
             yield f"partition {group['partition']} on {node} is {group['standing']}"
 
 
-async def _missing(client: AsyncClient, keyspace: str, mode: str) -> AsyncIterator[str]:
+async def _missing(
+    client: AsyncClient, status: tuple[dict[str, Any], ...], keyspace: str, mode: str
+) -> AsyncIterator[str]:
     """Yield what replicas are still missing."""
-    status = (await client.status()).nodes
     for problem in _problems(status, keyspace):
         yield problem
     for node, group in _groups(status, keyspace):

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.nemesis.members import Members, draw_member_fault, pending_replacement
 from chaos.nemesis.moves import CANCELLED_SHARE, TOLERANT_REPLICAS, draw_move
 from chaos.workloads.workload import LEADER
@@ -38,8 +38,9 @@ class MemberChanges:
         """What was seen to have changed."""
 
     @property
-    def has_any(self) -> bool:
-        return any(isinstance(each.fault, MemberFault | SplitFault) for each in self._run.injector.injected)
+    def requested(self) -> int:
+        """The number of changes that were requested."""
+        return sum(isinstance(each.fault, MemberFault | SplitFault) for each in self._run.injector.injected)
 
     async def move_replicas(self, seconds: float) -> None:
         """Change the replicas of the workload's partitions and the voters of group 0, during this time."""
@@ -117,7 +118,8 @@ class MemberChanges:
             if self._run.cluster.now() > until:
                 break
             await asyncio.sleep(POLL_INTERVAL_S)
-        return verdict_of(tuple(f"after {END_TIMEOUT_S:.0f} s: {each}" for each in open_changes))
+        findings = tuple(f"after {END_TIMEOUT_S:.0f} s: {each}" for each in open_changes)
+        return verdict_of(findings, checked=Checked(self.requested, "change"))
 
     async def _open_changes(self) -> list[str]:
         try:

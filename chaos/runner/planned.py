@@ -12,7 +12,7 @@ from itertools import cycle
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from chaos.checkers.verdict import verdict_of
+from chaos.checkers.verdict import Checked, verdict_of
 from chaos.nemesis.moves import TOLERANT_REPLICAS, draw_move
 from chaos.recording import CheckResult
 from chaos.runner.splits import count_partitions
@@ -125,9 +125,11 @@ class PlannedOperations:
             for name, count in self._run.calls.errors.items()
             if name not in expected
         ]
-        yield CheckResult(check=NO_CALL_FAILS, verdict=verdict_of(tuple(failed_calls)))
-        yield CheckResult(check=NOTHING_IS_LOST, verdict=verdict_of(tuple(self._losses)))
-        yield CheckResult(check=OPERATIONS_END, verdict=verdict_of(tuple(self._failures)))
+        calls = Checked(len(self._run.calls.history.operations()), "call")
+        operations = Checked(self.done.total(), "operation")
+        yield CheckResult(check=NO_CALL_FAILS, verdict=verdict_of(tuple(failed_calls), checked=calls))
+        yield CheckResult(check=NOTHING_IS_LOST, verdict=verdict_of(tuple(self._losses), checked=operations))
+        yield CheckResult(check=OPERATIONS_END, verdict=verdict_of(tuple(self._failures), checked=operations))
 
     # --- operations ---------------------------------------------------------------------------------------------------
 

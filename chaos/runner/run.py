@@ -8,7 +8,7 @@ from math import log2
 from random import Random
 from typing import Final, cast
 
-from chaos.checkers.verdict import Answer, Verdict
+from chaos.checkers.verdict import Answer, Checked, Verdict
 from chaos.history import HistoryRecorder, Operation
 from chaos.nemesis.nemesis import FaultInjector
 from chaos.recording import CheckResult
@@ -85,7 +85,7 @@ class Run:
     """How often splits have doubled the partitions of the keyspace."""
     _changes_end: Verdict | None = None
     _pausing: asyncio.Lock = field(default_factory=asyncio.Lock)
-    _readiness: Verdict = field(default_factory=lambda: Verdict(Answer.VALID))
+    _readiness: Verdict = field(init=False)
     _is_over: bool = False
     clients_active: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -192,7 +192,7 @@ class Run:
             try:
                 await disturb(self)
                 await self.injector.undo(Heal())
-                if self.member_changes.has_any:
+                if self.member_changes.requested:
                     self._changes_end = await self.member_changes.await_end()
                 await self._wait_ready()
                 await asyncio.sleep(QUIET_PHASE_S)
@@ -203,6 +203,7 @@ class Run:
         """Wait for all nodes. A node that ended makes the run invalid; one that is only slow makes it unknown."""
         try:
             await self.cluster.wait_ready()
+            self._readiness = Verdict(Answer.VALID, checked=Checked(len(self.cluster.nodes), "node"))
         except NotReady as error:
             answer = Answer.INVALID if self.cluster.crash_logs() else Answer.UNKNOWN
             self._readiness = Verdict(answer, (str(error),))

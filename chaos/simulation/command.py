@@ -17,6 +17,7 @@ from click.core import ParameterSource
 
 from chaos.checkers.excuses import excused_line
 from chaos.output_path import OutputPath
+from chaos.reporting.formatting import counted
 from chaos.runner.cli_options import parse_plan, show_menu, show_workloads
 from chaos.shrinking.case import read as read_case
 from chaos.simulation.determinism_guard import forbid_nondeterminism
@@ -158,6 +159,7 @@ def _trace_seed(seed: int, seconds: int, mode: str) -> int:
     click.echo(str(config_of(seed, mode)))
     with forbid_nondeterminism():
         report = run_seed(seed, seconds, print, mode)
+    _print_coverage(report.checked)
     click.echo(excused_line(report.excused))
     click.echo(f"trace {report.digest}")
     click.echo("valid" if report.valid else f"invalid: {report.message}")
@@ -171,6 +173,7 @@ def _repeat_case(path: Path, trace: bool) -> int:
     except ConfigError as error:
         raise click.UsageError(str(error)) from error
     report = case.run(print if trace else None).report
+    _print_coverage(report.checked)
     click.echo(excused_line(report.excused))
     click.echo("valid" if report.valid else f"invalid: {report.message}")
     return 0 if report.valid else 1
@@ -191,6 +194,7 @@ class Total:
         self.seeds_with_switch = 0
         self.frames: Counter[str] = Counter()
         self.outcomes: Counter[str] = Counter()
+        self.checked: Counter[tuple[str, str]] = Counter()
         self.excused: Counter[str] = Counter()
 
     def add(self, report: Report) -> None:
@@ -207,6 +211,7 @@ class Total:
         self.seeds_with_switch += report.splits["switched"] > 0
         self.frames += report.frames
         self.outcomes += report.outcomes
+        self.checked.update(report.checked)  # `+=` would drop the checks that have compared nothing
         self.excused += report.excused
         if not report.valid:
             self.broken.append(report)
@@ -234,6 +239,7 @@ class Total:
         click.echo(f"frames: {_counted(self.frames)}")
         click.echo(f"calls: {_counted(self.outcomes)}")
 
+        _print_coverage(self.checked)
         click.echo(excused_line(self.excused))
         if self.unchecked:
             click.echo(f"the histories of {self.unchecked} keys were too hard to check")
@@ -243,6 +249,13 @@ class Total:
             return
         checks = Counter(report.check for report in self.broken)
         click.echo(f"invalid: {len(self.broken)} of {self.seeds} seeds failed: {_counted(checks)}")
+
+
+def _print_coverage(checked: Counter[tuple[str, str]]) -> None:
+    counts = [f"{check} ({counted(count, noun)})" for (check, noun), count in checked.items() if count]
+    click.echo(f"checked: {', '.join(counts) or 'nothing'}")
+    if unchecked := [check for (check, _), count in checked.items() if not count]:
+        click.echo(f"NOT checked: {', '.join(unchecked)}")
 
 
 def _counted(counts: Counter[str]) -> str:

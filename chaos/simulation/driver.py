@@ -29,6 +29,7 @@ INVARIANTS: Final[dict[str, type[Invariants]]] = {
     "leaderless": LeaderlessInvariants,
     "multileader": MultileaderInvariants,
 }
+CHECK_INVARIANTS: Final = "step invariants"
 GENERAL_PATH_SHARE: Final = 0.3
 """The share of the nodes whose state machines take no shortcuts for puts."""
 

@@ -142,6 +142,8 @@ class Traffic:
             self.cluster.streams.stream("cross keyspace"), config.keyspace.replicas, lambda: self.closed
         )
         self.excused: set[Excused] = set()
+        self.checked: Counter[tuple[str, str]] = Counter()
+        """How much was compared, by the check and the noun for what it counts."""
 
     def begin(self) -> None:
         """Create the keyspace, and let the clients work as soon as it exists."""
@@ -492,7 +494,9 @@ class Traffic:
         return any(0 <= operation.invoked_at - at / SECOND < DETECTION_S for at in self.cluster.restored_at)
 
     def require_valid(self, result: CheckResult) -> None:
-        """Raise Violation if a check failed, and keep what it has excused."""
+        """Raise Violation if a check failed, and keep what it has excused and counted."""
+        if (checked := result.verdict.checked) is not None:
+            self.checked[result.check, checked.noun] += checked.count
         self.excused |= result.verdict.excused
         findings = result.verdict.findings
         if result.verdict.answer is Judgement.INVALID:

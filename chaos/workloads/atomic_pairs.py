@@ -9,7 +9,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from itertools import count
 from typing import Any, Final
 
-from chaos.checkers.verdict import verdict_of
+from chaos.checkers.verdict import successful, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
@@ -81,7 +81,8 @@ class AtomicPairs(Workload):
         await read_back(me, self._pairs, self._read)
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
-        yield CheckResult(check=CHECK, verdict=verdict_of(tuple(torn_reads(history))))
+        verdict = verdict_of(tuple(torn_reads(history)), checked=successful(history, "read"))
+        yield CheckResult(check=CHECK, verdict=verdict)
         yield from check_readable(history)
 
 

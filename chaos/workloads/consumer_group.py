@@ -15,7 +15,7 @@ from math import inf
 from typing import Final
 
 from chaos.checkers.excuses import Excused, Reason
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Verdict, successful, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import RecordingClient
@@ -104,4 +104,4 @@ def check(history: Sequence[Operation]) -> Verdict:
     last_gap_at = max((each.invoked_at for each in history if each.kind == "gap"), default=-inf)
     findings += (f"never handled: {put}" for put in missed if put.invoked_at > last_gap_at)
     excused = [Excused(Reason.WATCH_GAP, f"{GROUP}: {put}") for put in missed if put.invoked_at <= last_gap_at]
-    return verdict_of(tuple(findings), excused)
+    return verdict_of(tuple(findings), excused, checked=successful(history, "put"))

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, S
 from itertools import count, pairwise
 from typing import Final
 
-from chaos.checkers.verdict import verdict_of
+from chaos.checkers.verdict import successful, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
@@ -73,16 +73,19 @@ class Edits(Workload):
         history = [each for each in history if each.output != REFUSED]
         yield from check_readable(history)
         final = final_reads(history)
-        findings = [each for key in COUNTERS if key in final for each in _wrong_sums(history, final[key])]
-        yield CheckResult(check="each increment counts once", verdict=verdict_of(tuple(findings)))
-        yield CheckResult(check="each swap returns its predecessor", verdict=verdict_of(tuple(_wrong_swaps(history))))
+
+        def result(check: str, findings: Iterable[str], kind: str) -> CheckResult:
+            return CheckResult(check=check, verdict=verdict_of(tuple(findings), checked=successful(history, kind)))
+
+        sums = [each for key in COUNTERS if key in final for each in _wrong_sums(history, final[key])]
+        yield result("each increment counts once", sums, "increment")
+        yield result("each swap returns its predecessor", _wrong_swaps(history), "swap")
         if MEMBERS in final:
-            yield CheckResult(
-                check="members are added once", verdict=verdict_of(_wrong_members(history, final[MEMBERS]))
-            )
+            yield result("members are added once", _wrong_members(history, final[MEMBERS]), "add")
+
         expiries = {(each.key, _state_of(each)[1]) for each in _answered(history, "read")}
         changed = (f"{key} had {n} times of expiry" for key, n in Counter(key for key, _ in expiries).items() if n > 1)
-        yield CheckResult(check="edits keep the expiry", verdict=verdict_of(tuple(changed)))
+        yield result("edits keep the expiry", changed, "read")
 
 
 async def _increment_with_other(tx: AsyncTransaction[bytes], key: str) -> int:

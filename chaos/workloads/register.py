@@ -16,7 +16,7 @@ from itertools import count
 from typing import Any, Final, NamedTuple
 
 from chaos.checkers.linearizable import check
-from chaos.checkers.verdict import verdict_of
+from chaos.checkers.verdict import Checked, verdict_of
 from chaos.history import Operation
 from chaos.models.register import RegisterModel
 from chaos.recording import CheckResult
@@ -84,6 +84,7 @@ class Registers(Workload):
         self._turns = self._written = 0
         self._all_keys: list[str] = []
         self._seen: dict[tuple[str, str], ObservedRegister] = {}
+        self._pairs_read = 0
         self._torn_pairs: list[str] = []
         self._draw_new_keys()
 
@@ -149,6 +150,7 @@ class Registers(Workload):
         pair = me.rng.choice(self.pairs)
         answers = await self._get_many(me, pair)
         values = [answer.output for answer in answers if answer is not None]
+        self._pairs_read += len(values) > 1
         if len(set(values)) > 1:
             self._torn_pairs.append(f"{me.name} found {values} under {pair}")
 
@@ -276,5 +278,6 @@ class Registers(Workload):
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)
         if self.config.profile.pairs:
-            yield CheckResult(check="batches are atomic", verdict=verdict_of(tuple(self._torn_pairs)))
+            pairs = verdict_of(tuple(self._torn_pairs), checked=Checked(self._pairs_read, "read"))
+            yield CheckResult(check="batches are atomic", verdict=pairs)
         yield CheckResult(check="linearizable", verdict=check(history, RegisterModel(), out_of_time=out_of_time))

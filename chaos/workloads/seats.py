@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Any, Final
 
-from chaos.checkers.verdict import verdict_of
+from chaos.checkers.verdict import Checked, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
@@ -103,9 +103,15 @@ class Seats(Transactions):
             if each.output[0] and each.key in first_missing and first_missing[each.key].returned_at < each.invoked_at
         ]
 
+        free_seats = Checked(len({each.key for each in free}), "free seat")
+        expired_holds = Checked(len(first_missing), "expired hold")
         return [
-            CheckResult(check="no seat is both sold and free", verdict=verdict_of(tuple(sold_and_free))),
-            CheckResult(check="an expired hold stays expired", verdict=verdict_of(tuple(revived))),
+            CheckResult(
+                check="no seat is both sold and free", verdict=verdict_of(tuple(sold_and_free), checked=free_seats)
+            ),
+            CheckResult(
+                check="an expired hold stays expired", verdict=verdict_of(tuple(revived), checked=expired_holds)
+            ),
         ]
 
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from chaos.checkers.excuses import Excused, Reason
 from chaos.checkers.verdict import Answer as Judgement
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
@@ -68,6 +68,7 @@ class Sessions(Workload):
         self._lost: list[str] = []
         self._refused: dict[tuple[str, str], int] = {}
         """By the token of a session and a key for which it got an error: the smallest number that it may find."""
+        self._resumed = 0
         self._stuck: list[str] = []
         self._excused: list[Excused] = []
 
@@ -137,6 +138,7 @@ class Sessions(Workload):
             (user.session.token, user.key): user.smallest_allowed.get(user.key, 0) for user in self._users.values()
         }
         for (token, key), least in (self._refused | in_use).items():
+            self._resumed += 1
             for _ in range(TRIES):
                 if await me.call("read", key, least, _read_number(me.db.session(token), key)) is not None:
                     break
@@ -150,9 +152,13 @@ class Sessions(Workload):
         if not reads:
             yield CheckResult(check="sessions read", verdict=Verdict(Judgement.UNKNOWN, ("nothing was read",)))
         back = tuple(f"{read}: too small" for read in reads if read.output < read.input)
-        yield CheckResult(check="sessions do not go back", verdict=verdict_of(back))
-        yield CheckResult(check="sessions lose no writes", verdict=verdict_of(tuple(self._lost)))
-        yield CheckResult(check="sessions are served in the end", verdict=verdict_of(tuple(self._stuck), self._excused))
+        checked = Checked(len(reads), "read")
+        yield CheckResult(check="sessions do not go back", verdict=verdict_of(back, checked=checked))
+        if self.config.mode == LEADER:  # in the other modes, the only replica that had a write may be lost
+            yield CheckResult(check="sessions lose no writes", verdict=verdict_of(tuple(self._lost), checked=checked))
+
+        served = verdict_of(tuple(self._stuck), self._excused, checked=Checked(self._resumed, "session"))
+        yield CheckResult(check="sessions are served in the end", verdict=served)
 
 
 async def _read_number(session: AsyncSession[bytes], key: str) -> CallResult:

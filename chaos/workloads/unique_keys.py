@@ -7,12 +7,12 @@ Operations are those of `chaos.models.register`. The output of a put says whethe
 multi-leader put may then exist twice, and a client that deletes one of the two need not have seen the other.
 """
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from chaos.checkers import durability
 from chaos.checkers.excuses import Excused, returned_write
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
@@ -122,8 +122,7 @@ class Deletes(UniqueKeys):
         is_fresh = self.config.read_quorum + self.config.write_quorum > self.config.copies
         verdict = check_deleted(history, is_fresh, self.config.mode == LEADER)
         yield CheckResult(check="nothing deleted returns", verdict=verdict)
-        lost = tuple(find_lost(history))
-        yield CheckResult(check="nothing acknowledged is lost", verdict=verdict_of(lost, lost_writes=len(lost)))
+        yield CheckResult(check="nothing acknowledged is lost", verdict=check_kept(history))
 
 
 def check_deleted(history: Sequence[Operation], is_fresh: bool, is_led: bool) -> Verdict:
@@ -135,24 +134,29 @@ def check_deleted(history: Sequence[Operation], is_fresh: bool, is_led: bool) ->
     twice = {each.key: each for each in history if each.kind == "put" and each.output is not False and not is_led}
     deleted = {each.key: each for each in history if each.kind == "delete" and each.outcome is Outcome.OK}
     last = final_reads(history).values()
-    for read in (each for each in history if each.kind == "get" and each.output is not None) if is_fresh else last:
+    compared = 0
+    for read in (each for each in history if each.kind == "get" and each.outcome is Outcome.OK) if is_fresh else last:
         delete = deleted.get(read.key)
-        if delete is None or read.output is None:
+        if delete is None:
             continue
         assert delete.returned_at is not None, "the delete was acknowledged"
         if delete.returned_at >= read.invoked_at:
+            continue
+
+        compared += 1
+        if read.output is None:
             continue
         if read.key in twice:
             excused.append(returned_write(twice[read.key]))
         else:
             findings.append(f"deleted value returned: {read}, after {delete}")
-    return verdict_of(tuple(findings), excused)
+    return verdict_of(tuple(findings), excused, checked=Checked(compared, "read"))
 
 
-def find_lost(history: Sequence[Operation]) -> Iterator[str]:
-    """Yield acknowledged puts that no client tried to delete, and that are missing at the end."""
+def check_kept(history: Sequence[Operation]) -> Verdict:
+    """Check that the final reads find each acknowledged put that no client tried to delete."""
     touched = {each.key for each in history if each.kind == "delete" and each.outcome is not Outcome.FAILED}
-    missing = {key for key, read in final_reads(history).items() if read.output is None} - touched
-    for put in history:
-        if put.kind == "put" and put.outcome is Outcome.OK and put.key in missing:
-            yield f"lost: {put}"
+    final = {key: read.output for key, read in final_reads(history).items() if key not in touched}
+    puts = [each for each in history if each.kind == "put" and each.outcome is Outcome.OK and each.key in final]
+    lost = tuple(f"lost: {put}" for put in puts if final[put.key] is None)
+    return verdict_of(lost, lost_writes=len(lost), checked=Checked(len(puts), "put"))

@@ -22,7 +22,7 @@ from typing import Final
 
 from chaos.checkers.excuses import Excused, Reason
 from chaos.checkers.verdict import Answer as Judgement
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.history import Instant, Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient, Request
@@ -189,7 +189,7 @@ def check(history: Sequence[Operation], *, once: bool) -> Verdict:
         for key, received in orders.items()
         if once and _orders_differ(received)
     )
-    return verdict_of(tuple(findings), excused)
+    return verdict_of(tuple(findings), excused, checked=Checked(len(events), "event"))
 
 
 def _streams(history: Iterable[Operation]) -> Iterator[tuple[Hashable, list[Operation], Instant, Instant]]:

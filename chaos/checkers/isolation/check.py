@@ -16,7 +16,7 @@ from chaos.checkers.isolation.inference import OrderGraph
 from chaos.checkers.isolation.levels import G_NONADJACENT, LEVELS, Level
 from chaos.checkers.isolation.transactions import APPEND, WRITE, Records, to_records
 from chaos.checkers.isolation.versions import Anomaly, Observations
-from chaos.checkers.verdict import Answer, Verdict
+from chaos.checkers.verdict import Answer, Checked, Verdict
 from chaos.history import Operation, Outcome
 
 _NO_ORDER_FOUND = (
@@ -78,15 +78,18 @@ def _check(records: Records, found: Observations, level: Level) -> IsolationVerd
             link_real_time(graph, records.operations)
         anomalies += tuple(cycles.anomalies(graph, records, found.chains, level))
 
+    checked = Checked(sum(each.outcome is Outcome.OK for each in records.operations), "transaction")
+
     # A forbidden anomaly decides the verdict, whatever else is unknown.
     broken = tuple(str(anomaly) for anomaly in anomalies if _is_forbidden(anomaly, level))
     if broken:
-        return IsolationVerdict(Answer.INVALID, broken, anomalies=anomalies)
+        return IsolationVerdict(Answer.INVALID, broken, anomalies=anomalies, checked=checked)
 
     reasons_unknown = tuple(dict.fromkeys(found.reasons_unknown))
     if not reasons_unknown and answer is Answer.UNKNOWN:
         reasons_unknown = (_NO_ORDER_FOUND,)
-    return IsolationVerdict(Answer.UNKNOWN if reasons_unknown else Answer.VALID, reasons_unknown, anomalies=anomalies)
+    answer = Answer.UNKNOWN if reasons_unknown else Answer.VALID
+    return IsolationVerdict(answer, reasons_unknown, anomalies=anomalies, checked=checked)
 
 
 def _sessions(records: Records, level: Level) -> list[Hashable]:

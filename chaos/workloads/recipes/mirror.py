@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import count
 from typing import Final, cast
 
-from chaos.checkers.verdict import Verdict, verdict_of
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.history import Operation
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
@@ -143,12 +143,14 @@ def check(history: Sequence[Operation]) -> Verdict:
     stored = dict(cast(Content, final_reads(history)[PREFIX].output))
 
     findings: list[str] = []
+    keys = 0
     for each in history:
         if each.kind in ("mirrored", "replayed"):
             copy = dict(cast(Content, each.output))
+            keys += len(copy | stored)
             findings += (
                 f"{each.key} has {each.kind} {key} as {copy.get(key)}, but it is {stored.get(key)}"
                 for key in sorted(copy | stored)
                 if copy.get(key) != stored.get(key)
             )
-    return verdict_of(tuple(findings))
+    return verdict_of(tuple(findings), checked=Checked(keys, "key"))

@@ -17,7 +17,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Final, cast
 
-from chaos.checkers.verdict import verdict_of
+from chaos.checkers.verdict import Checked, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
@@ -156,4 +156,5 @@ def check(history: Sequence[Operation]) -> Iterator[CheckResult]:
         DRAINS: [f"{job} is still in the queue" for job in final[REMAINING]],
     }
     for name, texts in findings.items():
-        yield CheckResult(check=name, verdict=verdict_of(tuple(texts)))
+        checked = Checked(len(takes), "attempt") if name == ONE_WORKER else Checked(len(added), "job")
+        yield CheckResult(check=name, verdict=verdict_of(tuple(texts), checked=checked))

@@ -51,4 +51,4 @@ def test_operations_in_words() -> None:
 
 def test_check_names_with_and_without_adjectives() -> None:
     assert violation_title("strictly serializable") == "not strictly serializable"
-    assert violation_title("nothing is lost") == "violated: nothing is lost"
+    assert violation_title("nothing is lost") == 'violation of "nothing is lost"'

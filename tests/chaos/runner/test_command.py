@@ -42,7 +42,7 @@ def test_clients_detect_a_broken_rule(monkeypatch: pytest.MonkeyPatch, tmp_path:
     assert reported[0].endswith("--nodes 3 --broken writes-merge --nemesis none --seconds 1 --seed 1")
     rule = "A write does not replace versions that its client has not seen."
     assert f'note: broken on purpose: writes-merge: the nodes ignore the rule "{rule}"' in reported
-    assert reported[-1].startswith("INVALID: ") and "nothing acknowledged is lost" in reported[-1]
+    assert reported[-1].startswith("INVALID: ") and " acknowledged writes lost" in reported[-1]
 
 
 WANTED = [planned.fault for planned in schedules.parse(

@@ -5,10 +5,10 @@ import pytest
 from chaos.checkers.verdict import Answer
 from chaos.runner import run
 from chaos.runner.run_config import RunPlan
-from chaos.runner.sim_run import CHECK_INVARIANTS, run_simulated
+from chaos.runner.sim_run import run_simulated
 from chaos.simulation.checks import intent_invariants
 from chaos.simulation.checks.oracle import Violation
-from chaos.simulation.driver import Driver
+from chaos.simulation.driver import CHECK_INVARIANTS, Driver
 from chaos.workloads.registry import WORKLOADS
 from kvstore.sim.cluster import SimSettings
 
@@ -36,6 +36,7 @@ def test_a_workload_passes_under_the_invariants(mode, workload):
     verdicts = verdicts_of(mode, workload)
     assert {check: str(each) for check, each in verdicts.items() if each.answer is not Answer.VALID} == {}
     assert verdicts[CHECK_INVARIANTS].checked.count > 100
+    assert [check for check, each in verdicts.items() if each.checked is None] == []
 
 
 def test_a_weak_publication_is_found_and_the_run_goes_on():

@@ -2,7 +2,7 @@
 
 from chaos.checkers.excuses import Reason
 from chaos.history import Instant, Operation, Outcome
-from chaos.workloads.unique_keys import check_deleted, find_lost
+from chaos.workloads.unique_keys import check_deleted, check_kept
 
 
 def done(kind: str, at: Instant, output: object = None, *, is_final: bool = False) -> Operation:
@@ -35,5 +35,5 @@ def test_a_repeated_put_may_reappear_without_a_leader() -> None:
 
 def test_a_key_that_was_not_deleted_exists_in_the_end() -> None:
     nothing = done("get", 9, None, is_final=True)
-    assert list(find_lost([PUT, nothing])) == [f"lost: {PUT}"]
-    assert not list(find_lost([PUT, DELETE, nothing]))
+    assert check_kept([PUT, nothing]).findings == (f"lost: {PUT}",)
+    assert check_kept([PUT, DELETE, nothing]).is_unchecked
