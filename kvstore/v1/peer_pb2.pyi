@@ -730,7 +730,7 @@ class Commits(_message.Message):
     def __init__(self, id: _Optional[int] = ..., commits: _Optional[_Iterable[bytes]] = ..., proof: _Optional[int] = ..., is_deferred: _Optional[bool] = ...) -> None: ...
 
 class Applied(_message.Message):
-    __slots__ = ("id", "vector", "wants_reply", "catching_up", "actor", "stable", "offline_digest", "progress")
+    __slots__ = ("id", "vector", "wants_reply", "catching_up", "actor", "stable", "offline_digest", "progress", "confirmed_until")
     ID_FIELD_NUMBER: _ClassVar[int]
     VECTOR_FIELD_NUMBER: _ClassVar[int]
     WANTS_REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -739,6 +739,7 @@ class Applied(_message.Message):
     STABLE_FIELD_NUMBER: _ClassVar[int]
     OFFLINE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_UNTIL_FIELD_NUMBER: _ClassVar[int]
     id: int
     vector: bytes
     wants_reply: bool
@@ -747,7 +748,8 @@ class Applied(_message.Message):
     stable: bytes
     offline_digest: int
     progress: int
-    def __init__(self, id: _Optional[int] = ..., vector: _Optional[bytes] = ..., wants_reply: _Optional[bool] = ..., catching_up: _Optional[bool] = ..., actor: _Optional[int] = ..., stable: _Optional[bytes] = ..., offline_digest: _Optional[int] = ..., progress: _Optional[int] = ...) -> None: ...
+    confirmed_until: int
+    def __init__(self, id: _Optional[int] = ..., vector: _Optional[bytes] = ..., wants_reply: _Optional[bool] = ..., catching_up: _Optional[bool] = ..., actor: _Optional[int] = ..., stable: _Optional[bytes] = ..., offline_digest: _Optional[int] = ..., progress: _Optional[int] = ..., confirmed_until: _Optional[int] = ...) -> None: ...
 
 class Truncated(_message.Message):
     __slots__ = ("vector",)

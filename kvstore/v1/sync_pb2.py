@@ -26,7 +26,7 @@ from kvstore.v1 import kv_pb2 as kvstore_dot_v1_dot_kv__pb2
 from kvstore.v1 import peer_pb2 as kvstore_dot_v1_dot_peer__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kvstore/v1/sync.proto\x12\nkvstore.v1\x1a\x13kvstore/v1/kv.proto\x1a\x15kvstore/v1/peer.proto\"\xc0\x02\n\x0bSyncMessage\x12$\n\x05hello\x18\x01 \x01(\x0b\x32\x15.kvstore.v1.SyncHello\x12\x0f\n\x07welcome\x18\x02 \x01(\x08\x12\'\n\x08messages\x18\x03 \x03(\x0b\x32\x15.kvstore.v1.Addressed\x12$\n\x07refused\x18\x04 \x01(\x0b\x32\x13.kvstore.v1.Failure\x12$\n\x05table\x18\x05 \x01(\x0b\x32\x15.kvstore.v1.SyncTable\x12\x0c\n\x04node\x18\x06 \x01(\t\x12\x0f\n\x07wall_ms\x18\x07 \x01(\x04\x12\x36\n\x08\x65\x61rly_ms\x18\x08 \x03(\x0b\x32$.kvstore.v1.SyncMessage.EarlyMsEntry\x1a.\n\x0c\x45\x61rlyMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\xc8\x01\n\tSyncTable\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12\x37\n\taddresses\x18\x02 \x03(\x0b\x32$.kvstore.v1.SyncTable.AddressesEntry\x12,\n\npartitions\x18\x03 \x03(\x0b\x32\x18.kvstore.v1.SyncReplicas\x12\x13\n\x0bkeyspace_id\x18\x04 \x01(\r\x1a\x30\n\x0e\x41\x64\x64ressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x1d\n\x0cSyncReplicas\x12\r\n\x05nodes\x18\x01 \x03(\t\"\x9a\x02\n\tSyncHello\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x10\n\x08timeline\x18\x02 \x01(\r\x12\x10\n\x08keyspace\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x0e\n\x06prefix\x18\x05 \x01(\x0c\x12\x0f\n\x07session\x18\x06 \x01(\x04\x12\x0e\n\x06\x62\x65\x66ore\x18\x07 \x03(\x04\x12\r\n\x05stamp\x18\x08 \x01(\x04\x12\x13\n\x0bkeyspace_id\x18\t \x01(\r\x12\x11\n\thash_tags\x18\n \x01(\x08\x12\x11\n\tcan_pause\x18\x0b \x01(\x08\x12\x16\n\x0ewaiting_writes\x18\x0c \x01(\x04\x12\x17\n\x0fmaybe_copied_at\x18\r \x01(\x04\x12\x0f\n\x07vectors\x18\x0e \x03(\x0c\x12\r\n\x05level\x18\x0f \x01(\r2D\n\x04Sync\x12<\n\x04Lead\x12\x17.kvstore.v1.SyncMessage\x1a\x17.kvstore.v1.SyncMessage(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kvstore/v1/sync.proto\x12\nkvstore.v1\x1a\x13kvstore/v1/kv.proto\x1a\x15kvstore/v1/peer.proto\"\xc0\x02\n\x0bSyncMessage\x12$\n\x05hello\x18\x01 \x01(\x0b\x32\x15.kvstore.v1.SyncHello\x12\x0f\n\x07welcome\x18\x02 \x01(\x08\x12\'\n\x08messages\x18\x03 \x03(\x0b\x32\x15.kvstore.v1.Addressed\x12$\n\x07refused\x18\x04 \x01(\x0b\x32\x13.kvstore.v1.Failure\x12$\n\x05table\x18\x05 \x01(\x0b\x32\x15.kvstore.v1.SyncTable\x12\x0c\n\x04node\x18\x06 \x01(\t\x12\x0f\n\x07wall_ms\x18\x07 \x01(\x04\x12\x36\n\x08\x65\x61rly_ms\x18\x08 \x03(\x0b\x32$.kvstore.v1.SyncMessage.EarlyMsEntry\x1a.\n\x0c\x45\x61rlyMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\xd7\x01\n\tSyncTable\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12\x37\n\taddresses\x18\x02 \x03(\x0b\x32$.kvstore.v1.SyncTable.AddressesEntry\x12,\n\npartitions\x18\x03 \x03(\x0b\x32\x18.kvstore.v1.SyncReplicas\x12\x13\n\x0bkeyspace_id\x18\x04 \x01(\r\x12\r\n\x05level\x18\x05 \x01(\r\x1a\x30\n\x0e\x41\x64\x64ressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x1d\n\x0cSyncReplicas\x12\r\n\x05nodes\x18\x01 \x03(\t\"\x9a\x02\n\tSyncHello\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x10\n\x08timeline\x18\x02 \x01(\r\x12\x10\n\x08keyspace\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x0e\n\x06prefix\x18\x05 \x01(\x0c\x12\x0f\n\x07session\x18\x06 \x01(\x04\x12\x0e\n\x06\x62\x65\x66ore\x18\x07 \x03(\x04\x12\r\n\x05stamp\x18\x08 \x01(\x04\x12\x13\n\x0bkeyspace_id\x18\t \x01(\r\x12\x11\n\thash_tags\x18\n \x01(\x08\x12\x11\n\tcan_pause\x18\x0b \x01(\x08\x12\x16\n\x0ewaiting_writes\x18\x0c \x01(\x04\x12\x17\n\x0fmaybe_copied_at\x18\r \x01(\x04\x12\x0f\n\x07vectors\x18\x0e \x03(\x0c\x12\r\n\x05level\x18\x0f \x01(\r2D\n\x04Sync\x12<\n\x04Lead\x12\x17.kvstore.v1.SyncMessage\x1a\x17.kvstore.v1.SyncMessage(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -42,13 +42,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SYNCMESSAGE_EARLYMSENTRY']._serialized_start=356
   _globals['_SYNCMESSAGE_EARLYMSENTRY']._serialized_end=402
   _globals['_SYNCTABLE']._serialized_start=405
-  _globals['_SYNCTABLE']._serialized_end=605
-  _globals['_SYNCTABLE_ADDRESSESENTRY']._serialized_start=557
-  _globals['_SYNCTABLE_ADDRESSESENTRY']._serialized_end=605
-  _globals['_SYNCREPLICAS']._serialized_start=607
-  _globals['_SYNCREPLICAS']._serialized_end=636
-  _globals['_SYNCHELLO']._serialized_start=639
-  _globals['_SYNCHELLO']._serialized_end=921
-  _globals['_SYNC']._serialized_start=923
-  _globals['_SYNC']._serialized_end=991
+  _globals['_SYNCTABLE']._serialized_end=620
+  _globals['_SYNCTABLE_ADDRESSESENTRY']._serialized_start=572
+  _globals['_SYNCTABLE_ADDRESSESENTRY']._serialized_end=620
+  _globals['_SYNCREPLICAS']._serialized_start=622
+  _globals['_SYNCREPLICAS']._serialized_end=651
+  _globals['_SYNCHELLO']._serialized_start=654
+  _globals['_SYNCHELLO']._serialized_end=936
+  _globals['_SYNC']._serialized_start=938
+  _globals['_SYNC']._serialized_end=1006
 # @@protoc_insertion_point(module_scope)

@@ -36,7 +36,7 @@ class SyncMessage(_message.Message):
     def __init__(self, hello: _Optional[_Union[SyncHello, _Mapping]] = ..., welcome: _Optional[bool] = ..., messages: _Optional[_Iterable[_Union[_peer_pb2.Addressed, _Mapping]]] = ..., refused: _Optional[_Union[_kv_pb2.Failure, _Mapping]] = ..., table: _Optional[_Union[SyncTable, _Mapping]] = ..., node: _Optional[str] = ..., wall_ms: _Optional[int] = ..., early_ms: _Optional[_Mapping[int, int]] = ...) -> None: ...
 
 class SyncTable(_message.Message):
-    __slots__ = ("epoch", "addresses", "partitions", "keyspace_id")
+    __slots__ = ("epoch", "addresses", "partitions", "keyspace_id", "level")
     class AddressesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -48,11 +48,13 @@ class SyncTable(_message.Message):
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     addresses: _containers.ScalarMap[str, str]
     partitions: _containers.RepeatedCompositeFieldContainer[SyncReplicas]
     keyspace_id: int
-    def __init__(self, epoch: _Optional[int] = ..., addresses: _Optional[_Mapping[str, str]] = ..., partitions: _Optional[_Iterable[_Union[SyncReplicas, _Mapping]]] = ..., keyspace_id: _Optional[int] = ...) -> None: ...
+    level: int
+    def __init__(self, epoch: _Optional[int] = ..., addresses: _Optional[_Mapping[str, str]] = ..., partitions: _Optional[_Iterable[_Union[SyncReplicas, _Mapping]]] = ..., keyspace_id: _Optional[int] = ..., level: _Optional[int] = ...) -> None: ...
 
 class SyncReplicas(_message.Message):
     __slots__ = ("nodes",)
