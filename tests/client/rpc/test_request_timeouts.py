@@ -10,6 +10,8 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.request_timeouts import LEADER_TIMEOUT_S, TIMEOUT_S_MIN, WELCOME_TIMEOUT_S
 from kvstore.client.rpc.retry_policy import BUDGET_MAX, BUDGET_PER_RESPONSE
 from kvstore.core.errors import DeadlineExceeded
+from kvstore.faults import NetworkFaults, Weather
+from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.client import virtual_client
 from tests.support.client.fake_cluster import FakeCluster
@@ -159,3 +161,16 @@ def test_few_requests_are_repeated_if_all_nodes_are_slow() -> None:
         assert count < len(calls) <= count * (1 + BUDGET_PER_RESPONSE) + BUDGET_MAX + 1
 
     play(scenario)
+
+
+def test_a_large_write_stays_at_a_leader_that_answers_and_leaves_one_that_does_not():
+    settings = {"raft": {"election_timeout_ms_min": 6_000, "election_timeout_ms_max": 7_000}}
+    with SimCluster(seed=1, partitions=1, settings=settings) as cluster:
+        db = cluster.client()
+        leader = db.write("key", b"").receipt.node
+        cluster.inject(Weather(NetworkFaults(bytes_per_s=100_000)))
+        assert not db.write("key", bytes(400_000)).receipt.repeated
+
+        cluster.heal()
+        cluster.pause(leader)
+        assert db.write("key", bytes(400_000), timeout=30).receipt.node != leader
