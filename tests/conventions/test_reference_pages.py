@@ -7,7 +7,9 @@ from dataclasses import fields
 from pathlib import Path
 
 import kvstore
+from kvstore.cli.context import SCRIPT_BYTES_MAX
 from kvstore.cli.entry_point import make_registry
+from kvstore.cli.file_formats.csv_pairs import CELL_CHARS_MAX
 from kvstore.cli.registry import Availability
 from kvstore.client.rpc import in_flight_limit
 from kvstore.core import errors, limits
@@ -31,6 +33,7 @@ SIZES = {
     "key": [f"{limits.KEY_BYTES_MAX} bytes"],
     "value": [f"{limits.VALUE_BYTES_DEFAULT // MIB} MiB", f"{limits.VALUE_BYTES_MAX // MIB} MiB"],
     "one request": [REQUEST],
+    "input of the command line": [f"{SCRIPT_BYTES_MAX // MIB} MiB", f"{CELL_CHARS_MAX:,}"],
     "an HTTP request": [
         f"{HEAD_BYTES_MAX // KIB} KiB",
         f"{HEADERS_MAX}",
