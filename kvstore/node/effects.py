@@ -187,12 +187,17 @@ class MemberListArrived(msgspec.Struct, frozen=True, gc=False):
     member_list: MemberList
 
 
+Sender = int | NodeId
+"""The number of a client's connection, or the peer that has forwarded a request."""
+
+
 class ClientRequest(msgspec.Struct, frozen=True, gc=False):
     """A client's request. The answer goes to `handle`; the client waits until `deadline` (monotonic clock)."""
 
     handle: int
     request: Request
     deadline: Millis
+    sender: Sender = 0
 
 
 class Persisted(msgspec.Struct, frozen=True, gc=False):

@@ -74,7 +74,7 @@ VERB_REMOVE: Verb
 VERB_ASSIGN: Verb
 
 class Receipt(_message.Message):
-    __slots__ = ("mode", "group", "partition", "term", "node", "acknowledged", "on_disk", "index", "stamp", "staleness_ms", "by_lease", "sloppy", "siblings", "repaired", "position", "covers_keyspace", "covers_partition", "repaired_nodes")
+    __slots__ = ("mode", "group", "partition", "term", "node", "acknowledged", "on_disk", "index", "stamp", "staleness_ms", "by_lease", "sloppy", "siblings", "repaired", "position", "covers_keyspace", "covers_partition", "repaired_nodes", "queued_ms")
     MODE_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
@@ -93,6 +93,7 @@ class Receipt(_message.Message):
     COVERS_KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     COVERS_PARTITION_FIELD_NUMBER: _ClassVar[int]
     REPAIRED_NODES_FIELD_NUMBER: _ClassVar[int]
+    QUEUED_MS_FIELD_NUMBER: _ClassVar[int]
     mode: str
     group: int
     partition: int
@@ -111,7 +112,8 @@ class Receipt(_message.Message):
     covers_keyspace: bool
     covers_partition: bool
     repaired_nodes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, mode: _Optional[str] = ..., group: _Optional[int] = ..., partition: _Optional[int] = ..., term: _Optional[int] = ..., node: _Optional[str] = ..., acknowledged: _Optional[int] = ..., on_disk: _Optional[int] = ..., index: _Optional[int] = ..., stamp: _Optional[int] = ..., staleness_ms: _Optional[int] = ..., by_lease: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., siblings: _Optional[int] = ..., repaired: _Optional[int] = ..., position: _Optional[bytes] = ..., covers_keyspace: _Optional[bool] = ..., covers_partition: _Optional[bool] = ..., repaired_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
+    queued_ms: int
+    def __init__(self, mode: _Optional[str] = ..., group: _Optional[int] = ..., partition: _Optional[int] = ..., term: _Optional[int] = ..., node: _Optional[str] = ..., acknowledged: _Optional[int] = ..., on_disk: _Optional[int] = ..., index: _Optional[int] = ..., stamp: _Optional[int] = ..., staleness_ms: _Optional[int] = ..., by_lease: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., siblings: _Optional[int] = ..., repaired: _Optional[int] = ..., position: _Optional[bytes] = ..., covers_keyspace: _Optional[bool] = ..., covers_partition: _Optional[bool] = ..., repaired_nodes: _Optional[_Iterable[str]] = ..., queued_ms: _Optional[int] = ...) -> None: ...
 
 class Failure(_message.Message):
     __slots__ = ("code", "message", "definite", "retryable", "facts")
@@ -682,7 +684,7 @@ class FramedOffer(_message.Message):
     def __init__(self, port: _Optional[int] = ..., greeting: _Optional[bytes] = ..., ticket: _Optional[bytes] = ..., grpc_port: _Optional[int] = ..., tls: _Optional[bool] = ..., direct_ticket: _Optional[bytes] = ...) -> None: ...
 
 class Call(_message.Message):
-    __slots__ = ("id", "group", "deadline_ms", "write", "read", "page", "outcome", "history", "feed")
+    __slots__ = ("id", "group", "deadline_ms", "write", "read", "page", "outcome", "history", "feed", "deadline_at", "is_renewal")
     ID_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -692,6 +694,8 @@ class Call(_message.Message):
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     FEED_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_AT_FIELD_NUMBER: _ClassVar[int]
+    IS_RENEWAL_FIELD_NUMBER: _ClassVar[int]
     id: int
     group: int
     deadline_ms: int
@@ -701,7 +705,9 @@ class Call(_message.Message):
     outcome: OutcomeQuery
     history: History
     feed: Feed
-    def __init__(self, id: _Optional[int] = ..., group: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., write: _Optional[_Union[Write, _Mapping]] = ..., read: _Optional[_Union[Read, _Mapping]] = ..., page: _Optional[_Union[Page, _Mapping]] = ..., outcome: _Optional[_Union[OutcomeQuery, _Mapping]] = ..., history: _Optional[_Union[History, _Mapping]] = ..., feed: _Optional[_Union[Feed, _Mapping]] = ...) -> None: ...
+    deadline_at: int
+    is_renewal: bool
+    def __init__(self, id: _Optional[int] = ..., group: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., write: _Optional[_Union[Write, _Mapping]] = ..., read: _Optional[_Union[Read, _Mapping]] = ..., page: _Optional[_Union[Page, _Mapping]] = ..., outcome: _Optional[_Union[OutcomeQuery, _Mapping]] = ..., history: _Optional[_Union[History, _Mapping]] = ..., feed: _Optional[_Union[Feed, _Mapping]] = ..., deadline_at: _Optional[int] = ..., is_renewal: _Optional[bool] = ...) -> None: ...
 
 class Reply(_message.Message):
     __slots__ = ("id", "receipt", "failure", "results", "versions", "page", "outcome", "feed")

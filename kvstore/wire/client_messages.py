@@ -219,6 +219,8 @@ def _put_receipt(to: pb.Receipt, receipt: Receipt) -> None:
         to.repaired = receipt.repaired
     if receipt.repaired_nodes:
         to.repaired_nodes.extend(receipt.repaired_nodes)
+    if receipt.queued_ms:
+        to.queued_ms = receipt.queued_ms
 
 
 def decode_receipt(receipt: pb.Receipt) -> Receipt:
@@ -241,6 +243,7 @@ def decode_receipt(receipt: pb.Receipt) -> Receipt:
         covers_keyspace=receipt.covers_keyspace,
         covers_partition=receipt.covers_partition,
         repaired_nodes=tuple(receipt.repaired_nodes),
+        queued_ms=receipt.queued_ms,
     )
 
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
+from kvstore.client.rpc.request_batch import is_renewing
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import ClientClosed, InvalidRequest, KvError, LockLost
 
@@ -84,6 +85,10 @@ class Heartbeat:
         if self.is_stopped:
             return
 
+        is_renewing.set(True)
+        for window in self._runtime.dispatcher.windows.values():
+            window.seal()  # the renewal would otherwise join a batch that waits
+
         began = self._runtime.clock()
         try:
             await self._renew(self._interval_s)
@@ -101,6 +106,7 @@ class Heartbeat:
         self._end(ClientClosed())
 
     def _end(self, error: KvError) -> None:
+        is_renewing.set(False)  # callbacks of the application inherit the context
         if not self.is_stopped:
             self.stop()
             self._on_end(error)

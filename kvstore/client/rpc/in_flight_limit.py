@@ -110,6 +110,10 @@ class InFlightLimit:
         """Return the earliest deadline of the waiting callers."""
         return min((deadline for _, _, deadline, turn in self._waiters if not turn.done()), default=otherwise)
 
+    def last_deadline(self, otherwise: float) -> float:
+        """Return the deadline of the caller that has begun to wait last."""
+        return self._waiters[-1][2] if self._waiters else otherwise
+
     def close(self, error: Callable[[], KvError]) -> None:
         """Fail all waiting callers."""
         for _, _, _, turn in self._waiters:

@@ -38,6 +38,10 @@ class WriteGathering:
         self.wake_at = NEVER
         """When collected writes are proposed; NEVER if there are none, or if only the disk delays them."""
 
+    @property
+    def holds_writes(self) -> bool:
+        return bool(self._gathering)
+
     def finish(self, out: StepOutput, touched: dict[GroupId, Steppable], pending: Sequence[PendingBatch]) -> None:
         """Let the replicas with events in this step propose and answer. If collected writes are proposed now, their
         replicas are added to `touched`.

@@ -10,6 +10,7 @@ from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.handles import is_client_handle
 from kvstore.node.requests.messages import Answer, Failure
 from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.requests.request_queue import RequestQueue
 from kvstore.node.step_output import StepOutput
 
 
@@ -17,9 +18,14 @@ class Answers:
     """Closes each request with its first answer."""
 
     def __init__(
-        self, open_requests: OpenRequests, forwards: Forwards, transaction_coordinators: TransactionCoordinators
+        self,
+        open_requests: OpenRequests,
+        queue: RequestQueue,
+        forwards: Forwards,
+        transaction_coordinators: TransactionCoordinators,
     ) -> None:
         self._open_requests = open_requests
+        self._queue = queue
         self._forwards = forwards
         self._transaction_coordinators = transaction_coordinators
 
@@ -29,6 +35,8 @@ class Answers:
         for handle, answer in out.effects.replies:
             if not self._open_requests.close(handle):
                 continue  # it was answered before
+            if self._queue.long_waits:
+                answer = self._queue.with_wait(handle, answer)
 
             # Any other handle belongs to a coordinator of this node or, if none accepts the answer, to a peer.
             if is_client_handle(handle):

@@ -522,6 +522,8 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
     """The same, in the partition of each key that was read."""
     repaired_nodes: tuple[str, ...] = ()
     """The replicas that `repaired` counts."""
+    queued_ms: int = 0
+    """How long the request waited for the CPU of a busy node (`request_queue.py`); 0 if that was short."""
 
 
 class Failure(msgspec.Struct, frozen=True, gc=False):

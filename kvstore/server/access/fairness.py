@@ -1,16 +1,17 @@
-"""Shares of a node's time and queues, so that one client cannot starve the others.
+"""Limits how much a connection may add to the node's queue, so that one client cannot fill it for the others.
 
-A connection may add a *quantum* of work to each step, and may have a *window* of work unanswered. Beyond that its calls
-wait, and it is not read; they are not refused. So a step stays short, and a quiet client's request has little ahead of
-it. The busy connections of one user, or of one host without a user, divide one quantum and one window among them.
+A connection may add a *quantum* of work to each step. While the queue is over half full, it may have only a *window* of
+work unanswered. Beyond that its calls wait, and it is not read; they are not refused. The busy connections of one user,
+or of one host without a user, divide one quantum and one window among them.
 
-Work is measured in units that cost about as much as one key.
+The queue itself divides the node's time, and defines the units of work (`node/requests/request_queue.py`).
 """
 
-from asyncio import Future, TimerHandle
+from asyncio import Future
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
+from itertools import count
 from time import monotonic
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -19,20 +20,17 @@ import prometheus_client as prometheus
 from kvstore.core.errors import Overloaded
 from kvstore.node.requests.messages import Answer, DataRequest, FeedRequest, Found, PageFound, ReadRequest, WriteRequest
 from kvstore.node.requests.open_requests import FEEDS_MAX
+from kvstore.node.requests.request_queue import BYTES_PER_UNIT, CALL_UNITS
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime, Reply
 
 T = TypeVar("T")
-CALL_UNITS: Final = 16
-BYTES_PER_UNIT: Final = 64
 QUANTUM: Final = 2_048
 WINDOW: Final = 8 * QUANTUM
 ALONE_FACTOR: Final = 16
 ALONE_AFTER_S: Final = 5.0
 """A connection gets that many times as much if no other one has sent a call for this time."""
-STALLED_S: Final = 0.1
-"""Seconds after which calls no longer count for a full window: they may wait for a lock, or for a node that is down."""
 OWNER_POLLS_MAX: Final = FEEDS_MAX * 3 // 4
 """Polls of watches that one owner may have waiting. They outlive their connection."""
 
@@ -45,6 +43,7 @@ class Scheduler:
         self.busy: Counter[str] = Counter()
         """By owner, the number of shares with unanswered calls."""
         self.polls: Counter[str] = Counter()
+        self.senders = count(1)
         self._last: Share | None = None
         self._last_at = self._contended_until = 0.0
         text = "Times that calls of a connection waited because it had used up its share."
@@ -76,17 +75,18 @@ class Share:
         self._scheduler = scheduler
         self._runtime = scheduler.runtime
         self.owner = owner
+        self.sender = next(scheduler.senders)
+        """Identifies the connection in the node's queue."""
         self._steps = self._runtime.metrics.steps
         self._step = -1
         self._credit = self._window = 0.0
         """What is left of the quantum for the step after `_step`, and the window at that time."""
-        self._open = self._stalled = 0
-        """Units of the unanswered calls, and those of them that do not count."""
+        self._open = 0
+        """Units of the unanswered calls."""
         self._reply_units = 0
         """The size of recent replies to reads, as an estimate for the next ones."""
         self._waiting: list[Callable[[], None]] = []
         self._is_wake_due = False
-        self._stall_timer: TimerHandle | None = None
 
     def take_turn(self) -> bool:
         """Return whether the connection may submit a call now, and charge it if so."""
@@ -95,7 +95,7 @@ class Share:
             self._step = self._steps.value
             self._credit = QUANTUM * factor
             self._window = WINDOW * factor
-        if self._credit <= 0 or self._open - self._stalled >= self._window:
+        if self._credit <= 0 or (self._open >= self._window and not self._scheduler.has_spare_queue):
             return False
         self._credit -= CALL_UNITS
         return True
@@ -135,8 +135,6 @@ class Share:
         if data is not None:
             self._reply_units = max(len(data) // BYTES_PER_UNIT, self._reply_units // 2)
         self._open -= units
-        if self._stalled > self._open:
-            self._stalled = self._open
         if not self._open:
             _count_down(self._scheduler.busy, self.owner)
         if self._waiting:
@@ -147,11 +145,9 @@ class Share:
         """Call `resume` when `take_turn` may succeed again."""
         self._scheduler.delays.inc()
         self._waiting.append(resume)
-        if self._open - self._stalled < self._window:
+        if self._open < self._window or self._scheduler.has_spare_queue:  # otherwise its next answer wakes it
             self._runtime.submit()  # the next step renews the quantum
             self._wake_soon()
-        elif self._stall_timer is None:
-            self._stall_timer = self._runtime.loop.call_later(STALLED_S, self._on_stall_timer)
 
     async def turn(self) -> None:
         """Wait until `take_turn` succeeds."""
@@ -159,12 +155,6 @@ class Share:
             woken: Future[None] = self._runtime.loop.create_future()
             self.wait(partial(resolve, woken, None))
             await woken
-
-    def _on_stall_timer(self) -> None:
-        self._stall_timer = None
-        if self._waiting and self._scheduler.has_spare_queue:
-            self._stalled = self._open
-        self._wake_soon()
 
     def _wake_soon(self) -> None:
         if not self._is_wake_due:

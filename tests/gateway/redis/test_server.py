@@ -126,13 +126,13 @@ def test_every_snapshot_has_a_beginning_of_a_pipeline(nodes, redis, form, refuse
 def test_a_delayed_read_is_not_overtaken_by_later_ones(nodes, redis, monkeypatch, count):
     names, held, submit = [f"data{i}" for i in range(count)], [], nodes.one.submit_request
 
-    def delay(request, deadline_ms, reply):
+    def delay(request, deadline_ms, reply, sender=0):
         if isinstance(request, ReadRequest) and request.spans:
             submit(request, deadline_ms, lambda answer: reply(Failure.of(WrongPartition("a partition is closed"))))
         elif isinstance(request, ReadRequest) and b"ready" in request.keys and not held:
-            held.append((request, deadline_ms, reply))
+            held.append((request, deadline_ms, reply, sender))
         else:
-            submit(request, deadline_ms, reply)
+            submit(request, deadline_ms, reply, sender)
 
     async def release():
         submit(*held[0])
@@ -245,13 +245,13 @@ def test_locks_have_short_leases_and_are_renewed(nodes, redis, monkeypatch):
     nodes.client().create_keyspace("locking", transactions="pessimistic")
     leases, submit = [], nodes.one.submit_request
 
-    def delay(request, deadline_ms, reply):
+    def delay(request, deadline_ms, reply, sender=0):
         if isinstance(request, ReadRequest) and request.lock and request.keys == [b"first"]:
             leases.append(decode_lock_request(request.lock).lease_ms)
         if isinstance(request, ReadRequest) and request.keys == [b"second"] and len(leases) < 2:
-            nodes.one.loop.call_later(0.01, delay, request, deadline_ms, reply)
+            nodes.one.loop.call_later(0.01, delay, request, deadline_ms, reply, sender)
         else:
-            submit(request, deadline_ms, reply)
+            submit(request, deadline_ms, reply, sender)
 
     monkeypatch.setattr(nodes.one, "submit_request", delay)
     assert redis.pipeline(["SELECT locking", "MSET first 1 second 1"]) == [b"OK", b"OK"]

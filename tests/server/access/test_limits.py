@@ -134,7 +134,8 @@ async def fill(runtime, shares):
     return replies
 
 
-async def test_the_connections_of_one_owner_divide_one_window(cluster):
+async def test_the_connections_of_one_owner_divide_one_window(cluster, monkeypatch):
+    monkeypatch.setattr(fairness.Scheduler, "has_spare_queue", False)
     runtime, scheduler = cluster.one, cluster.one.gate.scheduler
     scheduler.factor_for(fairness.Share(scheduler, "another"))
     one = await fill(runtime, [fairness.Share(scheduler, "one")])
@@ -164,10 +165,11 @@ async def test_reads_count_with_the_size_of_earlier_replies_and_polls_are_limite
 
 async def test_stalled_calls_do_not_block_a_connection_unless_the_queue_of_the_node_fills_up(cluster, monkeypatch):
     share = fairness.Share(cluster.one.gate.scheduler, "stalled")
-    monkeypatch.setattr(fairness, "STALLED_S", 0.001)
-    await fill(cluster.one, [share])
     with monkeypatch.context() as patch:
         patch.setattr(fairness.Scheduler, "has_spare_queue", False)
+        first, *_ = await fill(cluster.one, [share])
         turn = asyncio.ensure_future(share.turn())
         assert not (await asyncio.wait([turn], timeout=0.05))[0]
+    assert share.take_turn()
+    first(None)
     await asyncio.wait_for(turn, DEADLINE_MS / 1000)

@@ -39,12 +39,12 @@ class GatedNode:
     def wall(self):
         return self._machine.wall_at(self._simulator.now)
 
-    def submit_request(self, request, deadline_ms, reply):
+    def submit_request(self, request, deadline_ms, reply, sender=0):
         def on_answer(answer):
             if answer is not None:
                 self.loop.call_from_simulation(reply, answer)
 
-        self._machine.request(self._simulator.new_handle(), request, deadline_ms, on_answer)
+        self._machine.request(self._simulator.new_handle(), request, deadline_ms, on_answer, sender)
 
     async def caller(self, user):
         return await self.gate.authenticate(Credentials(certificate_name=user), "10.0.0.1:1")

@@ -1,0 +1,207 @@
+"""Congestion window: while nodes are busy with a keyspace, its calls wait in the client, where waiting costs nothing.
+
+A keyspace gets a window when a reply says that its call had to wait for the node's CPU, or was refused for that reason
+(`node/requests/request_queue.py`). As in TCP, such a reply halves the bytes that may be in flight, once in a round
+trip, and other replies raise them. Latency alone is no signal, because it may come from distance, a disk or a lock.
+
+Every attempt passes the window, and attempts leave it in the order of their calls. A call with too little time left
+fails unsent if a later one can make better use of the node.
+
+All nodes of a keyspace share the window. With one for each, the parts of a bulk operation would be sent or dropped
+independently, and hardly any operation would be complete.
+"""
+
+from asyncio import Handle
+from bisect import insort
+from collections import deque
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from kvstore.client.rpc.request_batch import HELD, QUEUED, SENT, UNASSIGNED, RequestBatch
+from kvstore.client.rpc.routing import Route
+from kvstore.core.errors import DeadlineExceeded, KvError
+
+if TYPE_CHECKING:
+    from kvstore.client.rpc.runtime import ClientRuntime
+
+CALL_BYTES: Final = 1 << 10
+"""A call costs a node as much as this many bytes."""
+WINDOW_BYTES_MIN: Final = 4 << 10
+GROWTH: Final = 0.25
+"""The share by which a full window grows in a round trip."""
+BULK_BYTES: Final = 64 << 10
+"""The parts of one bulk operation may exceed the window by this much, so that they travel together."""
+
+LIFE_S: Final = 2.0
+"""This long after the last sign of a busy node, a window opens quickly, and ends when no call waits."""
+STUCK_S_MIN: Final = 0.25
+"""A call leaves the window after this time beyond twice the usual one. It may wait for a lock or a stopped node."""
+CHECK_S: Final = 0.025
+QUEUE_ALLOWANCE_S_MAX: Final = 0.6
+"""A call needs at most this much of its time for the node's queue. Longer waits are those of a burst, and pass."""
+NEEDED_SHARE_MAX: Final = 0.75
+"""A call is always sent if it has this share of the time that the latest call has left."""
+
+
+class Window:
+    """Holds the batches of one keyspace, and passes them back to the dispatcher when there is room."""
+
+    def __init__(self, runtime: "ClientRuntime", route: Route) -> None:
+        self._loop = runtime.loop
+        self._clock = runtime.clock
+        self._dispatcher = runtime.dispatcher
+        self._in_flight_limit = runtime.in_flight_limit
+        self._route = route
+
+        self._held: deque[RequestBatch] = deque()
+        self._sent = {batch: None for batch in self._dispatcher.pending if batch.route is route and not batch.poll_s}
+        self._sent_deadline = -inf
+        """That of the batch that was sent last. The parts of a bulk operation have the same one."""
+
+        self._size = inf
+        self._shrunk_at = self._paused_until = self._ends_at = -inf
+        self._queued_s = self._service_s = 0.0
+        """How long recent calls have waited at their nodes, and how long they took besides."""
+
+        self._is_release_due = False
+        self._timer: Handle = self._loop.call_later(LIFE_S, self._release)
+
+    def holds(self, batch: RequestBatch) -> bool:
+        """Keep a batch until it is its turn, and return whether it was kept."""
+        if batch.poll_s:
+            return False
+        if batch.is_renewal:
+            batch.seal()  # other operations must not overtake with it
+        if not waits_in_window(batch):
+            self._sent[batch] = None
+            return False
+
+        batch.state = HELD
+        if batch.first_sent:
+            insort(self._held, batch, key=_order_of_calls)
+        else:
+            self._held.append(batch)
+        self._release_soon()  # a new batch is still empty
+        return True
+
+    def seal(self) -> None:
+        """Let no more operations join the batches that wait."""
+        for batch in self._held:
+            batch.seal()
+
+    # --- replies ------------------------------------------------------------------------------------------------------
+
+    def on_answered(self, batch: RequestBatch, queued_s: float) -> None:
+        if batch.poll_s:
+            return
+        service_s = max(0.0, self._clock() - batch.last_sent - queued_s)
+        self._service_s += (service_s - self._service_s) / 4
+        self._queued_s = max(queued_s, self._queued_s * 0.9)
+
+        if queued_s:
+            self._shrink(batch)
+        elif self._held:
+            self._size += GROWTH * _cost(batch)
+        if self._held:
+            self._release_soon()
+
+    def on_refused(self, batch: RequestBatch, pause_s: float) -> None:
+        """Send nothing for a while. With many clients, even one call of each is too much."""
+        now = self._clock()
+        self._paused_until = now + pause_s
+        self._queued_s = max(self._queued_s, now - batch.last_sent)
+        self._shrink(batch)
+
+    def _shrink(self, batch: RequestBatch) -> None:
+        now = self._clock()
+        self._ends_at = now + LIFE_S
+        if batch.last_sent >= self._shrunk_at:  # earlier calls say nothing about the present size
+            self._size = max(WINDOW_BYTES_MIN, min(self._size, self._bytes_in_flight(now)) / 2)
+            self._shrunk_at = now
+
+    # --- sending ------------------------------------------------------------------------------------------------------
+
+    def _release_soon(self) -> None:
+        if not self._is_release_due:
+            self._is_release_due = True
+            self._timer.cancel()
+            self._timer = self._loop.call_soon(self._release)
+
+    def _release(self) -> None:
+        self._is_release_due = False
+        now = self._clock()
+        if now >= self._ends_at:
+            if not self._held:
+                del self._dispatcher.windows[self._route]
+                return
+            self._size *= 2
+
+        if now >= self._paused_until:
+            self._send(now, room=self._size - self._bytes_in_flight(now))
+
+        # Single operations join a batch while it waits, but a window should have room for several calls.
+        batch_bytes_max = max(WINDOW_BYTES_MIN, self._size / 4)
+        for batch in self._held:
+            if batch.open_batches is not None and batch.size >= batch_bytes_max:
+                batch.seal()
+        self._timer = self._loop.call_later(CHECK_S if self._held else LIFE_S / 4, self._release)
+
+    def _send(self, now: float, room: float) -> None:
+        """Send the first batches that have enough time, until they fill this many bytes."""
+        held = self._held
+        while held:
+            batch = held[0]
+            is_further_part = batch.deadline == self._sent_deadline
+            if batch.state is HELD and room <= 0 and not (is_further_part and _cost(batch) - room <= BULK_BYTES):
+                return
+
+            if batch.state is HELD and not is_further_part:
+                self._drop_late(batch, now)
+            held.popleft()
+            if batch.state is HELD:
+                room -= _cost(batch)
+                self._sent[batch] = None
+                self._sent_deadline = batch.deadline
+                batch.state = UNASSIGNED
+                self._dispatcher.send_now(batch)
+
+    def _drop_late(self, batch: RequestBatch, now: float) -> None:
+        """Fail the operations of a batch that would probably not be answered in time."""
+        # A node lets a call wait for less than half of its time.
+        needed_s = 3 * self._service_s + min(3 * self._queued_s, QUEUE_ALLOWANCE_S_MAX)
+        latest_held = max(self._held[-1].deadlines, default=now)
+        latest_left_s = self._in_flight_limit.last_deadline(otherwise=latest_held) - now
+        due = now + min(needed_s, NEEDED_SHARE_MAX * latest_left_s)
+        if batch.deadline <= due:
+            self._dispatcher.expire(batch, due)
+
+    def _bytes_in_flight(self, now: float) -> int:
+        stuck_before = now - STUCK_S_MIN - 2 * (self._queued_s + self._service_s)
+        self._sent = {
+            batch: None
+            for batch in self._sent
+            if batch.state is QUEUED or (batch.state is SENT and batch.last_sent > stuck_before)
+        }
+        return sum(map(_cost, self._sent))
+
+    def close(self) -> None:
+        self._timer.cancel()
+
+
+def waits_in_window(batch: RequestBatch) -> bool:
+    return not (batch.poll_s or batch.is_renewal or batch.continues_work)
+
+
+def unsent_error() -> KvError:
+    return DeadlineExceeded(
+        "not sent before the deadline: the cluster is overloaded; nothing was written: send less, or try again later"
+    )
+
+
+def _cost(batch: RequestBatch) -> int:
+    return CALL_BYTES + batch.size
+
+
+def _order_of_calls(batch: RequestBatch) -> tuple[float, int]:
+    """Of batches that were first sent together, the earlier one is also repeated first, and so has more attempts."""
+    return batch.first_sent or inf, -batch.failed_attempts
