@@ -16,6 +16,7 @@ from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import is_healthy, wait_converged
 from chaos.runner.member_changes import MemberChanges
+from chaos.runner.overload import PAUSE_S, Overload
 from chaos.runner.planned import PlannedOperations
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
@@ -80,6 +81,7 @@ class Run:
     member_changes: MemberChanges = field(init=False)
     planned: PlannedOperations | None = None
     """Set in a run with planned operations only."""
+    overload: Overload | None = None
     hand_overs: int = 0
     doublings: int = 0
     """How often splits have doubled the partitions of the keyspace."""
@@ -152,6 +154,9 @@ class Run:
             seen += tuple(self.planned.check())
         moved = [f"{self.hand_overs} hand-overs"] if self.hand_overs else []
         moved += [f"{count} {what}" for what, count in self.member_changes.ended.items() if count]
+        if self.overload is not None:
+            seen += (self.overload.check(),)
+            moved += self.overload.notes
         notes = (*moved, *self.injector.refused, *testbed.crash_logs())
         return RunResult(
             history, tuple(self.injector.injected), testbed.now(), seen, notes, loaded.history.operations()
@@ -212,7 +217,8 @@ class Run:
         while not self._is_over:
             await self.clients_active.wait()
             await self.workload.turn(caller)
-            await (asyncio.sleep if self.planned is None else self.planned.pause)(self.workload.pause_s)
+            pause_s = self.workload.pause_s if self.overload is None else PAUSE_S
+            await (asyncio.sleep if self.planned is None else self.planned.pause)(pause_s)
 
     async def hand_over_partitions(self, seconds: float) -> None:
         """Hand random partitions over to the groups of other nodes, during this time."""

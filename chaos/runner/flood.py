@@ -1,0 +1,75 @@
+"""Writes of many clients at a chosen rate, whether or not the cluster keeps up."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from math import inf
+from random import Random
+from typing import Final, NamedTuple
+
+from kvstore.client.aio.client import AsyncClient
+from kvstore.core.errors import KvError
+
+KEYSPACE: Final = "flood"
+DISTINCT_BATCHES: Final = 50
+STARTS_PER_TURN: Final = 50
+"""A generator that lags starts only this many calls before it reads replies again."""
+
+
+class Batch(NamedTuple):
+    """What one call writes."""
+
+    keys: int
+    value_bytes: int
+    timeout_s: float
+
+
+class Flood:
+    """Makes calls, and records when they succeeded and failed."""
+
+    def __init__(self, clients: Sequence[AsyncClient], batch: Batch, now: Callable[[], float], rng: Random) -> None:
+        self._spaces = [client.keyspace(KEYSPACE) for client in clients]
+        self._timeout_s = batch.timeout_s
+        self._now = now
+        self._rng = rng
+
+        value = bytes(batch.value_bytes)
+        self._batches = [{f"{number}:{key}": value for key in range(batch.keys)} for number in range(DISTINCT_BATCHES)]
+        self._successes: list[float] = []
+        self.last_failure_began = -inf
+
+    async def saturate(self, callers: int, seconds: float) -> None:
+        """Let each caller begin a call when its last one has ended."""
+        end = self._now() + seconds
+
+        async def keep_calling() -> None:
+            while self._now() < end:
+                await self._call()
+
+        await asyncio.gather(*(keep_calling() for _ in range(callers)))
+
+    async def offer(self, *stages: tuple[float, float]) -> None:
+        """Begin calls at random times, and wait for the last ones. A stage has calls per second, and its seconds."""
+        end = self._now()
+        async with asyncio.TaskGroup() as calls:
+            for rate, seconds in stages:
+                due = end
+                end += seconds
+                while self._now() < end:
+                    for _ in range(STARTS_PER_TURN):
+                        calls.create_task(self._call())
+                        due += self._rng.expovariate(rate)
+                        if due > self._now():
+                            break
+                    await asyncio.sleep(min(due, end) - self._now())
+
+    async def _call(self) -> None:
+        began = self._now()
+        try:
+            await self._rng.choice(self._spaces).put_many(self._rng.choice(self._batches), timeout=self._timeout_s)
+        except KvError:
+            self.last_failure_began = max(self.last_failure_began, began)
+        else:
+            self._successes.append(self._now())
+
+    def served_per_s(self, since: float, until: float) -> float:
+        return sum(since <= at < until for at in self._successes) / (until - since)
