@@ -60,6 +60,10 @@ class StepOutput(msgspec.Struct, eq=False):
     """The size of the commits of other leaders that this step has handled (`multileader/commit_backlog.py`)."""
     has_merged: bool = False
     """Whether a multileader partition has continued the merge of a fetched state in this step."""
+    extension_ms: int = 0
+    """The extension of the timeouts that this step checks (`members/timeout_extension.py`)."""
+    proposed_rows: int = 0
+    """The work of applying the entries that this step has proposed (`leader/group/apply_budget.py`)."""
 
     @property
     def rows(self) -> DiskBatch:

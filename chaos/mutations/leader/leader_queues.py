@@ -64,7 +64,7 @@ RULES = (
     Rule(
         "budget-counts-open-entries",
         "The apply budget counts a write until its entry is applied.",
-        replace_with(ApplyBudget, "on_proposed", lambda self, last: setattr(self, "_admitted_rows", 0)),
+        replace_with(ApplyBudget, "on_proposed", lambda self, last: setattr(self, "admitted_rows", 0)),
     ),
     Rule(
         "queued-commits-end-their-locks",

@@ -7,6 +7,7 @@ liveness.py           what heartbeats say about the peers; `failure_detector.py`
 round_trip.py         measures the distance of a peer by its heartbeats
 zones.py              gives the distances to quorum reads, and the leader zone to Raft groups
 heartbeat_pauses.py   fewer heartbeats for the peers that share no replica with this node
+timeout_extension.py  longer timeouts while the steps of a node are long
 position_reports.py   extra heartbeats after disk writes
 peer_clocks.py        replaces a clock that is far ahead; otherwise `clock_guard.py` refuses writes
 report_sender.py      delivers reports to the leader of the metadata group

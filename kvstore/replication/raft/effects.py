@@ -71,6 +71,12 @@ class PreferenceChanged(msgspec.Struct, frozen=True, gc=False):
     drained: frozenset[NodeId] = frozenset()
 
 
+class TimeoutsExtended(msgspec.Struct, frozen=True, gc=False):
+    """From now on, peers that are not down may be silent for this much longer, because they may be in a long step."""
+
+    ms: int
+
+
 class Persisted(msgspec.Struct, frozen=True, gc=False):
     """The log is on disk up to this entry, written by the latest step that ended with it."""
 
@@ -140,6 +146,7 @@ Event = (
     | ChangeRequested
     | VoterForced
     | PreferenceChanged
+    | TimeoutsExtended
     | Persisted
     | ReadRequested
     | TransferLeadership

@@ -186,6 +186,7 @@ class Proposals:
         if group.joints.ready:
             for joints in group.joints.take_entries(out, PAYLOAD_BYTES_MAX, late):
                 self.propose_entry(out, joints)
+        out.proposed_rows += self._budget.admitted_rows
         self._budget.on_proposed(self._raft.last.index)
 
     def propose_entry(
