@@ -11,6 +11,7 @@ from datetime import timedelta
 from math import inf
 from typing import NamedTuple
 
+from kvstore.client.scalars import plain_scalar
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.text_format import seconds_from
 from kvstore.system.clock import seconds_since_boot
@@ -48,6 +49,7 @@ def seconds_of(duration: Duration, what: str = "timeout") -> float:
     >>> seconds_of("250ms"), seconds_of(2)
     (0.25, 2.0)
     """
+    duration = plain_scalar(duration)
     if isinstance(duration, timedelta):
         duration = duration.total_seconds()
     elif isinstance(duration, str):

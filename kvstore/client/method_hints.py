@@ -52,6 +52,7 @@ METHODS = {
     "setnx": "put(key, value, if_absent=True)",
     "smembers": "members(key).value()",
     "subscribe": "watch()",
+    "to_pandas": "to_arrow().reader().read_pandas()",
     "ttl": "read(key).expires",
     "upsert": _PUT,
     "values": _SCAN,

@@ -14,6 +14,7 @@ from typing import Any, Final, get_args, get_origin
 
 from msgspec import NODEFAULT, Struct, inspect, structs
 
+from kvstore.client.scalars import plain_scalar
 from kvstore.core.errors import CodecError
 
 STORED_FORM: Final = {"mode": "json", "by_alias": True, "round_trip": True, "warnings": False}
@@ -26,6 +27,8 @@ def is_model(kind: Any) -> bool:
 
 def dump_model(value: Any) -> Any:
     """The `enc_hook` of msgspec. Raises TypeError or ValueError."""
+    if (number := plain_scalar(value)) is not value:
+        return number
     if not is_model(type(value)):
         raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
     return value.model_dump(**STORED_FORM)

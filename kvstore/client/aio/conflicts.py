@@ -6,7 +6,7 @@ from typing import TypeVar
 from kvstore.client import codecs
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.view import ViewHolder
-from kvstore.client.deadlines import Duration
+from kvstore.client.deadlines import Duration, clocks
 from kvstore.client.keys import encode_key_part
 from kvstore.client.options import check_limit
 from kvstore.client.records import Written, expiry_time
@@ -56,7 +56,7 @@ class AsyncConflicts(ViewHolder[V]):
                 return await keys.erase(key, context=seen)
 
             ends = expiry_time(found.loser.expires_ms)
-            left = None if ends is None else ends - datetime.now(UTC)
+            left = None if ends is None else ends - datetime.fromtimestamp(clocks.get().wall(), UTC)
             if left is not None and left.total_seconds() <= 0:
                 raise InvalidRequest(
                     f"that value expired at {ends:%Y-%m-%d %H:%M:%S} UTC: put it if it is still wanted"
