@@ -116,6 +116,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
 
     monkeypatch.setattr(clusters, "attach", attach)
     monkeypatch.setattr(clusters, "up", up)
+    monkeypatch.setattr(clusters, "list_clusters", list)
     monkeypatch.setattr(clusters, "kept_nodes", lambda name, dir: ["n1"] if dir == "kept" else [])
     monkeypatch.setattr(cluster_module, "check_ports", lambda record, nodes: None)
     return found
@@ -124,6 +125,17 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
 @pytest.fixture
 def kvstore() -> CommandLine:
     return CommandLine(unreachable=True)
+
+
+def test_up_shows_a_running_cluster_unless_it_asks_for_another(cluster, kvstore, monkeypatch):
+    running = clusters.ClusterInfo("demo", "", "", (("n1", "up"), ("n2", "up"), ("n3", "up")), False, 0.0)
+    monkeypatch.setattr(clusters, "list_clusters", lambda: [running])
+    for options in ((), ("-n", "3")):
+        assert "running already\n  clients  kv://" in kvstore("local", "up", *options, "-o", "table").text
+    assert cluster.done == []
+
+    for options in (("-n", "5"), ("--keep",), ("--name", "other")):
+        assert "ready in" in kvstore("local", "up", *options, "-o", "table").text
 
 
 def test_up_prints_the_address_and_first_commands(kvstore: CommandLine, cluster: Cluster) -> None:
