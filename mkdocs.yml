@@ -31,6 +31,7 @@ nav:
       - concepts/conflicts.md
       - concepts/crdts.md
       - concepts/consistency.md
+      - concepts/anomalies.md
       - concepts/guarantees.md
   - Guides:
       - guides/python.md

@@ -27,10 +27,10 @@ def write_report(recording: Recording, path: Path) -> None:
     path.write_text(page(recording), encoding="utf-8")
 
 
-def page(recording: Recording) -> str:
-    """Return the complete page."""
+def page(recording: Recording, *, title: str = "", explanation: Markup | None = None) -> str:
+    """Return the complete page. A run that no checker has judged brings its own `title` and `explanation`."""
     figures = statistics_of(recording)
-    title = verdict_line(recording, figures)
+    title = title or verdict_line(recording, figures)
 
     head = element(
         "head",
@@ -44,8 +44,7 @@ def page(recording: Recording) -> str:
     main = element(
         "main",
         _verdict(recording, figures, title),
-        *(violation(found, recording.nodes) for found in violations_of(recording)),
-        checks_section(recording),
+        *([explanation] if explanation else _findings(recording)),
         _timeline(recording, figures),
         faults(figures),
         operations(figures),
@@ -54,6 +53,10 @@ def page(recording: Recording) -> str:
 
     body = element("body", main, element("script", _resource("page.js")))
     return f"<!doctype html>\n{element('html', head, body, lang='en')}\n"
+
+
+def _findings(recording: Recording) -> list[Markup]:
+    return [*(violation(found, recording.nodes) for found in violations_of(recording)), checks_section(recording)]
 
 
 def _resource(name: str) -> Markup:

@@ -30,9 +30,9 @@ class SimTestbed:
     name = "sim"
     timeout_s = TIMEOUT_S
 
-    def __init__(self, cluster: Simulator) -> None:
+    def __init__(self, cluster: Simulator, loop: VirtualLoop | None = None) -> None:
         self.cluster = cluster
-        self.loop = VirtualLoop(cluster.scheduler)
+        self.loop = loop or VirtualLoop(cluster.scheduler)
         self.machines: Sequence[NodeId] = cluster.names
         self._clients = 0
 

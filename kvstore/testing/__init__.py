@@ -19,9 +19,10 @@ client is the one that applications use; only its transport, clock and random nu
     virtual_loop.py         an asyncio event loop whose clock is the simulator's
     sim_transport.py        the transport of clients, with network faults, and the node's side of it
     sim_cluster.py          SimCluster and its clients; a synchronous one runs the loop until its call is done
+    threads.py              blocking functions as concurrent workers, in an order that the seed decides
     local_cluster.py        LocalCluster: real processes
     plugin.py               fixtures for pytest
-    redirection.py          sends an application's own clients to the cluster of a fixture
+    redirection.py          sends an application's own clients to the cluster of a fixture, and to no other
     inventory.py            removes what a test has added to a shared cluster
 
 In virtual time there are no threads, sockets or processes: such a test must leave out or replace the parts of the

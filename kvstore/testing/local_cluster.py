@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 from random import Random
 from typing import Any, TypeVar
+from weakref import WeakSet
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT
@@ -31,12 +32,14 @@ from kvstore.faults.units import SECOND
 from kvstore.local import cluster, clusters, injected_faults
 from kvstore.local.cluster_files import FAULTS
 from kvstore.local.topology import Topology
-from kvstore.testing.cluster import RUN_TIMEOUT_S, Cluster, Node, Side, Stuck, nodes_of
+from kvstore.testing.cluster import RUN_TIMEOUT_S, Cluster, Node, Side, Stuck, nodes_of, number_or_name
 from kvstore.v1 import kv_pb2 as pb
 
 _RETRY_INTERVAL_S = 0.02
 """Interval between retries of blocked messages."""
 _T = TypeVar("_T")
+RUNNING_CLUSTERS: "WeakSet[LocalCluster]" = WeakSet()
+"""The fixtures let any client reach these."""
 
 
 class LocalCluster(Cluster):
@@ -71,6 +74,7 @@ class LocalCluster(Cluster):
         """The keyspace of new clients, if it is not the default one."""
         self._sides: dict[str, int] = {}
         """The side of the partition on which each node is; empty without a partition."""
+        RUNNING_CLUSTERS.add(self)
         try:
             self.run(self._configure_default_keyspace(mode, keyspace))
         except BaseException:
@@ -83,6 +87,7 @@ class LocalCluster(Cluster):
             if self._runner is not None:
                 self._runner.close()
         finally:
+            RUNNING_CLUSTERS.discard(self)
             self.processes.down()
 
     @contextmanager
@@ -186,16 +191,16 @@ class LocalCluster(Cluster):
         return self.processes.nodes
 
     def name_of(self, n: Node) -> str:
-        return self.processes.node(n).id
+        return self.processes.node(number_or_name(n)).id
 
     def zone_of(self, n: Node) -> str:
-        return self.processes.node(n).zone
+        return self.processes.node(number_or_name(n)).zone
 
     def state(self, n: Node) -> str:
-        return self.processes.state(n)
+        return self.processes.state(number_or_name(n))
 
     def wait_ready(self, nodes: Iterable[Node] | None = None) -> None:
-        self.processes.wait_ready(nodes)
+        self.processes.wait_ready(None if nodes is None else [*map(number_or_name, nodes)])
 
     # ── faults ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -236,13 +241,13 @@ class LocalCluster(Cluster):
         self.processes.set_repair_paused(is_paused)
 
     def kill(self, *nodes: Node) -> None:
-        self.processes.kill(*nodes)
+        self.processes.kill(*map(number_or_name, nodes))
 
     def stop(self, n: Node) -> None:
-        self.processes.stop(n)
+        self.processes.stop(number_or_name(n))
 
     def start(self, n: Node, *, wait: bool = True) -> None:
-        self.processes.start(n, wait=wait)
+        self.processes.start(number_or_name(n), wait=wait)
 
     def add_node(self, *, zone: str | None = None, wait: bool = True) -> str:
         name = self.processes.add_node(zone=zone, wait=wait)
@@ -250,13 +255,13 @@ class LocalCluster(Cluster):
         return name
 
     def pause(self, n: Node) -> None:
-        self.processes.pause(n)
+        self.processes.pause(number_or_name(n))
 
     def resume(self, n: Node) -> None:
-        self.processes.resume(n)
+        self.processes.resume(number_or_name(n))
 
     def wipe(self, n: Node) -> None:
-        self.processes.wipe(n)
+        self.processes.wipe(number_or_name(n))
 
 
 class _SelfClosingClient(AsyncClient):

@@ -12,7 +12,7 @@ from contextvars import Context, copy_context
 from heapq import heappop, heappush
 from itertools import count
 from math import ceil, inf
-from threading import RLock
+from threading import RLock, current_thread
 from typing import Any, TypeVar
 
 from kvstore.client.deadlines import Clocks, clocks
@@ -20,9 +20,17 @@ from kvstore.core.errors import ClientClosed
 from kvstore.faults.units import SECOND, Micros
 from kvstore.sim.scheduler import WALL_EPOCH, Scheduler
 from kvstore.testing.cluster import RUN_TIMEOUT_S, Stuck
+from kvstore.testing.threads import SimThread
 
 T = TypeVar("T")
-PLAIN_TEST_HINT = "write the test as a plain function, and run its coroutines with `cluster.run(…)`"
+PLAIN_TEST_HINT = (
+    "use it in an `async def` test or fixture that requests kv_sim, or with `cluster.run(…)` in a plain function. "
+    "`asyncio.run` and the TestClient of FastAPI have their own loops; replace the latter with httpx.ASGITransport"
+)
+THREAD_HINT = (
+    "A real thread cannot run beside virtual time. Use `concurrently` for blocking functions, and call `def` endpoints "
+    "of FastAPI with its TestClient in a plain test"
+)
 CANCEL_TIMEOUT_S = 60.0
 """Timeout for cancelled tasks to end, in virtual seconds."""
 ROUNDING = 0.01
@@ -51,6 +59,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._spawned: set[asyncio.Task[None]] = set()
         self._failure: BaseException | None = None
         self._run_lock = RLock()
+        self._main_task: asyncio.Task[Any] | None = None
+        """The task of `run`. Only it may make blocking calls, because those of several tasks could not overlap."""
         self.clocks = Clocks(self.time, lambda: (WALL_EPOCH + scheduler.now) / SECOND)
         super().__init__()
 
@@ -91,6 +101,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
             ready.append(heappop(timers)[2])
         # Callbacks that these add wait for the next round, as in asyncio.
         for _ in range(len(ready)):
+            if not ready:  # a blocking call of the main task has run the others
+                break
             handle = ready.popleft()
             if not handle._cancelled:
                 handle._run()
@@ -120,7 +132,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return True
 
     def _describe_waiting(self) -> str:
-        return "; ".join(filter(None, map(_position_of, self._tasks()))) or "no task is left"
+        tasks = self._tasks()
+        positions = "; ".join(filter(None, map(_position_of, tasks))) or "no task is left"
+        return f"{positions}. {THREAD_HINT}" if any(map(_awaits_thread, tasks)) else positions
 
     def _tasks(self) -> "list[asyncio.Task[Any]]":
         """Return all tasks in the order of their creation: Task-9, Task-10 …"""
@@ -131,6 +145,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
         Raises Stuck if it hangs.
         """
+        if isinstance(thread := current_thread(), SimThread):
+            return thread.call(work)
+        if self._is_in_main_task():
+            return self._run_within_main_task(work)
+
         with self._run_lock:
             try:
                 self._check_free()
@@ -141,10 +160,36 @@ class VirtualLoop(asyncio.BaseEventLoop):
             context = copy_context()
             context.run(clocks.set, self.clocks)
             task = self.create_task(work, context=context)
+            self._main_task = task
             try:
                 return self.run_until_complete(task)
             finally:
+                self._main_task = None
                 self._end(task)
+
+    def may_block(self) -> bool:
+        """Return whether the calling code may use `run`."""
+        return not self.is_closed() and (asyncio._get_running_loop() is None or self._is_in_main_task())
+
+    def _is_in_main_task(self) -> bool:
+        if self._main_task is None or asyncio._get_running_loop() is not self:
+            return False
+        return asyncio.current_task() is self._main_task
+
+    def _run_within_main_task(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a blocking call of an `async def` test. The other tasks continue meanwhile."""
+        main_task = self._main_task
+        assert main_task is not None, "it is the caller"
+        task = self.create_task(work)
+
+        asyncio._leave_task(self, main_task)  # asyncio runs no task within another one
+        try:
+            while not task.done():
+                self._run_once()
+        finally:
+            task.cancel()
+            asyncio._enter_task(self, main_task)
+        return task.result()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         """Start a task that continues whenever time passes. An exception of it ends `advance`."""
@@ -199,7 +244,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
         if self.is_closed():
             raise ClientClosed()
         if self.is_running():
-            raise RuntimeError("this call runs the event loop that it is called on: await an async_client() there")
+            raise RuntimeError(
+                "a blocking call cannot run in a concurrent task: await an async_client() there, or run blocking "
+                "functions with `concurrently`"
+            )
         if asyncio._get_running_loop() is not None:
             raise RuntimeError(f"another event loop is running, in which no virtual time passes: {PLAIN_TEST_HINT}")
 
@@ -231,6 +279,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
         except Exception as error:
             done.set_exception(error)
         return done
+
+
+def _awaits_thread(task: "asyncio.Task[Any]") -> bool:
+    """Return whether a task waits for a worker thread of AnyIO, which bypasses `run_in_executor`."""
+    awaited: Any = task.get_coro()
+    while (awaited := getattr(awaited, "cr_await", None)) is not None:
+        if getattr(awaited, "__name__", "") == "run_sync_in_worker_thread":
+            return True
+    return False
 
 
 def _position_of(task: "asyncio.Task[Any]") -> str:

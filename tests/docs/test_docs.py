@@ -21,7 +21,7 @@ from tests.support.cluster.examples import CodeBlock, ExampleRunner, examples_of
 from tests.support.forks.servers import forked_kvstore
 
 ROOT = Path(__file__).parents[2]
-RUN_ELSEWHERE = ("examples/*", "start/tour.md")
+RUN_ELSEWHERE = ("examples/*", "start/tour.md", "guides/testing.md")
 FILES = [file for file in sorted(ROOT.glob("docs/*/*.md")) if not any(map(file.match, RUN_ELSEWHERE))]
 PAGES = {f"{file.parent.name}/{file.stem}": list(examples_of(file.read_text(encoding="utf-8"))) for file in FILES}
 OUR_PROGRAMS = {"chaos": chaos.__main__.main, "bench": bench.__main__.main}

@@ -1,12 +1,10 @@
 """The fixtures in a project of their own, and their cost for tests that do not use them."""
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from kvstore.local.cluster import environment
+from tests.support.user_project import run_pytest
 
 SIMULATED = """
 import pytest
@@ -137,12 +135,7 @@ def profile(tmp_path, monkeypatch):
 
 def _run(project: Path, test: str, *options: str) -> str:
     (project / "test_it.py").write_text(test, encoding="utf-8")
-    command = [sys.executable, "-m", "pytest", "-W", "error", "--strict-markers", "-p", "kvstore.testing.plugin"]
-    alone = environment() | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    done = subprocess.run(
-        [*command, "--rootdir", ".", *options], cwd=project, env=alone, capture_output=True, text=True, check=False
-    )
-    return done.stdout + done.stderr
+    return run_pytest(project, *options)
 
 
 def test_each_test_gets_the_simulated_cluster_that_it_asks_for(tmp_path: Path) -> None:

@@ -67,9 +67,15 @@ def test_a_cancelled_task_can_clean_up(loop: VirtualLoop) -> None:
     assert cleaned == [1]
 
 
-def test_a_call_inside_a_coroutine_is_refused(loop: VirtualLoop) -> None:
+def test_only_the_main_task_may_make_a_blocking_call(loop: VirtualLoop) -> None:
+    async def block() -> None:
+        loop.run(asyncio.sleep(2))
+
     async def main() -> None:
-        loop.run(asyncio.sleep(1))
+        beside = asyncio.create_task(asyncio.sleep(1))
+        await block()
+        assert beside.done() and loop.time() == 2
+        await asyncio.create_task(block())
 
     with pytest.raises(RuntimeError, match="await an async_client"):
         loop.run(main())

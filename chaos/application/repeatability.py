@@ -1,0 +1,54 @@
+"""Finds out why two runs of one case differ, by noting what the application uses that no seed decides."""
+
+import sys
+import sysconfig
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from random import Random, SystemRandom
+from types import FrameType
+from typing import Any, Final
+
+from pytest import MonkeyPatch
+
+from chaos.simulation.determinism_guard import FORBIDDEN
+
+_LIBRARIES: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib"))
+_HARMLESS_CALLERS: Final = frozenset({"kvstore", "chaos", "logging", "_pytest", "pluggy", "importlib"})
+ADVICE: Final = (
+    "Replace threads by kv_sim.concurrently, clocks by kv_sim.now or kv_sim.utcnow(), and random ids by the functions "
+    "of the module `random`, which is seeded. Create all state in the test or in fixtures of function scope."
+)
+
+
+@contextmanager
+def noting_causes() -> Iterator[dict[str, str]]:
+    """Yield the real clocks, threads and random sources that the block uses, by the line of the application."""
+    causes: dict[str, str] = {}
+
+    def noting(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*arguments: Any, **options: Any) -> Any:
+            is_seeded = name == "Random.seed" and arguments[1:2] not in ((), (None,))
+            if not is_seeded and (line := _application_line(sys._getframe(1))):
+                causes.setdefault(line, "a thread" if name == "Thread.start" else name)
+            return function(*arguments, **options)
+
+        return call
+
+    with MonkeyPatch.context() as patch:
+        for owner, name in (*FORBIDDEN, (Random, "seed"), (SystemRandom, "getrandbits"), (SystemRandom, "randbytes")):
+            # The harness seeds `random` and replaces `sleep`. A socket is a class, which a function cannot replace.
+            if owner.__name__ not in ("random", "socket") and name != "sleep" and hasattr(owner, name):
+                patch.setattr(owner, name, noting(f"{owner.__name__}.{name}", getattr(owner, name)))
+        yield causes
+
+
+def _application_line(frame: FrameType | None) -> str:
+    while frame is not None:
+        file = frame.f_code.co_filename
+        if str(frame.f_globals.get("__name__")).partition(".")[0] in _HARMLESS_CALLERS:
+            return ""
+        if not file.startswith((*_LIBRARIES, "<")):
+            return f"{Path(file).name}:{frame.f_lineno}"
+        frame = frame.f_back
+    return ""

@@ -1,0 +1,37 @@
+"""docs/guides/testing.md as a reader follows it: the planted bug is found, explained, repeated and fixed."""
+
+import re
+from pathlib import Path
+
+from tests.support.cluster.examples import examples_of
+from tests.support.user_project import run_pytest
+
+PAGE = (Path(__file__).parents[2] / "docs/guides/testing.md").read_text("utf-8")
+FILES = {example.text.partition("\n")[0].removeprefix("# "): example.text for example in examples_of(PAGE)}
+FIX = FILES.pop("wallet.py, in place of credit")
+
+
+def timeline_in(output):
+    return re.findall(r"^[? ] +\d+\.\d{3} s .*", output, re.MULTILINE)
+
+
+def test_the_bug_is_found_explained_and_fixed(tmp_path):
+    for name, text in FILES.items():
+        (tmp_path / name).write_text(text, "utf-8")
+
+    found = run_pytest(tmp_path, "test_wallet.py")
+    for shown in (
+        r"assert 1[1-9]0 == 100",
+        r"The smallest run that fails has [123] ",
+        r"\n\? .* worker \d near n\d +wallet.py:18 +increment\('balance', 10\) -> IN DOUBT",
+    ):
+        assert re.search(shown, found) and re.search(shown, PAGE), found
+    assert "IN DOUBT" in Path(re.search(r"Report: (.*)", found)[1]).read_text("utf-8")
+
+    repeated = run_pytest(tmp_path, *re.search(r"Repeat: pytest (.*)", found)[1].split())
+    assert timeline_in(repeated) == timeline_in(found), repeated
+
+    # The saved case runs first, so a single seed still shows that the fix works.
+    (tmp_path / "wallet.py").write_text(FILES["wallet.py"] + FIX, "utf-8")
+    fixed = run_pytest(tmp_path, "--kvstore-seeds=1")
+    assert " 3 passed in" in fixed and "counts_once: 1 seed, " in fixed and "REPEATABLE" not in fixed, fixed

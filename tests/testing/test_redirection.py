@@ -1,0 +1,69 @@
+"""No client of an application reaches the developer's cluster during a test with one of the fixtures."""
+
+import pytest
+
+from kvstore.testing import LocalCluster
+from tests.support.user_project import run_pytest
+
+APPLICATION = """
+import os, kvstore
+
+URL = os.environ["KVSTORE_URL"]
+unused = kvstore.Client()
+connected = kvstore.connect(URL, timeout=60)
+texts = connected.space(codec=kvstore.codecs.text)
+assert texts.get("a") == "real"
+asynchronous = kvstore.AsyncClient()
+
+def open_client():
+    return kvstore.connect(URL)
+"""
+TESTS = """
+import kvstore, pytest, shop
+
+@pytest.fixture
+def early():
+    kvstore.connect().put("a", b"early", if_absent=True)
+
+@pytest.fixture(scope="module")
+def wide():
+    with pytest.raises(RuntimeError, match=r"shop.py:5 .* fixture of function scope"):
+        shop.unused.put("a", b"wide")
+
+@pytest.mark.kvstore(nodes=1)
+@pytest.mark.parametrize("run", [1, 2])
+async def test_simulated(wide, early, kv_sim, run):
+    shop.texts.put("a", shop.texts.get("a") + " 1")
+    shop.unused.append("a", b"2")
+    shop.open_client().append("a", b"3")
+    await shop.asynchronous.append("a", b"4")
+    assert kv_sim.client().get("a") == b"early 1234"
+
+@pytest.mark.kvstore(nodes=1)
+def test_deliberate(kv_sim):
+    with kvstore.Client(shop.URL, timeout=60) as db:
+        assert db.get("a") == b"real"
+
+def test_without_a_fixture():
+    assert shop.texts.get("a") == "real"
+
+def test_real_processes(kv_db):
+    with pytest.raises(RuntimeError, match=r"shop.py:6 .* nothing was sent"):
+        shop.texts.put("a", "test")
+    with pytest.raises(RuntimeError, match="shop.py:12 "):
+        shop.open_client()
+"""
+
+
+@pytest.mark.cluster
+def test_clients_are_redirected_or_refused(tmp_path, monkeypatch):
+    (tmp_path / "shop.py").write_text(APPLICATION, "utf-8")
+    (tmp_path / "test_shop.py").write_text(TESTS, "utf-8")
+    with LocalCluster(1) as developers:
+        db = developers.client(timeout=60)
+        db.put("a", b"real")
+        monkeypatch.setenv("KVSTORE_URL", developers.url)
+
+        output = run_pytest(tmp_path, "-o", "kvstore_nodes=1")
+        assert "= 5 passed in" in output, output
+        assert db.get("a") == b"real"

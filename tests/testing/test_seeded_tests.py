@@ -1,0 +1,126 @@
+"""Tests of an application with `seeds` or `nemesis`. One run of pytest serves all of these."""
+
+import re
+
+import pytest
+
+from chaos.application.case import Case
+from chaos.application.trial import choices_of
+from kvstore.errors import InvalidRequest
+from tests.support.user_project import run_pytest
+
+PROJECT = """
+import asyncio, functools, itertools, random, time, uuid
+import kvstore, pytest
+
+pytestmark = pytest.mark.kvstore(nodes=1, seeds=2)
+db = kvstore.Client()
+jobs = db.queue("jobs")
+cached = functools.cache(kvstore.connect)
+events = []
+runs = itertools.count()
+
+@pytest.fixture(scope="class")
+def shared():
+    events.append("begin")
+    yield
+    events.append("end")
+
+class TestFixtures:
+    @pytest.fixture
+    async def stock(self, kv_sim):
+        assert not hasattr(self, "db")
+        self.db = kv_sim.async_client()
+        await self.db.put("stock", b"1", if_absent=True)
+        yield
+        events.append(await self.db.get("stock"))
+
+    async def test_method(self, kv_sim, stock, shared, tmp_path):
+        await self.db.increment("stock")
+
+def test_scopes():
+    assert events == ["begin", b"2", b"2", b"2", "end"]
+
+def test_lasting_objects(kv_sim):
+    time.sleep(random.random())
+    jobs.put(b"a", delay=0.5)
+    with jobs.take(timeout=2) as job:
+        cached().put("done", job.value, if_absent=True)
+    assert jobs.take(timeout=0.2) is None
+    db.close()
+
+def test_race(kv_sim):
+    def add():
+        db.put("<n>", db.get("<n>", b"") + b"x")
+    with kv_sim.chaos():
+        kv_sim.concurrently(add, add)
+    assert db.get("<n>") == b"xx"
+
+@pytest.mark.kvstore(nemesis="kill", seeds=20)
+def test_uncaught(kv_sim):
+    with kv_sim.chaos():
+        for _ in range(20):
+            db.get("a", timeout=0.5)
+
+def test_unseeded(kv_sim):
+    for byte in uuid.uuid4().bytes:
+        kv_sim.sleep((1 + byte) / 10_000)
+        db.get("a")
+    assert False
+
+def test_kept_state(kv_sim):
+    assert next(runs) == 0
+
+@pytest.mark.kvstore(nemesis="kill")
+def test_no_block(kv_sim): ...
+
+@pytest.mark.kvstore(nemesis="kil")
+def test_wrong_name(kv_sim): ...
+
+def test_skipped(kv_sim):
+    pytest.skip()
+
+@pytest.mark.xfail(strict=True)
+def test_expected(kv_sim):
+    assert False
+"""
+
+
+def test_each_kind_of_result(tmp_path):
+    (tmp_path / "test_it.py").write_text(PROJECT, "utf-8")
+    output = run_pytest(
+        tmp_path, "-p", "asyncio", "--asyncio-mode=auto", "-o", "asyncio_default_fixture_loop_scope=function"
+    )
+    assert "5 failed, 3 passed, 1 skipped, 1 xfailed, 1 error" in output, output
+    sections = re.findall(r"^_+ [\w ]*?(test_\w+) _+$(.*?)(?=^[_=]{3})", output, re.MULTILINE | re.DOTALL)
+    of = {name: " ".join(text.split()) for name, text in sections}
+
+    assert "test_lasting_objects: 2 seeds, 0 faults, 10 calls, 0 in doubt\n" in output
+    assert "fails without any fault" in of["test_race"] and of["test_race"].count("put('<n>', b'x') -> ok") == 2
+    assert "that fails has 1 " in of["test_uncaught"] and "n1 is killed" in of["test_uncaught"]
+    assert "catch kvstore.errors.KvError" in of["test_uncaught"] and "virtual_loop" not in of["test_uncaught"]
+    assert "NOT REPEATABLE" in of["test_unseeded"] and "It uses uuid.uuid4 at test_it.py:" in of["test_unseeded"]
+    assert "NOT REPEATABLE" in of["test_kept_state"] and "It uses" not in of["test_kept_state"]
+    assert "No fault was injected" in of["test_no_block"]
+    assert "there is no fault kil;" in of["test_wrong_name"]
+
+    (report,) = tmp_path.rglob("test_race-*.html")
+    assert "&lt;n&gt;" in report.read_text("utf-8") and "<n>" not in report.read_text("utf-8")
+    assert "has failed before, and still fails" in run_pytest(tmp_path, "-k", "race")
+
+
+@pytest.mark.parametrize("text", ["7", "-1:none", "7.2:1,8"])
+def test_a_case_survives_as_text(text):
+    assert str(Case.parse(text)) == text
+
+
+def test_removing_faults_leaves_the_others_unchanged():
+    choices = choices_of("partition, kill", nodes=3)
+    whole = Case(7).plan(choices)
+    assert Case(7, (2, 5)).plan(choices) == [whole[1], whole[4]]
+
+
+@pytest.mark.parametrize("nemesis", ["", [], 3, "wipe", "partition"])
+def test_an_impossible_nemesis_is_refused(nemesis):
+    with pytest.raises(InvalidRequest, match="nemesis"):
+        choices_of(nemesis, nodes=1)
