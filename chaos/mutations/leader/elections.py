@@ -9,6 +9,7 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_fals
 from kvstore.core.ids import Index, Millis
 from kvstore.core.log_entries import HardState
 from kvstore.core.voter_status import VoterStatus
+from kvstore.node.members.timeout_extension import TimeoutExtension
 from kvstore.replication.raft import append, election, follower, quiesce, read_index
 from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.follower import FollowerState
@@ -193,6 +194,11 @@ RULES = (
         "loyal-after-restart",
         "A restarted voter assumes that it recently received a message of a leader.",
         wrap_with(FollowerState, "__init__", _vote_after_restart),
+    ),
+    Rule(
+        "long-steps-are-announced",
+        "Before a step that may take long, a node extends the election timeouts of its peers.",
+        replace_with(TimeoutExtension, "expect_step", return_false),
     ),
     Rule(
         "reads-ask",

@@ -181,6 +181,15 @@ class BackupStatus(msgspec.Struct, frozen=True):
     warning: str = ""
 
 
+class Busiest(msgspec.Struct, frozen=True):
+    """The operations a second of the last seconds, estimated from a sample. The highest come first."""
+
+    keys: list[tuple[str, str, int]]
+    """Keyspace, key as printable text, and rate."""
+    clients: list[tuple[str, str, int]]
+    """User, host and rate."""
+
+
 class NodeStatus(msgspec.Struct, frozen=True):
     """The whole report. `healthy` is this node's own view: it knows of no `problems`."""
 
@@ -250,3 +259,5 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """The last split, if it was cancelled in the last hour."""
     version: str = ""
     """The version of kvstore that the node runs. Simulated nodes have none."""
+    busiest: Busiest | None = None
+    """Only administrators get it."""

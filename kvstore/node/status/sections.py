@@ -16,7 +16,6 @@ from kvstore.node.metadata.leader import MetadataLeader
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.status.document import MergeFunctionStatus, PeerStatus
-from kvstore.node.status.health import Health
 from kvstore.node.status.members import members_status, moves_status, partitions_lacking_replicas
 from kvstore.node.status.readiness import Readiness
 from kvstore.node.status.replicas import list_replicas
@@ -42,8 +41,9 @@ def identity_section(config: NodeConfig, identity: Identity) -> Fields:
     }
 
 
-def health_section(health: Health, readiness: Readiness, clock_guard: ClockGuard, lost_writes: LostWrites) -> Fields:
-    problems = health.problems()
+def health_section(
+    problems: list[str], readiness: Readiness, clock_guard: ClockGuard, lost_writes: LostWrites
+) -> Fields:
     return {
         "ready": readiness.is_ready,
         "healthy": not problems,

@@ -8,6 +8,7 @@ import pytest
 from kvstore.core.errors import Overloaded
 from kvstore.core.ids import Instant
 from kvstore.node.effects import ClientRequest
+from kvstore.node.members.timeout_extension import TimeoutExtension
 from kvstore.node.requests.messages import Receipt, StatusRequest, WriteRequest, Written
 from kvstore.node.requests.request_queue import BUDGET_FIRST, BYTES_PER_UNIT, GATHERING_MS_MAX, RENEWALS, RequestQueue
 from kvstore.node.step_output import StepOutput
@@ -21,7 +22,9 @@ class Stepped:
     def __init__(self):
         self.gathering = SimpleNamespace(holds_writes=False)
         self.closed = set()
-        self.queue = RequestQueue(SimpleNamespace(is_open=lambda it: it not in self.closed), self.gathering, int)
+        self.queue = RequestQueue(
+            SimpleNamespace(is_open=lambda it: it not in self.closed), self.gathering, int, TimeoutExtension(900)
+        )
         self.now = 0
         self.refusals = {}
         self._handles = count(1)
