@@ -1,6 +1,7 @@
 """Combines the status reports of all nodes: which nodes are up, the state of each partition, replication lag (pure)."""
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -21,6 +22,7 @@ CLUSTER = "(cluster)"
 NO_ANSWER = "does not answer"
 """The problem of a node that sent no report, although no other node considers it down."""
 QUOTA_WARNING = 0.9
+BUSIEST_MAX = 10
 UNUSED_BYTES_MIN = 96 << 20
 """Compaction is advised if the files exceed twice the data by this. The journal and the reserve take less."""
 TWO_NODES = "a cluster of two nodes tolerates no failure, because its majority is both: add a third one"
@@ -184,6 +186,10 @@ class ClusterView:
     advice: tuple[Advice, ...] = ()
     split: SplitProgress | None = None
     cancelled_split: EndedSplit | None = None
+    busiest_keys: tuple[tuple[str, str, int], ...] = ()
+    """Keyspace, key and estimated operations a second. Only administrators get them."""
+    busiest_clients: tuple[tuple[str, str, int], ...] = ()
+    """The same with user and host."""
 
     @property
     def members(self) -> int:
@@ -289,6 +295,8 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         problems=tuple(_problems(reports)),
         leader_zone=newest.get("leader_zone", ""),
         zones=msgspec.convert(newest.get("zones", ()), tuple[ZoneLoss, ...]),
+        busiest_keys=_busiest(answered, "keys"),
+        busiest_clients=_busiest(answered, "clients"),
         node_warnings=_node_warnings(answered),
         keyspaces=newest.get("keyspaces")
         or len({each.keyspace for each in partitions if each.group != METADATA_GROUP}),
@@ -321,6 +329,14 @@ def _is_cut_off(stub: Report, reports: Iterable[Report]) -> bool:
     name = stub.get("node", "?")
     opinions = {hears(report, name) for report in reports if name in report.get("peers", ())}
     return bool(stub.get("cut_off")) or opinions == {True, False}
+
+
+def _busiest(answered: Sequence[Report], kind: str) -> tuple[tuple[str, str, int], ...]:
+    rates: Counter[tuple[str, str]] = Counter()
+    for sample in filter(None, (report.get("busiest") for report in answered)):
+        for scope, name, rate in sample[kind]:
+            rates[scope, name] += rate
+    return tuple((scope, name, rate) for (scope, name), rate in rates.most_common(BUSIEST_MAX))
 
 
 def _node_warnings(answered: Sequence[Report]) -> tuple[str, ...]:

@@ -63,6 +63,7 @@ class HttpApi:
         route, parts = find_route(ROUTES, request)
         call = await self._admit(route, request)
         client_address.set(request.address)
+        self._runtime.sample.on_gateway_call(call.caller.name, request.address)
         if route.writes:
             _check_headers(route, request)
         arguments = await route.arguments(request, parts)

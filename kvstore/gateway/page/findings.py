@@ -18,6 +18,7 @@ ADVICE: Final = {
     "disk is nearly full": ("Free disk space, raise storage.map_bytes_max, or add a node.", "kvstore bigkeys"),
     "no leader": ("An election takes seconds. If this stays, check the network between the nodes.", ""),
     "are recovering": ("The node copies them from the other nodes. Keep those running.", ""),
+    "is overloaded": ("Slow the busiest clients down, or add nodes.", "kvstore top"),
     "clock is": ("Synchronize the clock of this machine.", ""),
     "merge function": ("Give all nodes the same merge.functions, and restart this one.", "kvstore merge list"),
     "waiting for the founding": ("Start all nodes of cluster.nodes once.", ""),

@@ -15,6 +15,7 @@ from kvstore.client.request_rates import MetricsSample, Rates, rates
 from kvstore.core.errors import KvError
 from kvstore.gateway.page.faults import own_cluster
 from kvstore.gateway.page.findings import Finding, Health, LocalNodes, findings_of, health_of
+from kvstore.node.status.document import Busiest
 from kvstore.placement.cluster_plan import ClusterPlan, RunningMove
 from kvstore.placement.split import SplitProgress
 from kvstore.server.access.caller import Caller
@@ -126,6 +127,8 @@ class OverviewSource:
         self._fresh_until = 0.0
         self._samples: dict[str, MetricsSample] = {}
         self._traffic: deque[Traffic] = deque(maxlen=TRAFFIC_POINTS_MAX)
+        self.busiest = Busiest([], [])
+        """Of the last overview. It is kept apart, because only administrators may see it."""
 
     async def get(self, caller: Caller) -> msgspec.Raw:
         """Return a `ClusterOverview` as JSON. The caller must have the right to monitor the cluster."""
@@ -148,6 +151,7 @@ class OverviewSource:
         view = await asyncio.to_thread(combine_reports, reports, all(report["healthy"] for report in reports))
         findings = findings_of(view, [] if view.healthy else await self._unserved(), await self._local_nodes())
         traffic = self._measure_traffic(reports, asked_at, at_ms)
+        self.busiest = Busiest(list(view.busiest_keys), list(view.busiest_clients))
         free = {report["node"]: report.get("storage_free_bytes") for report in reports}
         overview = ClusterOverview(
             at_ms=at_ms,

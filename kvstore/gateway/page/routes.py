@@ -21,6 +21,8 @@ from kvstore.gateway.page.keyspaces import KeyspaceList, KeyspaceRow, KeyspaceSo
 from kvstore.gateway.page.overview import OverviewSource
 from kvstore.gateway.page.replicas import Key, get_replicas, read_all_replicas
 from kvstore.node.config.schema import split_address
+from kvstore.node.status.document import Busiest
+from kvstore.server.access.views import sees_busiest
 from kvstore.server.http.messages import HttpError, Response
 from kvstore.server.runtime import NodeRuntime
 
@@ -97,6 +99,8 @@ class Overview(msgspec.Struct, frozen=True, kw_only=True):
     """A `ClusterOverview`; None without the right to read the cluster."""
     faults: Faults | None
     """None also unless this is a local cluster with fault injection."""
+    busiest: Busiest | None
+    """None unless the user is an administrator."""
 
 
 async def get_overview(call: Call) -> Overview:
@@ -118,6 +122,7 @@ async def get_overview(call: Call) -> Overview:
         pages={node.id: f"http{secure}://{node.http_address}/" for node in nodes if node.http_address},
         cluster=cluster,
         faults=await faults_for(call),
+        busiest=_sources_of(runtime).overview.busiest if sees_busiest(caller) else None,
     )
 
 

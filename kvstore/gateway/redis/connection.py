@@ -272,6 +272,7 @@ class Connection(asyncio.Protocol):
 
         if not is_admitted and Flag.BEFORE_LOGIN not in command.flags:
             raise session.refusal()
+        session.server.runtime.sample.on_gateway_call(session.caller.name, session.origin.address)
         if session.subscriptions and session.protocol == 2 and Flag.WHILE_SUBSCRIBED not in command.flags:
             raise RedisError(
                 f"ERR Can't execute '{command.name}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are "

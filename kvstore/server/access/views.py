@@ -59,14 +59,21 @@ def restrict_ring(caller: Caller, ring: ring_pb2.Ring) -> None:
     ring.restricted_to.keyspaces.extend(caller.keyspaces)
 
 
+def sees_busiest(caller: Caller) -> bool:
+    """Return whether the caller may see the busiest keys, and the names and hosts of the busiest clients."""
+    return caller.allows(Right.ADMIN)
+
+
 def status_for(caller: Caller, report: bytes) -> bytes:
     """Return a node's status report, which is JSON, as the caller may see it."""
-    if caller.allows(Right.READ):
+    if sees_busiest(caller):
         return report
 
     whole: dict[str, Any] = msgspec.json.decode(report)
     if "groups" not in whole:
         return report  # the node does not answer
+    if caller.allows(Right.READ):
+        return msgspec.json.encode(whole | {"busiest": None})
 
     # Only the fields that are known to be public pass. The others are filtered, or present and empty.
     shown = {name: value for name, value in whole.items() if name in PUBLIC_STATUS}
@@ -75,6 +82,7 @@ def status_for(caller: Caller, report: bytes) -> bytes:
         "merge_functions": {},
         "moves": [],
         "backups": None,
+        "busiest": None,
         "lost_writes": [],
         "warnings": [],
         "replacements": [],

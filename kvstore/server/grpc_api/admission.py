@@ -91,6 +91,7 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
     def __init__(self, runtime: NodeRuntime) -> None:
         self._gate = runtime.gate
         self._tls = runtime.tls
+        self._sample = runtime.sample
         self._channels: dict[object, _Channel] = {}
 
     async def intercept_service(
@@ -128,6 +129,7 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
         channel.calls += 1
         channel.sessions += is_session
         client_address.set(origin.address)
+        self._sample.on_gateway_call(caller.name, origin.address)
         _CALL.set(AdmittedCall(caller, origin.address, channel.share, is_node))
         try:
             yield

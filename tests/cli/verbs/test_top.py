@@ -9,7 +9,7 @@ from prometheus_client import CollectorRegistry, Counter, Histogram, generate_la
 from kvstore.cli.verbs import top
 from kvstore.cli.verbs.top import parse_metrics
 from kvstore.client.request_rates import MetricsSample, quantile_ms, rates
-from tests.support.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine, report
 
 INFINITE = float("inf")
 LOOKS = [
@@ -126,3 +126,17 @@ def test_quantiles_inside_buckets() -> None:
     assert quantile_ms(buckets, 0.75) == pytest.approx(1.5)
     assert quantile_ms({0.001: 0.0, float("inf"): 4.0}, 0.5) == pytest.approx(1.0)
     assert quantile_ms({}, 0.5) is None
+
+
+def test_the_busiest_keys_and_clients_of_all_nodes_are_added_up(kvstore: CommandLine) -> None:
+    busiest = {"keys": [["shop", "cart:7", 900]], "clients": [["", "10.0.0.8", 40], ["web", "10.0.0.9", 950]]}
+    kvstore.client.store.reports = [report("n1", busiest=busiest), report("n2", busiest=busiest), report("n3")]
+    assert kvstore("top", "--once", "--interval", "1ms", "-o", "table").text.endswith(
+        "\n\n"
+        "busiest keys  keyspace  ops/s\n"
+        "cart:7        shop      1,800\n"
+        "\n"
+        "busiest clients  user  ops/s\n"
+        "10.0.0.9         web   1,900\n"
+        "10.0.0.8         -        80\n"
+    )

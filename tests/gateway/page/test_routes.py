@@ -12,6 +12,7 @@ from kvstore.gateway.page import key_counter, keyspaces, overview
 from kvstore.node.config import StorageConfig
 from kvstore.placement.hashing import partition_of
 from kvstore.server.admin.api import AdminApi
+from kvstore.server.monitoring import request_sample
 from tests.support.gateway.api_client import api_of
 from tests.support.server.real_nodes import TIMEOUT_S, running_cluster, until
 
@@ -171,6 +172,33 @@ async def test_the_overview_explains_a_lost_node_and_a_lost_majority(api, monkey
 
 
 @pytest.mark.detects("copies-need-the-read-right")
+async def test_only_administrators_see_the_busiest_keys_and_clients(tmp_path, monkeypatch):
+    monkeypatch.setattr(request_sample, "SAMPLED_SHARE", 1)
+    monkeypatch.setattr(request_sample, "WINDOW_S", 600)
+    async with running_cluster(tmp_path, 1) as cluster, api_of(cluster) as api:
+        await api.db.create_keyspace("carts", mode="leaderless", partitions=1)
+        for _ in range(request_sample.KEY_SAMPLES_MIN):
+            await api.db.get("read")
+            await api.db.keyspace("carts").put("put", b"")
+            async with api.db.transaction() as transaction:
+                await transaction.put("committed", b"")
+
+        access = api.db.access
+        await access.add_role("readers")
+        await access.grant("readers", "read", None)
+        await access.add_user("root", "password of root", roles=["root"])
+        await access.add_user("sam", None, roles=["readers"])
+        root, sam = [{"Authorization": f"Bearer {await access.create_token(user)}"} for user in ("root", "sam")]
+        await access.enable()
+
+        for path in ("/page/overview", "/api/v1/status"):
+            assert (await api.get(path, headers=sam)).json["busiest"] is None
+            busiest = (await api.get(path, headers=root)).json["busiest"]
+            keys = {(keyspace, key) for keyspace, key, _ in busiest["keys"]}
+            assert keys >= {("default", "read"), ("carts", "put"), ("default", "committed")}
+            assert {(user, host) for user, host, _ in busiest["clients"]} >= {("", "127.0.0.1"), ("sam", "127.0.0.1")}
+
+
 async def test_a_user_sees_and_counts_only_what_the_rights_allow(tmp_path):
     async with running_cluster(tmp_path, 1) as cluster, api_of(cluster) as api:
         access = api.db.access

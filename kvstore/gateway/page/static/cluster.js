@@ -1,4 +1,4 @@
-// The panels about the cluster: moves, nodes, traffic, partitions, offline leaders and events.
+// The panels about the cluster: moves, nodes, traffic, busiest keys and clients, partitions, offline leaders and events.
 
 import { chart } from "./charts.js";
 import { h } from "./dom.js";
@@ -11,6 +11,7 @@ export function clusterPanels(overview) {
   return [
     nodes(overview, colours),
     h("div.pair", traffic(cluster)),
+    h("div.pair", overview.busiest && busiest(overview.busiest)),
     h(
       "div.stack",
       cluster.moves && moves(cluster.moves),
@@ -85,6 +86,18 @@ function traffic({ traffic: points }) {
         millis,
       ),
     ),
+  ];
+}
+
+function busiest({ keys, clients }) {
+  const row = ([scope, name, rate]) => [scope || NONE, h("span.sampled", name), `≈ ${number(rate)}`];
+  const panel = (title, names, rows, note) => {
+    const columns = [...names.map((name) => [name]), ["Ops/s", "number"]];
+    return card(title, "kvstore top", rows.length ? table(title, columns, rows.map(row)) : h("p.card-body.hint", note));
+  };
+  return [
+    panel("Busiest keys", ["Keyspace", "Key"], keys, "No key stands out in the last ten seconds."),
+    panel("Busiest clients", ["User", "Host"], clients, "There were few requests in the last ten seconds."),
   ];
 }
 
