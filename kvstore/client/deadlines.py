@@ -3,11 +3,12 @@
 The clocks are those of the machine, unless a test has replaced them by virtual time.
 """
 
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from math import inf
 from typing import NamedTuple
 
@@ -20,6 +21,8 @@ Duration = float | str | timedelta
 """Seconds, text like `500ms`, or a timedelta."""
 SECONDS_MAX = 4e9
 """Longer durations count as this one, 126 years: gRPC takes no longer timeout."""
+_SINCE_1970 = re.compile(r"[0-9]{10,11}(?:\.[0-9]+)?")
+"""A shorter number is probably meant as a duration, and a longer one as milliseconds."""
 
 
 class DefaultTimeout(float):
@@ -68,6 +71,20 @@ def wait_seconds_of(duration: Duration) -> float:
     if isinstance(duration, timedelta):
         duration = duration.total_seconds()
     return float(duration) if duration in (0, inf) else seconds_of(duration)
+
+
+def time_from(text: str) -> datetime:
+    """Return a time in ISO 8601, perhaps without a time zone, or in seconds since 1970. Raises ValueError.
+
+    >>> time_from("1800000000") == time_from("2027-01-15 08:00Z")
+    True
+    """
+    text = text.strip()
+    if _SINCE_1970.fullmatch(text):
+        return datetime.fromtimestamp(float(text), UTC)
+    if text.isdecimal() and len(text) != len("20270131"):  # `fromisoformat` would find a date in some of these
+        raise ValueError(f"{text!r} is not a time in seconds since 1970")
+    return datetime.fromisoformat(text.upper())
 
 
 @contextmanager

@@ -1,8 +1,7 @@
-"""Text formats: escaped bytes and names in messages; times; durations and sizes such as `90s`, `1h30m` and `64KiB`."""
+"""Text formats: escaped bytes and names in messages; durations and sizes such as `90s`, `1h30m` and `64KiB`."""
 
 import re
 from collections.abc import Iterable
-from datetime import UTC, datetime
 from typing import Final
 
 QUOTED_MAX: Final = 100
@@ -92,8 +91,6 @@ _UNITS_MS: Final = {
 }
 _MS: Final = {name: ms for names, ms in _UNITS_MS.items() for name in names.split()}
 _PART: Final = re.compile(rf"({_NUMBER})\s*({'|'.join(sorted(_MS, key=len, reverse=True))})(?![a-z])\s*")
-_SINCE_1970: Final = re.compile(r"[0-9]{10,11}(?:\.[0-9]+)?")
-"""A shorter number is probably meant as a duration, and a longer one as milliseconds."""
 _SIZE: Final = re.compile(rf"({_NUMBER})\s*(?:([kmgt]?)(i?b)?|bytes?)", re.IGNORECASE)
 
 
@@ -115,20 +112,6 @@ def seconds_from(text: str) -> float:
     if not text or at < len(text):
         raise ValueError(f"{text!r} is not a duration such as 200ms, 2s, 5min, 1h30m or 7d")
     return total_ms / 1000
-
-
-def time_from(text: str) -> datetime:
-    """Return a time in ISO 8601, perhaps without a time zone, or in seconds since 1970. Raises ValueError.
-
-    >>> time_from("1800000000") == time_from("2027-01-15 08:00Z")
-    True
-    """
-    text = text.strip()
-    if _SINCE_1970.fullmatch(text):
-        return datetime.fromtimestamp(float(text), UTC)
-    if text.isdecimal() and len(text) != len("20270131"):  # `fromisoformat` would find a date in some of these
-        raise ValueError(f"{text!r} is not a time in seconds since 1970")
-    return datetime.fromisoformat(text.upper())
 
 
 def bytes_from(text: str) -> int:
