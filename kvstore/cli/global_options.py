@@ -108,10 +108,17 @@ class GlobalOptions:
         return replace(self, consistency=None, acks=None, read=None, write=None, sloppy=None)
 
     def with_given(self, given: Mapping[str, Any]) -> "GlobalOptions":
-        """Return these settings, changed by the options that were given."""
+        """Return these settings, changed by the options that were given, and by the URL among them."""
         names = {field.name for field in fields(self)}
         changes = {name: value for name, value in given.items() if name in names and value is not None}
-        return replace(self, **{"has_keyspace_option": self.has_keyspace_option or "keyspace" in changes} | changes)
+        if ":" in changes.get("cluster", ""):
+            from kvstore.client.config import settings_named_in
+
+            # The client applies the settings of the URL, so earlier ones, such as those of variables, must not remain.
+            changes = dict.fromkeys(settings_named_in(changes["cluster"]) & names) | changes
+
+        has_keyspace_option = self.has_keyspace_option or given.get("keyspace") is not None
+        return replace(self, has_keyspace_option=has_keyspace_option, **changes)
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str] | None = None) -> "GlobalOptions":
@@ -125,7 +132,7 @@ class GlobalOptions:
                     given[option.name] = convert(option, variables[name])
                 except ValueError as error:
                     raise ValueError(f"{name}: {error}") from error
-        return replace(cls().with_given(given), has_keyspace_option=False)
+        return cls(**given)
 
 
 def convert(option: Option, text: str) -> Any:
@@ -142,6 +149,11 @@ def convert(option: Option, text: str) -> Any:
             return number_from(text)
         case ArgumentType.CHOICE if text not in option.choices:
             raise ValueError(f"{text!r} is not one of {', '.join(option.choices)}")
+        case ArgumentType.FILE | ArgumentType.FOLDER if ":" in text and not os.path.exists(text):
+            from kvstore.system.files import check_local_path
+
+            check_local_path(text)
+            return text
         case _:
             return text
 
