@@ -1,12 +1,14 @@
 """The network of one run, made of namespaces, cut and healed by packet rules; and the cluster that runs in it.
 
 The namespaces have no names. One exists as long as a process is in it, and its first process ends with this one.
-So nothing has to be removed, however a run ends. Needs root, `unshare` and `nsenter` of util-linux, and `ip` of
-iproute2.
+So nothing has to be removed, however a run ends. Needs root, `unshare` and `nsenter` of util-linux, `ip` of
+iproute2, and /dev/net/tun.
 """
 
 import asyncio
+import json
 import subprocess
+import sys
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from copy import deepcopy
@@ -15,8 +17,9 @@ from subprocess import PIPE
 from types import TracebackType
 from typing import Final, Self
 
-from chaos.netns.layout import ADDRESS_RANGE, CLIENTS, SUBNETS, NetworkLayout
-from chaos.netns.traffic_control import cut_links, queue_commands, remaining_faults, rule_commands
+from chaos.netns import packet_queue
+from chaos.netns.layout import ADDRESS_RANGE, SUBNETS, NetworkLayout
+from chaos.netns.traffic_control import QUEUE_COMMANDS, impairments, remaining_faults, rule_commands
 from chaos.runner.live_cluster import LiveTestbed
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import NodeId
@@ -70,9 +73,37 @@ def run(command: Sequence[str], lines: Sequence[str] = ()) -> str:
     return done.stdout
 
 
-_FORWARD: Final = ("sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward")
+class QueueProcess:
+    """`packet_queue.py` in the router. Raises ConfigError if it cannot run."""
+
+    def __init__(self, router: Namespace) -> None:
+        command = [*router.enter_command, sys.executable, "-I", packet_queue.__file__]
+        self._process = subprocess.Popen(
+            command, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True, start_new_session=True
+        )
+        self._await_confirmation()
+
+    def set_links(self, links: Mapping[tuple[str, str], packet_queue.Impairment]) -> None:
+        print(json.dumps(list(links.items())), file=self._process.stdin, flush=True)
+        self._await_confirmation()
+
+    def _await_confirmation(self) -> None:
+        assert self._process.stdout is not None, "it is a pipe"
+        if not self._process.stdout.readline():
+            _, errors = self._process.communicate()
+            last_line = errors.strip().rpartition("\n")[2]
+            raise ConfigError(f"the queue for packets has ended: {last_line}")
+
+    def close(self) -> None:
+        if self._process.returncode is None:
+            self._process.communicate()
+
+
+# Delayed packets return on another interface than their sender's, which the reverse path filter would refuse.
+_FORWARD: Final = ("sh", "-c", "cd /proc/sys/net/ipv4 && echo 1 > ip_forward && echo 0 | tee conf/*/rp_filter")
 _UNAVAILABLE: Final = """this machine does not allow network namespaces: {}
---below-tcp needs root, iproute2 and util-linux; where user namespaces are allowed, run it under `unshare -rn`.
+--below-tcp needs root, iproute2, util-linux and /dev/net/tun.
+Where user namespaces are allowed, run it under `unshare -rn`.
 Without --below-tcp the run works anywhere: the nodes simulate the faults."""
 
 
@@ -97,17 +128,18 @@ class NamespaceNetwork:
         self._layout = layout = NetworkLayout(_unused_subnet(), tuple(nodes))
         self.interface = f"kv-{self._router.pid}"
         """The only interface that is visible outside the namespaces."""
-        self._run("ip", layout.client_commands(self.interface, self._router.pid), at=())
-        self._run("ip", layout.router_commands({node: space.pid for node, space in spaces.items()}))
+        self._ip(layout.client_commands(self.interface, self._router.pid), at=())
+        self._ip(layout.router_commands({node: space.pid for node, space in spaces.items()}))
+        self._queue = QueueProcess(self._router)
+        made.callback(self._queue.close)
+        self._ip(QUEUE_COMMANDS)
         run([*self._router.enter_command, *_FORWARD])
         for node, space in spaces.items():
-            self._run("ip", layout.node_commands(node), at=space.enter_command)
+            self._ip(layout.node_commands(node), at=space.enter_command)
         self.node_homes: Mapping[str, NodeLocation] = {
             node: NodeLocation(layout.address(node), space.enter_command) for node, space in spaces.items()
         }
         """Address and command prefix of each node of the cluster."""
-        self.has_netem = self._has_netem()
-        """Whether this kernel has netem. Without it the nodes simulate delay and loss themselves."""
 
     def inject(self, fault: Fault) -> Fault | None:
         """Apply the part of a fault that concerns packets. Return the rest, which the nodes have to apply."""
@@ -115,10 +147,10 @@ class NamespaceNetwork:
             case Partition() | Mend():
                 self._apply(fault)
                 return None
-            case Weather(network=network, links=links) if self.has_netem:
+            case Weather(network=network, links=links):
                 self._apply(fault)
                 return Weather(remaining_faults(network), links)
-            case ClientWeather(network=network, nodes=nodes) if self.has_netem:
+            case ClientWeather(network=network, nodes=nodes):
                 self._apply(fault)
                 return ClientWeather(remaining_faults(network), nodes)
             case Heal():
@@ -130,25 +162,17 @@ class NamespaceNetwork:
         before = self._conditions
         after = deepcopy(self._conditions)
         after.heal_network() if fault is None else after.change(fault)
-        self._run("ip", rule_commands(self._layout, cut_links(before), cut_links(after)))
-        old = queue_commands(self._layout, before)
-        new = queue_commands(self._layout, after)
-        changed = [end for end in {**old, **new} if old.get(end) != new.get(end)]
-        self._run("tc", [f"qdisc del dev {end} root" for end in changed if end in old])
-        self._run("tc", [line for end in changed for line in new.get(end, ())])
+
+        address = self._layout.address
+        impaired = impairments(self._layout, after).items()
+        self._queue.set_links({(address(sender), address(receiver)): each for (sender, receiver), each in impaired})
+        self._ip(rule_commands(self._layout, before, after))
         self._conditions = after
 
-    def _run(self, program: str, lines: Sequence[str], at: Sequence[str] | None = None) -> None:
+    def _ip(self, lines: Sequence[str], at: Sequence[str] | None = None) -> None:
         """Run a batch of commands, in the router unless `at` is given."""
         if lines:
-            run([*(self._router.enter_command if at is None else at), program, "-batch", "-"], lines)
-
-    def _has_netem(self) -> bool:
-        try:
-            self._run("tc", [f"qdisc add dev {CLIENTS} root netem", f"qdisc del dev {CLIENTS} root"])
-        except ConfigError:
-            return False
-        return True
+            run([*(self._router.enter_command if at is None else at), "ip", "-batch", "-"], lines)
 
     def __enter__(self) -> Self:
         return self
@@ -166,20 +190,17 @@ def _unused_subnet() -> str:
     return Random().choice([net for net in SUBNETS if f"{net}.0/24" not in routes])
 
 
-CUTS = "the network was cut below TCP: packets vanished, connections hung"
-WITH_NETEM = "delay, loss and limited bandwidth were simulated there, too"
-WITHOUT_NETEM = "delay and loss were simulated by the nodes, message by message: this kernel has no netem"
-
-
 class NetnsCluster(LiveTestbed):
     """A running cluster and its network."""
 
     def __init__(self, cluster: ProcessCluster, network: NamespaceNetwork) -> None:
         super().__init__(cluster)
         self._network = network
-        self.notes = (f"{CUTS}; {WITH_NETEM if network.has_netem else WITHOUT_NETEM}",)
+        self._injecting = asyncio.Lock()
+        self.notes = ("cuts, delay, loss, reordering and limited bandwidth were applied to packets, below TCP",)
 
     async def inject(self, fault: Fault) -> None:
-        left = await asyncio.to_thread(self._network.inject, fault)
+        async with self._injecting:  # two faults may begin together
+            left = await asyncio.to_thread(self._network.inject, fault)
         if left is not None:
             await super().inject(left)

@@ -1,45 +1,45 @@
-"""Translates network faults to `ip rule` and `tc` commands for the router of `layout.py`.
+"""Translates network faults to rules and impairments for the router of `layout.py`.
 
-A cut is a blackhole rule for one direction between two nodes: packets vanish without a reset or an ICMP error. Delay
-and loss use netem, with a queue for each direction: at the receiver's interface, selected by the sender's address.
+A cut is a blackhole rule for one direction between two nodes: packets vanish without a reset or an ICMP error. The
+packets of a direction with other faults are routed through `packet_queue.py`.
 """
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from itertools import permutations
 from typing import Final
 
 from chaos.netns.layout import CLIENTS, NetworkLayout
-from kvstore.core.ids import NodeId
+from chaos.netns.packet_queue import DEVICE, Impairment
 from kvstore.faults import Link, NetworkFaults
+from kvstore.faults.units import SECOND
 from kvstore.local.injected_faults import REAL_DELAY_US, InjectedFaults
 
-DEFAULT_BAND: Final = 1
-"""The queue at an interface for all senders without network faults."""
+QUEUE_TABLE: Final = 7
+QUEUE_COMMANDS: Final = (
+    f"link set {DEVICE} txqueuelen 10000 up",
+    f"route add default dev {DEVICE} table {QUEUE_TABLE}",
+)
 
 
-def cut_links(conditions: InjectedFaults) -> frozenset[Link]:
-    """Return the directions in which no packet passes."""
-    return frozenset(link for partition in conditions.partitions for link in partition.links)
+def rule_commands(layout: NetworkLayout, before: InjectedFaults, after: InjectedFaults) -> Sequence[str]:
+    """Return the lines of `ip -batch` that change the routing from `before` to `after`."""
+    old = _rules(layout, before)
+    new = _rules(layout, after)
+    return [f"rule add {rule}" for rule in sorted(new - old)] + [f"rule del {rule}" for rule in sorted(old - new)]
 
 
-def rule_commands(layout: NetworkLayout, before: frozenset[Link], after: frozenset[Link]) -> Sequence[str]:
-    """Return the lines of `ip -batch` that change the cuts from `before` to `after`."""
-    changes = [("add", link) for link in sorted(after - before)] + [("del", link) for link in sorted(before - after)]
-    return [f"rule {do} blackhole iif {sender} to {layout.address(receiver)}" for do, (sender, receiver) in changes]
+def _rules(layout: NetworkLayout, conditions: InjectedFaults) -> set[str]:
+    actions = dict.fromkeys(impairments(layout, conditions), f"table {QUEUE_TABLE}")
+    actions |= {link: "blackhole" for partition in conditions.partitions for link in partition.links}
+    return {f"{action} iif {sender} to {layout.address(receiver)}" for (sender, receiver), action in actions.items()}
 
 
-def queue_commands(layout: NetworkLayout, conditions: InjectedFaults) -> Mapping[NodeId, Sequence[str]]:
-    """Return the lines of `tc -batch` for each interface that receives over an impaired link."""
-    ends = (*layout.nodes, CLIENTS)
-    found: dict[NodeId, Sequence[str]] = {}
-    for receiver in ends:
-        options = {
-            sender: netem_options(_between(conditions, (sender, receiver))) for sender in ends if sender != receiver
-        }
-        bad = [(layout.address(sender), setting) for sender, setting in options.items() if setting]
-        if bad:
-            found[receiver] = _queues_at(receiver, bad)
-    return found
+def impairments(layout: NetworkLayout, conditions: InjectedFaults) -> Mapping[Link, Impairment]:
+    """Return the directions whose packets are delayed, lost or throttled."""
+    links = permutations((*layout.nodes, CLIENTS), 2)
+    found = {link: impairment_of(_between(conditions, link)) for link in links}
+    return {link: impairment for link, impairment in found.items() if impairment != Impairment()}
 
 
 def _between(conditions: InjectedFaults, link: Link) -> NetworkFaults:
@@ -49,35 +49,19 @@ def _between(conditions: InjectedFaults, link: Link) -> NetworkFaults:
     return dict(conditions.links).get(link, conditions.weather)
 
 
-def _queues_at(interface: NodeId, bad: Sequence[tuple[str, str]]) -> Sequence[str]:
-    bands = len(bad) + DEFAULT_BAND
-    lines = [f"qdisc add dev {interface} root handle 1: prio bands {max(2, bands)} priomap {' '.join('0' * 16)}"]
-    for band, (address, setting) in enumerate(bad, DEFAULT_BAND + 1):
-        lines += [
-            f"qdisc add dev {interface} parent 1:{band} netem {setting}",
-            f"filter add dev {interface} parent 1: protocol ip u32 match ip src {address} flowid 1:{band}",
-        ]
-    return lines
-
-
-def netem_options(network: NetworkFaults) -> str:
-    """Return the options of netem; empty without faults."""
-    options = []
-    if network.delay_us_max > REAL_DELAY_US:
-        low = network.delay_us_min
-        high = network.delay_us_max
-        options += [f"delay {(low + high) // 2}us {(high - low) // 2}us"]
-    if network.loss_per_mille:
-        options += [f"loss {network.loss_per_mille / 10:g}%"]
-    if network.bytes_per_s:
-        options += [f"rate {8 * network.bytes_per_s}bit"]
-    elif options and network.in_order:
-        options += ["rate 10gbit"]  # with a rate limit packets stay in order, otherwise they overtake each other
-    return " ".join(options)
+def impairment_of(network: NetworkFaults) -> Impairment:
+    is_delayed = network.delay_us_max > REAL_DELAY_US
+    return Impairment(
+        delay_s_min=network.delay_us_min / SECOND if is_delayed else 0.0,
+        delay_s_max=network.delay_us_max / SECOND if is_delayed else 0.0,
+        loss=network.loss_per_mille / 1_000,
+        in_order=network.in_order,
+        bytes_per_s=network.bytes_per_s,
+    )
 
 
 def remaining_faults(network: NetworkFaults) -> NetworkFaults:
-    """Return the faults that netem cannot simulate, or that TCP would hide; the nodes apply these themselves."""
+    """Return the faults of whole messages, which TCP would hide; the nodes apply these themselves."""
     no_faults = NetworkFaults()
     return replace(
         network,
@@ -86,4 +70,5 @@ def remaining_faults(network: NetworkFaults) -> NetworkFaults:
         loss_per_mille=0,
         in_order=True,
         bytes_per_s=0,
+        below_tcp=False,
     )
