@@ -110,7 +110,26 @@ class ForwardReply(msgspec.Struct, frozen=True, gc=False):
     answer: Answer
 
 
-PeerMessage = RaftMessage | LeaderlessMessage | MultileaderMessage | NodeHeartbeat | Forward | ForwardReply
+class Channel(IntEnum):
+    """One of the connections to a peer. Messages keep their order only within a channel (`wire/channels.py`)."""
+
+    MAIN = 0
+    """Raft's entries and snapshots, and forwarded requests."""
+    CONTROL = 1
+    """Heartbeats and votes."""
+    LEADERLESS = 2
+    MULTILEADER = 3
+
+
+class Ping(msgspec.Struct, frozen=True, gc=False):
+    """Follows the earlier messages of a channel. Its reply follows the responses to them (`members/pings.py`)."""
+
+    channel: Channel
+    sent_at: Millis
+    is_reply: bool = False
+
+
+PeerMessage = RaftMessage | LeaderlessMessage | MultileaderMessage | NodeHeartbeat | Ping | Forward | ForwardReply
 Addressed = tuple[GroupId, PeerMessage]
 
 

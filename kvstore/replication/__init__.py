@@ -7,5 +7,6 @@ to run on a server (`kvstore.server`).
 
 `quorum.py` counts majorities and votes. The two protocols in which several replicas take writes share more: `events.py`
 has their common events, `merkle.py` finds where two replicas differ, and `table_scans.py` reads past
-damaged rows and finds deleted keys. `attempts.py` keeps retries from undoing later writes.
+damaged rows and finds deleted keys. `attempts.py` keeps retries from undoing later writes. `transit.py` tells all
+three whether an unanswered message is lost or still under way.
 """

@@ -48,6 +48,22 @@ def readable_page(
     return records, after if not end or after < end else b"", [key]
 
 
+def filled_page(
+    table: PageReader, records: Records, upto: bytes, end: bytes, limit: int, bytes_max: int
+) -> tuple[Records, bytes]:
+    """Continue a page up to these limits. The table keeps pages short for scans, but a distant copy needs long ones."""
+    while upto and len(records) < limit:
+        room_bytes = bytes_max - sum([len(key) + len(record) for key, record in records])
+        if room_bytes <= 0:
+            break
+        try:
+            more, upto = table.page(upto, end, limit - len(records), room_bytes)
+        except Corruption:
+            break  # the next page reports the damage
+        records = records + more
+    return records, upto
+
+
 class LoadingTable(Protocol):
     """A table whose records may have to come from the disk. After False, a reader asks again at its next tick."""
 

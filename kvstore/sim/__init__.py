@@ -9,6 +9,7 @@ version.
                              random streams; the clocks of a machine (offset, jump and drift), and its timer
     network.py               messages between machines, and between clients and nodes: delay, loss, reordering,
                              repetition, corruption, partitions, limited bandwidth
+    tcp.py                   when TCP delivers a frame over a link that is distant, thin, or loses packets
     disk.py                  a disk whose fsync takes time, and which loses what is not synced
     data_file.py             what the node reads of it: the rows of the journal are not visible at once
     cpu.py                   the virtual time that a step costs, for runs about overload

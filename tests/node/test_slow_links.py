@@ -175,3 +175,73 @@ def test_a_slow_disk_of_the_receiver_does_not_shrink_the_parts():
         cluster.inject(SlowDisk("n3", 250_000, 250_000))
         cluster.sleep(4)
         assert not any(each.rolling for each in senders)
+
+
+THIN = NetworkFaults(delay_us_min=40_000, delay_us_max=42_000, bytes_per_s=100_000, below_tcp=True)
+
+
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+def test_a_large_value_crosses_each_link_once_and_delays_no_heartbeat(mode):
+    with SimCluster(seed=1, mode=mode, partitions=1) as cluster:
+        db = cluster.client()
+        term = db.write("key", b"").receipt.term
+        cluster.inject(Weather(THIN))
+        db.put("large", bytes(700_000), timeout=30)
+        cluster.sleep(10)
+
+        assert db.write("other", b"").receipt.term == term
+        assert 1_400_000 < cluster._cluster.network.counts["bytes on slow links"] < 1_700_000
+
+
+def test_a_write_does_not_become_a_hint_while_it_is_under_way_to_the_last_replica():
+    with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
+        db = cluster.client()
+        db.route_to(node="n1")
+        cluster.inject(Weather(THIN, (("n1", "n3"),)))
+        db.put("large", bytes(400_000))
+        cluster.sleep(6)
+        assert 400_000 < cluster._cluster.network.counts["bytes on slow links"] < 500_000
+
+
+@pytest.mark.parametrize("mode", ["leader", "leaderless"])
+def test_a_large_write_that_is_really_lost_is_repeated_soon(mode):
+    async def main(db):
+        await db.put("key", b"")
+        cluster.inject(Weather(NetworkFaults(loss_per_mille=1_000)))
+        asyncio.get_running_loop().call_later(0.05, cluster.inject, Weather(NetworkFaults()))
+        began = cluster.now
+        await db.put("large", bytes(100_000))
+        return cluster.now - began
+
+    with SimCluster(seed=1, mode=mode, partitions=1) as cluster:
+        assert 0.05 < cluster.run(main(cluster.async_client())) < 0.7
+
+
+def test_a_heartbeat_that_waited_behind_data_does_not_set_back_the_clock_of_its_sender():
+    async def main(db):
+        await db.route_to(node="n1")
+        for number in range(20):
+            await db.put(f"{number}", bytes(15_000))
+        sender = cluster._machine("n3").node.liveness.peers["n1"]
+        for _ in range(300):
+            await asyncio.sleep(0.01)
+            assert sender.clock_ahead_ms > -500
+
+    with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
+        cluster.inject(Weather(THIN, (("n1", "n3"),)))
+        cluster.run(main(cluster.async_client()))
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_distant_node_is_rebuilt_in_few_round_trips(mode):
+    with SimCluster(seed=1, mode=mode, partitions=1) as cluster:
+        db = cluster.client(near="n1")
+        (place,) = db.partitions()
+        db.put_many({f"{number}": b"" for number in range(11_000)})
+        cluster.settle()
+        cluster.set_distance(round_trip_ms=300)
+        cluster.kill(3)
+        cluster.wipe(3)
+        cluster.start(3, wait=False)
+        cluster.sleep(5.5)  # pages of 500 records would take 6.6 s for each source
+        assert not cluster._machine("n3").node.replicas.by_id(place.group).replica.is_recovering

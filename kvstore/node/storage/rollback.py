@@ -13,7 +13,7 @@ and votes that it had given, and does not show it. Only peers can detect it. The
   ignores its messages for groups. The node itself stops at once, takes a new incarnation in its manifest, and starts
   again. All its replicas then keep what they have but start as RECOVERING, as after the loss of a disk: they do not
   vote, acknowledge or count until they have caught up (`replication/raft/recovery.py`,
-  `replication/leaderless/range_reads.py`, `replication/multileader/state_transfer.py`).
+  `replication/leaderless/rebuild.py`, `replication/multileader/state_transfer.py`).
 * A disk is also behind if all replicas of the node have recovered on another one since, as when it started once
   without its volume. The peers then record the position REPLACED for all its earlier disks. If a replica could not
   recover, the earlier disk may be needed for its majority, and is not replaced.

@@ -45,7 +45,8 @@ replicas may still have what it sent before that, so it writes as a new actor af
     writes.py          client writes                              write_acks.py     acknowledgements of replicas
     crdt_updates.py    updates of CRDTs                           operation_copy.py outcomes of writes for a new replica
     reads.py           reads by key, read repair                  hedging.py        when to query one more replica
-    range_reads.py     reads by range, rebuild of a lost disk     staleness.py      stale replicas, many siblings
+    range_reads.py     reads by range                             staleness.py      stale replicas, many siblings
+    rebuild.py         rebuild of a lost disk
     tombstone_gc.py    removal of tombstones, by vote             configuration.py  replicas and quorums in a change
     reconfiguration.py from one step of a change to the next      catch_up.py       how a new replica gets the records
 

@@ -31,6 +31,7 @@ from kvstore.replication.leaderless.messages import (
     Record,
 )
 from kvstore.replication.leaderless.operation_copy import RUN_BYTES, remember_runs
+from kvstore.replication.transit import next_page_factor
 
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
@@ -62,7 +63,8 @@ class CatchUp:
         self._operations_cursor = b""
         self._request_id = 0
         """The request that is not answered yet; 0: none."""
-        self._next_at = Millis(0)
+        self._sent_at = self._next_at = Millis(0)
+        self._page_factor = 1
         self._compares_with: NodeId | None = None
         self._ends_at = Index(0)
         """The log entry with the last of the records and operations."""
@@ -108,8 +110,11 @@ class CatchUp:
             replica.anti_entropy.catch_up_with(replica, now, peer, out)
         elif replica.throttle.free_at > now.monotonic:
             self._next_at = replica.throttle.free_at
+        elif self._request_id and replica.settings.transit.is_under_way(peer, self._sent_at, now.monotonic):
+            self._next_at = Millis(now.monotonic + replica.settings.retry_ms)
         else:  # a repeated request keeps its id, so that the response of a slow source still counts
             self._request_id = self._request_id or replica.next_number()
+            self._sent_at = now.monotonic
             self._next_at = Millis(now.monotonic + replica.settings.store_timeout_ms)
             out.send.append((peer, self._request(replica)))
 
@@ -118,7 +123,7 @@ class CatchUp:
             return FetchOperations(self._request_id, self._bound, self._operations_cursor)
         settings = replica.settings
         # With `is_repair`, the source skips a damaged row instead of leaving the request unanswered.
-        return FetchPage(self._request_id, self.cursor, b"", settings.batch_records_max, settings.batch_bytes_max, True)
+        return FetchPage(self._request_id, self.cursor, b"", *settings.page_limits(self._page_factor), True)
 
     def _enter(self, replica: "LeaderlessReplica", phase: Phase) -> None:
         self.phase = phase
@@ -174,6 +179,8 @@ class CatchUp:
         if not reply.recovering:
             replica.merge_each(reply.records)
             self._charge(replica, now, len(reply.records), sum(len(key) + len(each) for key, each in reply.records))
+            round_trip_ms = replica.settings.transit.round_trip_ms(self._sources[0])
+            self._page_factor = next_page_factor(self._page_factor, now.monotonic - self._sent_at, round_trip_ms)
             self.cursor = reply.upto or self.cursor
             self._enter(replica, Phase.RECORDS if reply.upto else Phase.COMPARE)
         return True

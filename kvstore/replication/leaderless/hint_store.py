@@ -96,7 +96,7 @@ class HintsInFlight(NamedTuple):
 
     number: int
     hints: dict[bytes, Hint]
-    repeats: int
+    sent_at: Millis
     repeat_at: Millis
 
 
@@ -349,7 +349,8 @@ class HintStore:
             if in_flight is not None and now.monotonic < in_flight.repeat_at:
                 due.append(in_flight.repeat_at)
                 continue
-            if self._throttle.is_paused:
+            is_under_way = in_flight and self.settings.transit.is_under_way(owner, in_flight.sent_at, now.monotonic)
+            if is_under_way or self._throttle.is_paused:
                 due.append(Millis(now.monotonic + self.settings.retry_ms))
                 continue
             if now.monotonic < self._throttle.free_at:
@@ -372,9 +373,8 @@ class HintStore:
             number = earlier.number
         else:
             number = self._number = self._number + 1
-        repeats = earlier.repeats + 1 if earlier else 0
-        repeat_at = Millis(now.monotonic + self.settings.hint_timeout_ms(repeats))
-        self._unacknowledged[owner] = HintsInFlight(number, batch, repeats, repeat_at)
+        repeat_at = Millis(now.monotonic + self.settings.store_timeout_ms)
+        self._unacknowledged[owner] = HintsInFlight(number, batch, now.monotonic, repeat_at)
         self._throttle.charge(now.monotonic, len(batch), size)
         tag = min(hint.tag for hint in batch.values())
         out.send.append((owner, Store(number, [(key, hint.record) for key, hint in batch.items()], tag=tag)))

@@ -11,7 +11,7 @@ from kvstore.core.ids import Instant
 from kvstore.replication.leaderless.catch_up import CatchUp
 from kvstore.replication.leaderless.configuration import ChangeStep, Configuration
 from kvstore.replication.leaderless.effects import Effects, PageRequested, ReadRequested, Reconfigured, Refused
-from kvstore.replication.leaderless.range_reads import ReplicaRebuild
+from kvstore.replication.leaderless.rebuild import ReplicaRebuild
 from kvstore.replication.leaderless.tombstone_gc import CHANGE_ROUND_BITS
 
 if TYPE_CHECKING:

@@ -15,8 +15,9 @@ from random import Random
 from typing import Generic, NamedTuple, TypeVar
 
 from kvstore.core.ids import NodeId
-from kvstore.node.effects import Event, FrameArrived, LinkLost
-from kvstore.server.peers.peer_connections import OutgoingPeerConnection, PeerConnections
+from kvstore.node.effects import Channel, Event, FrameArrived, LinkLost
+from kvstore.server.peers.outgoing import PeerLink
+from kvstore.server.peers.peer_connections import PeerConnections
 from kvstore.v1 import testing_pb2 as pb
 
 SECOND_US = 1_000_000
@@ -132,55 +133,57 @@ HELD_FRAMES_MAX = 200
 class FaultyConnection:
     """Sends to one peer, with faults."""
 
-    def __init__(self, link: OutgoingPeerConnection, rng: Random, counts: Counter[str]) -> None:
+    def __init__(self, link: PeerLink, rng: Random, counts: Counter[str]) -> None:
         self._link = link
         self._rng = rng
         self._counts = counts
         self._loop = asyncio.get_running_loop()
-        self._fault_model = MessageFaultModel(rng)
+        self._fault_models = {channel: MessageFaultModel(rng) for channel in Channel}
+        """Each channel keeps its own order, and has the whole bandwidth."""
         self._faults = pb.LinkFaults()
-        self._held: deque[list[bytes]] = deque(maxlen=HELD_FRAMES_MAX)
-        self._delayed: DelayQueue[list[bytes]] = DelayQueue(self._loop, self._send_delayed)
+        self._held: deque[tuple[list[bytes], Channel]] = deque(maxlen=HELD_FRAMES_MAX)
+        self._delayed: DelayQueue[tuple[list[bytes], Channel]] = DelayQueue(self._loop, self._send_delayed)
 
     def set_faults(self, faults: pb.LinkFaults) -> None:
         """Replace the faults. Frames that were held by a partition are sent when it ends."""
         self._faults = faults
-        self._fault_model.conditions = faults.weather
+        for model in self._fault_models.values():
+            model.conditions = faults.weather
         while self._held and not faults.is_cut:
-            self._link.write(self._held.popleft())
+            self._link.write(*self._held.popleft())
 
-    def write(self, frames: list[bytes]) -> None:
+    def write(self, frames: list[bytes], channel: Channel) -> None:
         """Implements `PeerTransport.write`."""
         now_us = int(self._loop.time() * 1_000_000)
         if self._faults.is_cut:
-            self._hold_or_drop(frames)
+            self._hold_or_drop(frames, channel)
             return
-        if self._fault_model.is_idle(now_us):
-            self._link.write(frames)
+        if self._fault_models[channel].is_idle(now_us):
+            self._link.write(frames, channel)
             return
 
-        fault = self._fault_model.next(now_us, sum(map(len, frames)))
+        fault = self._fault_models[channel].next(now_us, sum(map(len, frames)))
         if fault.kind:
             self._counts[f"frames {fault.kind}"] += 1
 
         if fault.kind == "reset":
             self._link.abort()
         elif fault.kind == "corrupted":
-            self._link.write([self._flip_bit(frames[0])])
+            self._link.write([self._flip_bit(frames[0])], channel)
         for delay_us in fault.delays_us if fault.kind != "corrupted" else ():
-            self._delayed.put(frames, delay_us)
+            self._delayed.put((frames, channel), delay_us)
 
-    def _hold_or_drop(self, frames: list[bytes]) -> None:
+    def _hold_or_drop(self, frames: list[bytes], channel: Channel) -> None:
         self._counts["frames cut"] += 1
         if self._faults.holds:
-            self._held.append(frames)
+            self._held.append((frames, channel))
 
-    def _send_delayed(self, frames: list[bytes]) -> None:
+    def _send_delayed(self, delayed: tuple[list[bytes], Channel]) -> None:
         """Send a delayed frame, unless the link was cut meanwhile."""
         if self._faults.is_cut:
-            self._hold_or_drop(frames)
+            self._hold_or_drop(*delayed)
         else:
-            self._link.write(frames)
+            self._link.write(*delayed)
 
     def _flip_bit(self, frame: bytes) -> bytes:
         """Flip one bit. The peer must detect it by the checksum and close the connection."""
@@ -205,7 +208,7 @@ class FaultyConnections:
         wrong = {NodeId(link.peer): link for link in faults}
         for peer in {*wrong, *self._faulty}:
             if peer not in self._faulty:
-                self._faulty[peer] = FaultyConnection(self._links.connection_to(peer), self._rng, self._counts)
+                self._faulty[peer] = FaultyConnection(self._links.link_to(peer), self._rng, self._counts)
                 self._links.transports[peer] = self._faulty[peer]
             self._faulty[peer].set_faults(wrong.get(peer, pb.LinkFaults()))
         self._ignored_peers = frozenset(peer for peer, link in wrong.items() if link.is_deaf)

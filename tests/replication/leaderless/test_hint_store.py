@@ -278,4 +278,4 @@ def test_a_late_acknowledgement_counts_for_repeated_hints_unless_they_have_chang
         harness.now += delays[-1]
         assert harness.handle_event(TimePassed()).send
     harness.owner_takes(first)
-    assert delays == [1_000, 2_000, 4_000, 8_000, 8_000] and harness.hint_store.count(N3) == is_updated
+    assert delays == [1_000] * 5 and harness.hint_store.count(N3) == is_updated

@@ -17,8 +17,8 @@ from kvstore.node.config.schema import split_address
 from kvstore.node.effects import NODE_LEVEL, LinkLost, NodeHeartbeat
 from kvstore.replication.raft.messages import TimeoutNow, VoteRequest
 from kvstore.server.monitoring.metrics import Metrics
-from kvstore.server.peers import peer_connections
-from kvstore.server.peers.peer_connections import OutgoingPeerConnection
+from kvstore.server.peers import outgoing
+from kvstore.server.peers.outgoing import OutgoingPeerConnection
 from kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire.frames import FRAME_BYTES_MAX, HEAD, encode_frame, encode_greeting
@@ -211,7 +211,7 @@ async def dialling(address: str) -> AsyncIterator[OutgoingPeerConnection]:
 
 async def test_a_peer_that_swallows_what_it_is_sent_is_dialled_anew(monkeypatch: pytest.MonkeyPatch) -> None:
     """As in a network partition: nothing is acknowledged, and the connection is not reset."""
-    monkeypatch.setattr(peer_connections, "UNACKNOWLEDGED_MS_MAX", 100)
+    monkeypatch.setattr(outgoing, "UNACKNOWLEDGED_MS_MAX", 100)
     taken: list[asyncio.StreamWriter] = []
     server = await asyncio.start_server(lambda _, writer: taken.append(writer), "127.0.0.1", 0, limit=1)
     async with server, dialling("{}:{}".format(*server.sockets[0].getsockname())) as link:
@@ -227,22 +227,22 @@ async def test_a_peer_that_swallows_what_it_is_sent_is_dialled_anew(monkeypatch:
 
 async def test_a_peer_that_does_not_answer_is_dialled_again_soon(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel would retry ever more rarely, and a peer that is back would not be noticed."""
-    monkeypatch.setattr(peer_connections, "DIAL_S_MAX", 0.01)
+    monkeypatch.setattr(outgoing, "DIAL_S_MAX", 0.01)
     tries = []
 
     async def swallow(*_: object, **__: object) -> None:
         tries.append(True)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(peer_connections, "connect_to_any", swallow)
+    monkeypatch.setattr(outgoing, "connect_to_any", swallow)
     async with dialling("127.0.0.1:1"):
         await until(lambda: len(tries) > 2, "it waits for an answer for ever")
 
 
 async def test_a_greeting_ends_the_pause_before_the_next_dial(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without greetings, the pauses before 30 attempts would add up to days."""
-    monkeypatch.setattr(peer_connections, "REDIAL_S_MIN", 0.001)
-    monkeypatch.setattr(peer_connections, "REDIAL_S_MAX", float("inf"))
+    monkeypatch.setattr(outgoing, "REDIAL_S_MIN", 0.001)
+    monkeypatch.setattr(outgoing, "REDIAL_S_MAX", float("inf"))
     tries = []
 
     async def refuse(*_: object, **__: object) -> None:
@@ -250,7 +250,7 @@ async def test_a_greeting_ends_the_pause_before_the_next_dial(monkeypatch: pytes
         connection.on_announced("127.0.0.1:1")
         raise ConnectionRefusedError
 
-    monkeypatch.setattr(peer_connections, "connect_to_any", refuse)
+    monkeypatch.setattr(outgoing, "connect_to_any", refuse)
     async with dialling("127.0.0.1:1") as connection:
         await until(lambda: len(tries) > 30, "the pauses grow")
 
@@ -279,7 +279,7 @@ async def test_a_name_whose_first_addresses_swallow_packets_is_connected(monkeyp
         assert host == "peer.example"
         return [f"127.0.0.{last}" for last in (2, 3, 1)]
 
-    monkeypatch.setattr(peer_connections, "resolve", resolve)
+    monkeypatch.setattr(outgoing, "resolve", resolve)
     with swallowing("127.0.0.2", port), swallowing("127.0.0.3", port):
         async with server, dialling(f"peer.example:{port}") as link:
             await until(lambda: link.connected, "only the first address is tried")

@@ -106,7 +106,7 @@ async def test_a_transitional_node_works_with_both_kinds_of_peers(tmp_path, auth
         first = await cluster.start("n1", replace(cluster.config("n1"), tls=authority.config(transitional=True)))
         for tls in (TlsConfig(), authority.config()):
             second = await cluster.start("n2", replace(cluster.config("n2"), tls=tls))
-            links = [first.peer_connections.connection_to("n2"), second.peer_connections.connection_to("n1")]
+            links = [first.peer_connections.link_to("n2").main, second.peer_connections.link_to("n1").main]
             await until(lambda: second.node.is_ready and all(each.connected for each in links), "apart")  # noqa: B023
             sessions = [each._transport.get_extra_info("ssl_object") for each in links]
             assert [isinstance(each, ssl.SSLObject) for each in sessions] == [tls.is_enabled] * 2

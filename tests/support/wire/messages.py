@@ -10,7 +10,7 @@ from kvstore.core.access.actions import AlterRole
 from kvstore.core.ids import NodeId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.core.rights import Grant, Right
-from kvstore.node.effects import Addressed, DiskCondition, Forward, ForwardReply, NodeHeartbeat
+from kvstore.node.effects import Addressed, Channel, DiskCondition, Forward, ForwardReply, NodeHeartbeat, Ping
 from kvstore.node.requests import cluster_requests
 from kvstore.node.requests import messages as requests
 from kvstore.node.requests.messages import Acks, ReadLevel, Sloppy
@@ -208,6 +208,7 @@ BY_KIND: dict[type, st.SearchStrategy[Any]] = {
         starts=st.lists(st.tuples(U64, U64), max_size=3),
         member_list=st.none() | drawn(MemberList, nodes=st.lists(drawn(ListedNode), max_size=2).map(tuple)),
     ),
+    Ping: drawn(Ping, channel=st.sampled_from(Channel)),
     Forward: drawn(Forward, request=DATA_REQUESTS | ADMIN_REQUESTS),
     ForwardReply: drawn(ForwardReply, answer=ANSWERS),
 }

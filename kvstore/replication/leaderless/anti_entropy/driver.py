@@ -233,6 +233,7 @@ class AntiEntropyDriver:
                 self._rng,
                 now,
                 _scheduled_peers(replica),
+                transit=replica.settings.transit,
             )
             for peer in replica.down:
                 scheduler.on_peer_down(now, peer)

@@ -6,7 +6,7 @@ part in one exchange at a time, on either side, and responds to others that it i
 concurrent exchanges would find and repair the same differences twice.
 
 One request is in progress at a time. It has its own id, and only the response with that id counts, so late and
-duplicate messages do no harm. An unanswered request is repeated, and after `tries_max` attempts the exchange is
+duplicate messages do no harm. A lost request is repeated, and after `tries_max` attempts the exchange is
 aborted: nothing has to be undone, and the next one starts from the beginning. The throttle delays each request until
 the cost of the earlier work is paid off.
 """
@@ -44,6 +44,7 @@ from kvstore.replication.leaderless.messages import (
     TreesCompared,
 )
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
+from kvstore.replication.transit import UNKNOWN_TRANSIT, Transit
 
 ROUNDS_PER_INTERVAL: Final = 30
 """A node begins its regular exchanges at this many instants of each interval."""
@@ -107,7 +108,7 @@ class RequestedExchange(NamedTuple):
 class _ActiveExchange:
     """The exchange that this replica began: its coroutine, and the request or pause that ends at the time `at`."""
 
-    __slots__ = ("comparison", "outcome", "request", "requested", "steps", "tries", "wake_at")
+    __slots__ = ("comparison", "outcome", "request", "requested", "sent_at", "steps", "tries", "wake_at")
 
     def __init__(self, comparison: Comparison, requested: RequestedExchange | None) -> None:
         self.comparison = comparison
@@ -116,7 +117,7 @@ class _ActiveExchange:
         self.steps: Steps[None] = comparison.run()
         self.request: Question | None = None
         self.tries = 0
-        self.wake_at = Millis(0)
+        self.sent_at = self.wake_at = Millis(0)
 
 
 class _ServedExchange(NamedTuple):
@@ -141,6 +142,7 @@ class ExchangeScheduler:
         rng: Random,
         now: Instant,
         scheduled: Sequence[NodeId] | None = None,
+        transit: Transit = UNKNOWN_TRANSIT,
     ) -> None:
         """`throttle` may be shared by all replicas of a node. Regular exchanges are with `scheduled`, or all."""
         scheduled = peers if scheduled is None else scheduled
@@ -155,6 +157,7 @@ class ExchangeScheduler:
         self._ours = ours
         self._settings = settings
         self._throttle = throttle
+        self._transit = transit
         self._rng = rng
         self._number = rng.getrandbits(60)
         self._down: set[NodeId] = set()
@@ -326,6 +329,8 @@ class ExchangeScheduler:
                 self._finish(now, "anti-entropy is paused", out)
             elif exchange.request is None:
                 self._resume(now, exchange, None, out)
+            elif exchange.tries and self._transit.is_under_way(exchange.outcome.peer, exchange.sent_at, now.monotonic):
+                exchange.wake_at = Millis(now.monotonic + self._settings.busy_ms)
             elif exchange.tries == self._settings.tries_max:
                 self._finish(now, f"{exchange.outcome.peer} does not answer", out)
             elif self._throttle.free_at > now.monotonic and not exchange.tries:  # repetitions are not throttled
@@ -373,6 +378,7 @@ class ExchangeScheduler:
             exchange.outcome.skipped += len(request.records) - len(records)
             exchange.request = request = Repair(request.id, records, self._ours.tag)
         exchange.tries += 1
+        exchange.sent_at = now.monotonic
         exchange.wake_at = Millis(now.monotonic + self._settings.timeout_ms)
         exchange.outcome.bytes += size_of(request)
         out.send.append((exchange.outcome.peer, request))
