@@ -29,6 +29,7 @@ from chaos.workloads.workload import (
 )
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.causality import Versions
+from kvstore.core.crdt.causal_records import content_at
 from kvstore.core.crdt.state import merge_states, value_of
 from kvstore.core.errors import NotFound
 
@@ -104,7 +105,9 @@ class MergedValues(Workload):
 
 def value_in(known: Versions) -> Value | None:
     """Return the value of a CRDT from the versions that a replica has stored."""
-    value = value_of(merge_states(known))
+    state = merge_states(known)
+    content, _ = content_at(state, 0)
+    value = value_of(state._replace(fields=content))
     return tuple(sorted(value)) if isinstance(value, frozenset) else value
 
 

@@ -7,6 +7,7 @@ limits.py                 limits that nodes and clients share
 mode_names.py             other names of the replication modes
 hybrid_clock.py           stamps: timestamps of the hybrid logical clock
 causality.py              dots, contexts and siblings of a key
+renewals.py               changes of the expiry of siblings
 vector_clocks.py          contexts as people read them, with the names of nodes
 dropped_values.py         values that lost against a concurrent write, or were refused
 versions.py               version tokens, for compare-and-set and as context

@@ -26,7 +26,8 @@ tombstone).
 
 A value may have an expiry time. From that instant on readers see a tombstone. The state of the replicas does not change
 at expiry, so that they agree whatever their clocks show. Later, a replica may store that tombstone
-(`replication/expired_values.py`). It has the dot of the value, and replaces it in a merge.
+(`replication/expired_values.py`). It has the dot of the value, and replaces it in a merge. A change of the expiry
+keeps the dot, too (`renewals.py`).
 """
 
 from collections import deque
@@ -67,6 +68,8 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """When the value expires, in milliseconds since 1970; 0: never."""
     fingerprint: int = 0
     """See `commands.Fingerprint`."""
+    renewed: int = 0
+    """The stamp of the last change of `expires`; 0: it is that of the write."""
 
     @property
     def dot(self) -> Dot:
@@ -96,10 +99,11 @@ class Versions(msgspec.Struct, frozen=True):
 
     @property
     def writes(self) -> tuple[Sibling, ...]:
-        """The siblings as clients see them: every write once, of twins the newest."""
+        """The siblings as clients see them: every write once, of twins the last renewed or the newest."""
         if len(self.siblings) <= 1:
             return self.siblings
-        newest = {each.identity: each for each in sorted(self.siblings, key=write_order)}
+        oldest_first = sorted(self.siblings, key=lambda each: (each.renewed, write_order(each)))
+        newest = {each.identity: each for each in oldest_first}
         return tuple(each for each in self.siblings if not each.client or newest[each.identity] is each)
 
     @property
@@ -271,7 +275,7 @@ def merged(one: Versions, other: Versions) -> Versions:
     arriving = [sibling for sibling in other.siblings if seen.get(sibling.actor, 0) < sibling.counter]
 
     if descends(seen, other.context):
-        # `other` has no new write, but it may have replaced a sibling, or stored the tombstone of an expired one.
+        # `other` has no new write, but it may have replaced a sibling, or have a later copy of one.
         if tuple(surviving) == one.siblings:
             return one
         return Versions(one.context, tuple(surviving))
@@ -287,9 +291,14 @@ def _survivor(sibling: Sibling, other: Versions) -> Sibling | None:
 
     for each in other.siblings:
         if each.counter == counter and each.actor == actor:
-            is_tombstone_of_expiry = each.value is None and each.expires
-            return each if is_tombstone_of_expiry else sibling
+            return later_copy(sibling, each)
     return None
+
+
+def later_copy(one: Sibling, other: Sibling) -> Sibling:
+    """Merge two copies of one write. The newer renewal stays, and of equal ones the tombstone of its expiry."""
+    is_later = (other.renewed, other.expires, other.value is None) > (one.renewed, one.expires, one.value is None)
+    return other if is_later else one
 
 
 def _sorted_by_dot(siblings: list[Sibling]) -> tuple[Sibling, ...]:
@@ -332,20 +341,28 @@ def encode(versions: Versions) -> bytes:
     """Encode as MessagePack [[[actor, counter] …], [sibling …]]; equal states give equal bytes.
 
     If any sibling expires, there is a third element, the earliest expiry time, so that one byte shows whether any does.
-    Only then do all siblings have `expires`. One with a fingerprint always has all its fields.
+    Only then do all siblings have `expires`. Each has the later fields only up to the last one that is set.
     """
     context = sorted(versions.context.items())
     siblings = versions.siblings
-    if len(siblings) == 1 and not (siblings[0].expires or siblings[0].fingerprint):  # the usual case
-        one = siblings[0]
+    if len(siblings) == 1 and not (siblings[0].expires or siblings[0].fingerprint or siblings[0].renewed):
+        one = siblings[0]  # the usual case
         return _ENCODER.encode((context, ((one.actor, one.counter, one.stamp, one.value, one.client, one.sequence),)))
 
     expiries = [each.expires for each in siblings if each.expires]
     fields = 7 if expiries else 6  # the seventh is `expires`
-    rows = [each if each.fingerprint else msgspec.structs.astuple(each)[:fields] for each in siblings]
+    rows = [_row_of(each, fields) for each in siblings]
     if expiries:
         return _ENCODER.encode((context, rows, min(expiries)))
     return _ENCODER.encode((context, rows))
+
+
+def _row_of(sibling: Sibling, fields_min: int) -> tuple[object, ...]:
+    """Leave out unused fields, so that versions which do not know them compute the same bytes and digests."""
+    row = msgspec.structs.astuple(sibling)
+    if sibling.renewed:
+        return row
+    return row[:8] if sibling.fingerprint else row[:fields_min]
 
 
 def encode_single(one: Sibling) -> bytes:
@@ -357,8 +374,10 @@ def encode_single(one: Sibling) -> bytes:
     """
     actor = one.actor
     counter = one.counter
+    if one.fingerprint or one.renewed:
+        return encode(Versions({actor: counter}, (one,)))
     row = (actor, counter, one.stamp, one.value, one.client, one.sequence)
-    return _ENCODER.encode((((actor, counter),), (one if one.fingerprint else row,)))
+    return _ENCODER.encode((((actor, counter),), (row,)))
 
 
 def decode(data: bytes) -> Versions:

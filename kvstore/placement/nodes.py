@@ -110,6 +110,8 @@ class OfflineLeader(msgspec.Struct, frozen=True, array_like=True):
     joined_ms: Millis = Millis(0)
     seen_ms: Millis = Millis(0)
     """Start of its current session, in ms since 1970."""
+    level: int = 0
+    """The newest format level that it reads in this session; 0: unknown."""
 
 
 class HomeTable(msgspec.Struct, frozen=True):
@@ -119,17 +121,23 @@ class HomeTable(msgspec.Struct, frozen=True):
     nodes: tuple[NodeInfo, ...]
     replicas: tuple[tuple[NodeId, ...], ...]
     keyspace_id: int = 0
+    level: int = 0
+    """The format level that all leaders of the keyspace read; 0 from versions before 0.6."""
 
     @staticmethod
     def of(
-        epoch: int, nodes: Iterable[NodeInfo], replicas: tuple[tuple[NodeId, ...], ...], keyspace_id: int = 0
+        epoch: int,
+        nodes: Iterable[NodeInfo],
+        replicas: tuple[tuple[NodeId, ...], ...],
+        keyspace_id: int = 0,
+        level: int = 0,
     ) -> "HomeTable":
         """Return the table with the members among these nodes."""
         members = tuple(NodeInfo(node.id, client_address=node.client_address) for node in nodes if node.is_member)
-        return HomeTable(epoch, members, replicas, keyspace_id)
+        return HomeTable(epoch, members, replicas, keyspace_id, level)
 
     def has_same_content(self, other: "HomeTable") -> bool:
-        return (self.nodes, self.replicas) == (other.nodes, other.replicas)
+        return (self.nodes, self.replicas, self.level) == (other.nodes, other.replicas, other.level)
 
 
 class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
@@ -160,10 +168,14 @@ class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
     """The stamp at which the folder was first opened at another `place`; 0 once the cluster has accepted it."""
     admitted_ms: Millis = Millis(0)
     """The cluster's time when it last accepted a session."""
+    level: int = 0
+    """See `HomeTable.level`."""
 
     def with_table(self, table: HomeTable) -> "HomeCluster":
         """Return the record with the nodes and replicas of a table, if that is newer."""
         home = self if self.keyspace_id else msgspec.structs.replace(self, keyspace_id=table.keyspace_id)
+        if table.epoch >= self.epoch:  # a join reads the replicas of an epoch, but not the level
+            home = msgspec.structs.replace(home, level=table.level)
         if table.epoch <= self.epoch:
             return home
         return msgspec.structs.replace(home, epoch=table.epoch, nodes=table.nodes, replicas=table.replicas)
@@ -216,7 +228,7 @@ def with_session(
                 f"run `kvstore cluster forget {new.name}`"
             )
         raise ClonedLeader(f"another copy of the offline leader {new.name} was here since: {advice}", node=new.name)
-    renewed = msgspec.structs.replace(known, session=new.session, seen_ms=new.seen_ms)
+    renewed = msgspec.structs.replace(known, session=new.session, seen_ms=new.seen_ms, level=new.level)
     return tuple(renewed if leader is known else leader for leader in leaders)
 
 

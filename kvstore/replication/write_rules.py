@@ -14,6 +14,8 @@ decisions.
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
+from msgspec.structs import replace
+
 from kvstore.core.causality import Context, Sibling, Versions, context_for_writer, decode_context, encode_context
 from kvstore.core.commands import Command, Kind, Status, fingerprints_differ
 from kvstore.core.crdt.state import Refusal
@@ -22,6 +24,7 @@ from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.errors import Corruption, InvalidRequest, OperationReused
 from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
 from kvstore.core.ids import Instant, Millis
+from kvstore.core.renewals import renewed_values, with_renewals
 from kvstore.replication.attempts import Attempt
 
 Result = tuple[int, int, int, bytes]
@@ -96,6 +99,8 @@ class Resolution(NamedTuple):
     counter: int
     """The last counter that the write uses. A merge of surplus siblings takes one beyond that of `sibling`."""
     lost: Sequence[DroppedValue]
+    renewed: tuple[Sibling, ...] = ()
+    """The values whose expiry a renewal changes. Its `sibling` is not stored."""
 
 
 Resolver = Callable[[Proposal, Sibling, Millis], Resolution | Refusal]
@@ -139,6 +144,18 @@ def exceeds_limits(settings: Settings, known: Versions, after: Versions) -> bool
     if len(after.siblings) > max(settings.siblings_max, len(known.siblings)):
         return True
     return sum(map(len, after.values)) > max(settings.record_bytes_max, sum(map(len, known.values)))
+
+
+def resolve_renewal(proposal: Proposal, sibling: Sibling, wall: Millis) -> Resolution | Refusal:
+    """The `Resolver` of an `Expire` edit of plain values, under all conflict policies. The context does not change."""
+    command, context, known = proposal
+    renewed = renewed_values(known, command, sibling.stamp, wall)
+    if not renewed:
+        return Refusal(Status.NOT_FOUND, 0)
+
+    after = Versions(known.context, with_renewals(known.siblings, renewed))
+    seen = {**context, -sibling.actor: sibling.counter}
+    return Resolution(replace(sibling, value=None, expires=0), {}, after, seen, sibling.counter, (), renewed)
 
 
 def is_backdated(settings: Settings, request: Request) -> bool:

@@ -465,14 +465,16 @@ class BackupPageRequest(_message.Message):
     def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., bytes_max: _Optional[int] = ..., after: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., others: _Optional[bytes] = ..., level: _Optional[int] = ...) -> None: ...
 
 class BackupLogRequest(_message.Message):
-    __slots__ = ("group", "node", "after")
+    __slots__ = ("group", "node", "after", "level")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     group: int
     node: str
     after: bytes
-    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., after: _Optional[bytes] = ...) -> None: ...
+    level: int
+    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., after: _Optional[bytes] = ..., level: _Optional[int] = ...) -> None: ...
 
 class BackupMarksRequest(_message.Message):
     __slots__ = ("requests",)

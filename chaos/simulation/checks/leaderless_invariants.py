@@ -130,8 +130,17 @@ class LeaderlessInvariants(Invariants):
             known = {each.dot: each for each in host.state.known(key).siblings} if host is not None else {}
         except Corruption:  # the coordinator's own row is damaged; the response comes from other replicas
             known = {}
+        if (
+            host is not None
+            and host.replica.settings.merges
+            and known.keys() != {each.dot for each in returned.siblings}
+        ):
+            known = {}  # the siblings of a CRDT are merged for readers, and expire together
+
         for sibling in returned.siblings:
             really = known.get(sibling.dot, sibling)
+            if really.renewed != sibling.renewed:
+                really = sibling  # the renewal has arrived during the read
             if really.expires == EMPTY_EXPIRES:
                 continue  # an empty CRDT, kept as a record of what was removed
             is_over = 0 < really.expires <= wall

@@ -59,10 +59,12 @@ class LedgerInvariants:
 
 def _dropped(changes: Sequence[Change]) -> Iterator[Sibling]:
     """Yield the values that lost to a concurrent write, unless they expire or another write has the same value."""
+    renewed = {copy.dot for change in changes for copy in change.renewed}
+    changes = [change for change in changes if not change.renewed]
     winner = max((change.sibling for change in changes), key=write_order)
     values = Counter(change.sibling.value for change in changes)
     for sibling in (change.sibling for change in changes):
         if sibling is winner or sibling.value is None or sibling.expires or values[sibling.value] > 1:
             continue
-        if not any(covers(other.context, sibling.dot) for other in changes):
+        if sibling.dot not in renewed and not any(covers(other.context, sibling.dot) for other in changes):
             yield sibling

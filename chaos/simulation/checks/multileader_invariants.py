@@ -97,8 +97,9 @@ class CommitIndex:
         for change in changes:
             operation = (*change.sibling.operation, change.sibling.stamp)
             self.operations.setdefault(operation, []).append(change.sibling.dot)
-            writes = self._by_order.setdefault(change.key, [])
-            insort(writes, (change.sibling, known.bit), key=lambda write: write_order(write[0]))
+            if not change.renewed:
+                writes = self._by_order.setdefault(change.key, [])
+                insort(writes, (change.sibling, known.bit), key=lambda write: write_order(write[0]))
         return known
 
     def inherited_by(self, child: Child) -> "CommitIndex":
@@ -452,7 +453,9 @@ def _union(parts: list[Fields]) -> Fields:
 
 def merge_changes(changes: list[Change], policy: Policy) -> Versions:
     """Return the result of all these writes of a key. This is a second, slower implementation, which needs no order."""
-    siblings = [each.sibling for each in changes]
+    copies = sorted((copy for each in changes for copy in each.renewed), key=lambda copy: (copy.renewed, copy.expires))
+    renewed = {copy.dot: copy for copy in copies}
+    siblings = [renewed.get(each.sibling.dot, each.sibling) for each in changes if not each.renewed]
     if policy is LAST_WRITER_WINS:
         return build_versions([max(siblings, key=write_order)])
     if policy is CRDT:

@@ -19,7 +19,7 @@ from kvstore.core.errors import (
     UnknownKeyspace,
     WrongPartition,
 )
-from kvstore.core.format_levels import CLIENT_LEVEL
+from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.v1 import admin_pb2 as pb
 
 T = TypeVar("T")
@@ -158,7 +158,7 @@ class Calls:
         request.CopyFrom(call)  # type: ignore[arg-type]  # of the same type
         request.node = node
         if isinstance(request, pb.BackupMarkRequest | pb.BackupPageRequest):
-            request.level = CLIENT_LEVEL
+            request.level = NEWEST_LEVEL
 
         try:
             reply = await self._batches.call(request, began + self._attempt_s)

@@ -143,14 +143,15 @@ class LeaderlessReplay(Replay):
         beside_later: set[Sibling] = set()
         operations = {each.dot: each.operation for each in versions.siblings}
         for logged in map(causality.decode, writes):
-            earlier = [each for each in logged.siblings if each.stamp <= self._instant]
+            earlier = [each for each in logged.siblings if max(each.stamp, each.renewed) <= self._instant]
             operations.update((each.dot, each.operation) for each in earlier)
             if len(earlier) == len(logged.siblings):
                 versions = self._resolved(causality.merged(versions, logged))
             else:
                 beside_later.update(earlier)
 
-        missing = sorted((each for each in beside_later if not covers(versions.context, each.dot)), key=lambda s: s.dot)
+        by_dot = {each.dot: each for each in sorted(beside_later, key=lambda each: each.renewed)}
+        missing = [each for dot, each in sorted(by_dot.items()) if not covers(versions.context, dot)]
         if missing:
             context = causality.joined(versions.context, {each.actor: each.counter for each in missing})
             versions = Versions(context, tuple(sorted((*versions.siblings, *missing), key=lambda each: each.dot)))

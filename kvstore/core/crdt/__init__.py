@@ -4,14 +4,16 @@ All of them are *dot stores* with one causal context (Almeida, Shoker and Baquer
 2018; for sets Bieniusa et al., "An Optimized Conflict-Free Replicated Set", 2012). Everything that an update adds is
 stored under the dot of that update; what is removed is deleted from the store. The context contains the dots that were
 seen, so a merge can distinguish the two cases: what one side has seen and does not hold was removed, what it has not
-seen is new to it. There are no tombstones. A removal drops exactly what was seen, so a concurrent add wins.
+seen is new to it. Only counters leave a trace. A removal drops what was seen, so a concurrent add wins.
 
     updates.py      the updates, and their encoding, whose size does not depend on that of the value
     data_types.py   dot stores; counters, registers, flags, maxima, minima and sets: update and value
     branches.py     copies and packs large sets and maps quickly
     maps.py         maps, whose fields have all types; the table of each type's functions
     state.py        a key's whole value: its types and its context; merge, update, read, encode
-    expiry.py       the expiry of a value in the modes leaderless and multileader
+    causal_writes.py, causal_records.py   writes and reads in the modes leaderless and multileader, with metadata:
+    expiry.py       when each update expires; `older_expiry.py` writes the form of format level 5
+    counter_resets.py    what lets a removed counter start at zero
     validation.py   checks a whole value that a client brings
     exports.py      ties an exported value to its key
     imports.py      adds an exported value to the present one, or refuses it

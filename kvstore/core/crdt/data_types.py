@@ -2,8 +2,8 @@
 
 - *Counter*: each actor stores the sum of its additions, under the dot of the last one (a PN-counter, Shapiro 2011
   §3.1). Only the actor itself changes its sum and it never loses it, so of two sums of one actor the later one includes
-  the other. A delete removes the sums that it has seen. A concurrent addition restores what the same actor had added
-  before.
+  the other. A delete removes the sums that it has seen. A concurrent addition includes what the same actor had added
+  before, which readers subtract (`counter_resets.py`).
 - *Register*: one value, assigned as a whole. Of concurrent values a read returns the newest, or all of them.
 - *Flag*: enabled or disabled. Disabling removes the enables that it has seen, so a concurrent enable wins.
 - *Maximum, minimum*: the largest or smallest number assigned since the last delete.

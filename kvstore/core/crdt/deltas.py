@@ -8,7 +8,7 @@ record of removed dots, and a delta is as small as the write. (Baquero, Almeida 
 CRDTs Operation-based", 2014.)
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -88,6 +88,23 @@ def dots_in(fields: Fields) -> Iterator[Dot]:
                 yield from chain.from_iterable(store.values())
             case _:
                 yield from store
+
+
+def filtered(fields: Fields, keeps: Callable[[Dot], bool]) -> Fields:
+    """Return the fields with only the dots that pass a test."""
+    stores = ((kind, _filtered_store(kind, store, keeps)) for kind, store in fields.items())
+    return {kind: store for kind, store in stores if store}
+
+
+def _filtered_store(kind: int, store: Store, keeps: Callable[[Dot], bool]) -> Store:
+    if kind not in (Type.SET, Type.MAP):
+        return _filtered_leaf(store, keeps)
+    rest_of = filtered if kind == Type.MAP else _filtered_leaf
+    return {name: rest for name, below in store.items() if (rest := rest_of(below, keeps))}
+
+
+def _filtered_leaf(leaf: Leaf, keeps: Callable[[Dot], bool]) -> Leaf:
+    return {dot: held for dot, held in leaf.items() if keeps(dot)}
 
 
 def covering_context(fields: Fields, least: Context = EMPTY_CONTEXT) -> Context:

@@ -1,34 +1,33 @@
 """The expiry of a CRDT in the modes leaderless and multileader.
 
-The expiry is a part of the state: a register of the type `Type.EXPIRY` beside the *content*. So it is merged, repaired
+The expiry is a part of the state: a register of the type `Type.EXPIRY` beside the content. So it is merged, repaired
 and backed up like any update, and of concurrent changes the newest counts. The state does not change when it expires.
-Readers find no value from then on, and the next write removes the content that its replica has, as a delete does.
+Readers do not find the expired content, and the next write removes it, as a delete does.
 
-An actor's part of a counter includes all its earlier additions. An addition that is in transit at the expiry would
-therefore bring the whole sum back. So each addition repeats the expiry under its own dot, and a part counts no longer
-if the key was created again after that time.
+An expiry ends only the updates that it has seen, and those that have seen it. So each entry of the register has a scope
+(`Type.EXPIRY_SCOPE`), which is the context of its write, and each update repeats the present expiry under its own dot.
+An update outside all scopes does not expire, because it may have been made after the expiry. The scope also has the
+parts of counters that the write has seen, which count as removed after the expiry (`counter_resets.py`).
+
+An entry from before format level 6 has no scope, and applies to all updates (`older_expiry.py`).
 """
 
+from functools import reduce
 from typing import Final, NamedTuple
 
-from msgspec.structs import replace
-
-from kvstore.core import causality, edits
-from kvstore.core.causality import Context, Versions, fully_expired_at, write_order
-from kvstore.core.commands import Command, Kind
-from kvstore.core.crdt import deltas, updates
+from kvstore.core.causality import Context, descends, joined
+from kvstore.core.crdt import deltas
+from kvstore.core.crdt.counter_resets import Part
 from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf
 from kvstore.core.crdt.maps import Fields
-from kvstore.core.crdt.state import Refusal, State, apply_update, decode, encode, merge_states
-from kvstore.core.crdt.updates import Type, Update, Verb
+from kvstore.core.crdt.state import EMPTY_EXPIRES, State
+from kvstore.core.crdt.updates import METADATA_TYPES, Type
+from kvstore.core.edits import Expire
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
-from kvstore.core.ids import Millis
 from kvstore.core.limits import TTL_MS_MAX
 
 NEVER: Final = STAMP_MAX >> COUNTER_BITS
-"""The time that `persist` assigns. Removing the register instead would lose to any concurrent addition."""
-_EXPIRY: Final = int(Type.EXPIRY)
-_COUNTER: Final = int(Type.COUNTER)
+"""The time that `persist` assigns. Removing the register instead would lose to any concurrent update."""
 
 
 class Expiry(NamedTuple):
@@ -38,126 +37,98 @@ class Expiry(NamedTuple):
     """When it was assigned."""
     expires: int
     created: int
-    """When the key was created; 0: unknown."""
+    """When the key was created, or got its first expiry; 0: unknown. What had expired by then does not return."""
 
 
-def expires_of(fields: Fields) -> int:
-    """Return when a value expires; 0 if it has no register."""
-    return _merged_entry(fields[_EXPIRY]).expires if _EXPIRY in fields else 0
-
-
-def content_at(fields: Fields, wall: int) -> Fields:
-    """Return what readers find at this time, without the register."""
-    if _EXPIRY not in fields:
-        return fields  # the usual case
-    entries = fields[_EXPIRY]
-    expiry = _merged_entry(entries)
-    if expiry.expires <= wall:
-        return {}
-
-    outdated = {dot for dot, (_, expires, _) in entries.items() if expires <= expiry.created}
-    parts = {dot: part for dot, part in fields.get(_COUNTER, EMPTY_STORE).items() if dot not in outdated}
-    content = {**fields, _COUNTER: parts}
-    return {kind: store for kind, store in content.items() if store and kind != _EXPIRY}
-
-
-def without_outdated_parts(fields: Fields) -> Fields:
-    """Return the same value in a form that does not depend on its dots."""
-    content = content_at(fields, 0)
-    if _EXPIRY not in fields or not content:
-        return content
-    return {**content, _EXPIRY: {max(fields[_EXPIRY]): _merged_entry(fields[_EXPIRY])._replace(created=0)}}
-
-
-def _merged_entry(entries: Leaf) -> Expiry:
+def merged_entry(entries: Leaf) -> Expiry:
+    """Return the value of a register that has entries."""
     stamp, expires, _ = max(entries.values())
     return Expiry(stamp, expires, max(created for _, _, created in entries.values()))
 
 
-# ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+def time_of(edit: Expire, wall: int) -> int:
+    """Return the expiry that an edit assigns."""
+    expires = wall + edit.ttl_ms if edit.ttl_ms else edit.expires
+    return min(expires, wall + TTL_MS_MAX) or NEVER
 
 
-def updated(content: State, command: Command, dot: Dot, stamp: int, seen: Context | None) -> State | Refusal:
-    """Return the content after an update, or after one of the two edits that CRDTs have."""
-    if command.kind == Kind.UPDATE:
-        return apply_update(content, command.value, dot, stamp, seen)
-    edit = edits.decode(command.value)
-    if isinstance(edit, edits.Increment):
-        addition = Update(Type.COUNTER, Verb.ADD, (edit.amount,))
-        return apply_update(content, updates.encode(addition), dot, stamp)
-    return State(causality.joined(content.seen, {dot[0]: dot[1]}), content.fields)
+class ExpiryTimes:
+    """When each update of one state expires."""
+
+    def __init__(self, state: State) -> None:
+        self.content = {kind: store for kind, store in state.fields.items() if kind not in METADATA_TYPES}
+        """All of it, whether it has expired or not."""
+        self._entries = state.fields.get(Type.EXPIRY, EMPTY_STORE)
+        self._scopes = state.fields.get(Type.EXPIRY_SCOPE, EMPTY_STORE)
+        self.newest = merged_entry(self._entries) if self._entries else None
+
+        newest_first = sorted(self._entries, key=self._entries.__getitem__, reverse=True)
+        self._times = [(self._time_of_entry(dot), self._scope_of(dot, state.seen)) for dot in newest_first]
+        self._all_times = self._times_of_content(state.seen)
+
+    def _time_of_entry(self, dot: Dot) -> int:
+        assert self.newest is not None, "the register has this entry"
+        expires: int = self._entries[dot][1]
+        if expires <= self.newest.created:
+            return EMPTY_EXPIRES
+        # A newer expiry can prolong the updates that it has not seen, but it cannot end them earlier.
+        return max(expires, self.newest.expires)
+
+    def _scope_of(self, dot: Dot, everything: Context) -> Context:
+        return dict(self._scopes[dot][0]) if dot in self._scopes else everything
+
+    def _times_of_content(self, seen: Context) -> set[int]:
+        if not (self.content and self._entries):
+            return {NEVER} if self.content else set()
+        times = {time for time, _ in self._times}
+        if len(times) == 1 and descends(reduce(joined, (scope for _, scope in self._times)), seen):
+            return times  # the usual case, which saves a pass over a large set
+        return set(map(self.of, set(deltas.dots_in(self.content))))
+
+    def of(self, dot: Dot) -> int:
+        """Return when an update expires. The newest entry that has it in its scope decides."""
+        if dot in self._entries and self._time_of_entry(dot) == EMPTY_EXPIRES:
+            return EMPTY_EXPIRES
+        actor, counter = dot
+        return next((time for time, scope in self._times if scope.get(actor, 0) >= counter), NEVER)
+
+    @property
+    def last(self) -> int:
+        """The time from which readers find nothing."""
+        return max(self._all_times, default=EMPTY_EXPIRES)
+
+    def next_after(self, wall: int) -> int:
+        """Return when more of the content expires."""
+        return min((time for time in self._all_times if time > wall), default=NEVER)
+
+    def content_at(self, wall: int) -> Fields:
+        """Return the content that has not expired."""
+        wall = max(wall, EMPTY_EXPIRES)
+        if self.last <= wall:
+            return {}
+        if min(self._all_times) > wall:
+            return self.content
+        return deltas.filtered(self.content, lambda dot: self.of(dot) > wall)
+
+    def expired_parts(self, wall: int) -> list[Part]:
+        """Return the parts of counters that an expiry has seen, and has ended by this time."""
+        seen = (Part(*each) for _, parts in self._scopes.values() for each in parts)
+        return [part for part in seen if self.of(part.dot) <= wall]
+
+    def repeated(self, dot: Dot, seen: Context) -> Fields:
+        """Return the register and its scopes after an update that keeps the newest expiry."""
+        assert self.newest is not None, "there is an expiry to keep"
+        after = assigned(self.newest, dot, seen, [])
+
+        # The assignment itself stays if it has parts. To repeat those would make each delta as large as the map.
+        for other, (scope, parts) in self._scopes.items():
+            if parts and self._entries.get(other, ())[:2] == self.newest[:2]:
+                after[Type.EXPIRY][other] = self._entries[other]
+                after[Type.EXPIRY_SCOPE][other] = (scope, parts)
+        return after
 
 
-def may_grow(command: Command) -> bool:
-    """Return whether a command can add content. The others are exempt from the size limit of values."""
-    if command.kind == Kind.EDIT:
-        return not isinstance(edits.decode(command.value), edits.Expire)
-    return command.kind != Kind.DELETE
-
-
-def with_expiry(content: Fields, before: Fields, command: Command, dot: Dot, stamp: int, wall: Millis) -> Fields:
-    """Return the whole value after a command, given its new content and the whole value before."""
-    entries = before.get(_EXPIRY, EMPTY_STORE)
-    if not content or not (entries or command.ttl_ms or command.kind == Kind.EDIT):
-        return content
-
-    edit = edits.decode(command.value) if command.kind == Kind.EDIT else None
-    present = _merged_entry(entries) if entries else Expiry(0, 0, 0)
-    is_created = not content_at(before, wall)
-    is_addition = dot in content.get(_COUNTER, EMPTY_STORE)
-
-    if isinstance(edit, edits.Expire):
-        expires = wall + edit.ttl_ms if edit.ttl_ms else edit.expires
-        entries = {dot: Expiry(stamp, min(expires, wall + TTL_MS_MAX) or NEVER, present.created)}
-    elif is_created and (entries or command.ttl_ms):
-        entries = {dot: Expiry(stamp, wall + command.ttl_ms if command.ttl_ms else NEVER, wall)}
-    elif is_addition and entries:
-        of_others = {each: entry for each, entry in entries.items() if each[0] != dot[0]}
-        entries = {**of_others, dot: present}
-    return {**content, _EXPIRY: entries} if entries else content
-
-
-# ── records ──────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def visible_at(record: bytes, wall: Millis) -> bytes:
-    """Like `causality.visible_at`, for a CRDT. Raises Corruption.
-
-    Readers get the expiry as that of a plain value, and never the register.
-    """
-    if not causality.may_expire(record):
-        return record  # the usual case
-    known = causality.decode(record)
-    state = merge_states(known)
-    content = content_at(state.fields, wall)
-
-    newest = max(known.siblings, key=write_order)
-    value = encode(State(state.seen, content)) if content else None
-    expires = expires_of(state.fields)
-    is_expiring = value is not None and expires != NEVER
-    sibling = replace(newest, value=value, expires=expires if is_expiring else 0)
-    return causality.encode(Versions(known.context, (sibling,)))
-
-
-def is_in_record(record: bytes) -> bool:
-    """Return whether a record has the register, which releases before 0.5 cannot read. Raises Corruption."""
-    if not causality.may_expire(record):
-        return False
-    values = (each.value for each in causality.decode(record).siblings if each.value is not None)
-    return any(_EXPIRY in decode(value).fields for value in values)
-
-
-def is_in_delta(delta: bytes) -> bool:
-    """The same for the encoded delta of a multileader write."""
-    return any(_EXPIRY in fields for fields in deltas.decode(delta))
-
-
-def gone_from(known: Versions) -> Millis | None:
-    """Like `causality.fully_expired_at`, for a CRDT. The expiry of one sibling applies to the others, too."""
-    if len(known.siblings) > 1 and any(each.expires for each in known.siblings):
-        fields = merge_states(known).fields
-        expires = Millis(expires_of(fields)) or None
-        gone = expires if content_at(fields, 0) else Millis(0)
-    else:
-        gone = fully_expired_at(known)
-    return None if gone == NEVER else gone
+def assigned(entry: Expiry, dot: Dot, seen: Context, parts: list[Part]) -> Fields:
+    """Return a register with this one entry, and its scope."""
+    scope = (tuple(sorted(seen.items())), tuple(sorted(parts)))
+    return {Type.EXPIRY: {dot: entry}, Type.EXPIRY_SCOPE: {dot: scope}}

@@ -159,7 +159,8 @@ def _leaf_unpacker(payload: Any) -> Callable[[msgspec.Raw, list[int], int], Stor
 _unpack_stamped_leaf = _leaf_unpacker(tuple[int, Any])
 _unpack_number_leaf = _leaf_unpacker(int | float)
 _Time = Annotated[int, msgspec.Meta(ge=0, le=STAMP_MAX >> COUNTER_BITS)]
-_unpack_expiry = _leaf_unpacker(tuple[int, _Time, _Time])
+_Pairs = tuple[tuple[int, int], ...]
+_Parts = tuple[tuple[int, int, int, int, int], ...]
 
 
 def _unpack_register(packed: msgspec.Raw, actors: list[int], depth: int) -> Store:
@@ -207,6 +208,11 @@ def _unpack_set(packed: msgspec.Raw, actors: list[int], depth: int) -> Store:
     return store
 
 
+def _metadata_rules(payload: Any) -> Rules:
+    """Return the rules of a type that is only merged and encoded: no update names it, and no reader gets it."""
+    return Rules(data_types.update_register, merged_leaves, data_types.flag_value, _pack_leaf, _leaf_unpacker(payload))
+
+
 RULES = {
     int(Type.COUNTER): Rules(
         data_types.update_counter, merged_leaves, data_types.counter_value, _pack_leaf, _leaf_unpacker(int)
@@ -228,7 +234,8 @@ RULES = {
     int(Type.MINIMUM): Rules(
         data_types.update_extreme, merged_leaves, data_types.smallest, _pack_leaf, _unpack_number_leaf
     ),
-    int(Type.EXPIRY): Rules(
-        data_types.update_register, merged_leaves, data_types.flag_value, _pack_leaf, _unpack_expiry
-    ),
+    int(Type.EXPIRY): _metadata_rules(tuple[int, _Time, _Time]),
+    int(Type.EXPIRY_SCOPE): _metadata_rules(tuple[_Pairs, _Parts]),
+    int(Type.SUM_HISTORY): _metadata_rules(tuple[int, _Pairs]),
+    int(Type.RESET): _metadata_rules(tuple[int, _Parts]),
 }

@@ -41,11 +41,21 @@ class Type(IntEnum):
     MINIMUM = 8
     EXPIRY = 9
     """Not a value of its own: it holds the expiry of the value beside it (`expiry.py`)."""
+    EXPIRY_SCOPE = 10
+    """The updates to which each entry of `EXPIRY` applies."""
+    SUM_HISTORY = 11
+    """Where the parts of counters began (`counter_resets.py`)."""
+    RESET = 12
+    """The parts of counters that were removed."""
 
     @property
     def word(self) -> str:
         """The type's name in messages and settings."""
         return self.name.lower().replace("_", "-")
+
+
+METADATA_TYPES: Final = frozenset({Type.EXPIRY, Type.EXPIRY_SCOPE, Type.SUM_HISTORY, Type.RESET})
+"""Replicas store these beside the content of a key. Clients neither get nor write them."""
 
 
 class Verb(IntEnum):

@@ -9,7 +9,7 @@ from kvstore.core.causality import Context
 from kvstore.core.crdt.data_types import Leaf
 from kvstore.core.crdt.maps import Fields
 from kvstore.core.crdt.state import State, decode
-from kvstore.core.crdt.updates import Type
+from kvstore.core.crdt.updates import METADATA_TYPES, Type
 from kvstore.core.errors import Corruption
 
 
@@ -31,6 +31,8 @@ def _check_fields(fields: Fields, seen: Context) -> None:
     for kind, store in fields.items():
         if kind == Type.EXPIRY:
             raise Corruption("a damaged CRDT: it contains an expiry, which a put takes as its ttl")
+        if kind in METADATA_TYPES:
+            raise Corruption("a damaged CRDT: it contains the metadata of a replica")
         if kind == Type.MAP:
             for below in store.values():
                 if not below:

@@ -45,8 +45,7 @@ class Sum(Output):
 async def set_expiry(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: ExpiryQuery) -> Changed:
     """Let a value expire after `ttl`, or `at` a time.
 
-    A time in the past deletes the key. In a leaderless or multileader keyspace the values are read and written again,
-    so they outlast a concurrent delete.
+    A time in the past deletes the key. In a leaderless or multileader keyspace a concurrent delete or put wins.
     """
     space = space_of(call, keyspace, query)
     return Changed(changed=await space.expire(bytes_of(key), query.ttl, at=query.at, only=query.only))

@@ -63,11 +63,16 @@ def checked_commit(data: bytes, *, merges: bool) -> Commit:
     _check_dot(commit.origin, commit.last)
     for change in commit.changes:
         check_key(change.key)
-        _check_dot(*change.sibling.dot)
-        _check_sibling(change.sibling)
+        siblings = (change.sibling, *change.renewed)
+        for sibling in siblings:
+            _check_dot(*sibling.dot)
+            _check_sibling(sibling)
+
+        if change.renewed and change.sibling.value is not None:
+            raise Corruption("a renewal has a value of its own")
         if merges:
             deltas.decode(change.sibling.value or b"")
-        elif len(change.sibling.value or b"") > VALUE_BYTES_MAX:
+        elif any(len(each.value or b"") > VALUE_BYTES_MAX for each in siblings):
             raise Corruption(f"a value has more than {VALUE_BYTES_MAX} bytes")
     return commit
 
@@ -81,8 +86,9 @@ def _check_context(versions: Versions) -> None:
 
 
 def _check_sibling(one: Sibling) -> None:
-    is_negative = min(one.client, one.sequence, one.stamp, one.expires, one.fingerprint) < 0
-    if is_negative or one.client > CLIENT_ID_MAX or max(one.stamp, one.expires << COUNTER_BITS) > STAMP_MAX:
+    is_negative = min(one.client, one.sequence, one.stamp, one.expires, one.fingerprint, one.renewed) < 0
+    latest = max(one.stamp, one.renewed, one.expires << COUNTER_BITS)
+    if is_negative or one.client > CLIENT_ID_MAX or latest > STAMP_MAX:
         raise Corruption("a sibling has a number out of range")
 
 

@@ -5,7 +5,13 @@ while earlier writes are in progress. A batch becomes one log entry and one mess
 clients cost little more than one.
 """
 
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Generic, TypeVar
+
+from kvstore.core.commands import CommandBatch, Kind, WriteBatch
+from kvstore.core.errors import Corruption, RequestTooLarge
+from kvstore.core.limits import REQUEST_BYTES_MAX
 
 BATCH_BYTES_MAX = 1 << 20
 """Bytes of client commands that a replica gets together. Messages between replicas are larger: they have siblings."""
@@ -30,3 +36,22 @@ class CollectedWrites(Generic[Write]):
     def pop_batch(self) -> list[Write]:
         """Remove and return the oldest batch."""
         return self.batches.pop(0)
+
+
+def renewed_bytes(batch: WriteBatch, record_of: Callable[[bytes], bytes]) -> int:
+    """Return the size of the plain values whose expiry a batch changes. Raises RequestTooLarge.
+
+    The commands are small, but replicas send each other these values.
+    """
+    sizes = []
+    for command in batch.commands if isinstance(batch, CommandBatch) else ():
+        if command.kind == Kind.EDIT:
+            with suppress(Corruption):  # the replica reports it
+                sizes.append(len(record_of(command.key)))
+
+    if len(sizes) > 1 and sum(sizes) > REQUEST_BYTES_MAX:
+        raise RequestTooLarge(
+            f"the batch changes the expiry of more than {REQUEST_BYTES_MAX >> 20} MiB of values; nothing was written: "
+            "send fewer at a time"
+        )
+    return sum(sizes)

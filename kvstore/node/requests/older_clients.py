@@ -9,18 +9,18 @@ except in a consumer group: it would not find the positions from before the spli
 
 Sessions and backups count. For single gRPC calls, HTTP and Redis, the node itself finds the partitions.
 
-Offline leaders of earlier releases are checked here, too.
+The offline leaders and backups of later releases are checked here, too, for stored forms that they cannot read.
 """
 
 from collections.abc import Callable
 from math import ceil
 from typing import Final, NamedTuple
 
-from kvstore.core.causality import may_expire
+import msgspec
+
 from kvstore.core.commands import CommandBatch
-from kvstore.core.crdt import expiry
 from kvstore.core.errors import InvalidRequest, VersionSkew
-from kvstore.core.format_levels import Feature
+from kvstore.core.format_levels import FIRST_LEVEL, Feature
 from kvstore.core.ids import GroupId, KeyspaceId, Millis
 from kvstore.core.text_format import format_names, quoted
 from kvstore.core.transaction_messages import decode_any, partitions_of_commit
@@ -28,8 +28,8 @@ from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
 from kvstore.node.requests.messages import DataRequest, WriteRequest
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.replication.multileader.change_sets import decode_commit
 from kvstore.replication.multileader.messages import Commits, StateFetched
+from kvstore.replication.multileader.needed_levels import level_of_commit, level_of_record
 
 REMEMBERED_MINUTES: Final = 15
 """For this long after the end of its connection, a client may be about to connect again."""
@@ -61,24 +61,54 @@ def check_offline_copy(keyspace: Keyspace, *, knows_id: bool, has_hash_tags: boo
 
 
 def check_offline_message(keyspace: Keyspace, message: object, level: int) -> None:
-    """Keep the expiry of a CRDT from an offline leader that reads only this level, and would end at it.
+    """Keep newer forms from an offline leader that reads only this level, and would end at them or misread them.
 
     Raises InvalidRequest, as `check_offline_copy` does.
     """
-    if Feature.CRDT_EDITS.is_at(level) or not keyspace.settings.merges:
+    if Feature.RENEWALS.is_at(level):
         return
 
-    has_expiry = False
+    merges = keyspace.settings.merges
+    levels = []
     if isinstance(message, Commits):
-        changes = (change for commit in message.commits for change in decode_commit(commit).changes)
-        has_expiry = any(expiry.is_in_delta(change.sibling.value or b"") for change in changes)
+        levels = [level_of_commit(commit, merges=merges) for commit in message.commits]
     elif isinstance(message, StateFetched):
-        has_expiry = any(may_expire(record) for _, record in message.records)
-    if has_expiry:
+        levels = [level_of_record(record, merges=merges) for _, record in message.records]
+
+    if max(levels, default=FIRST_LEVEL) > max(level, FIRST_LEVEL):
+        content = "counters or CRDTs that expire" if merges else "values with a changed expiry"
         raise InvalidRequest(
-            f"keyspace {quoted(keyspace.name)} has CRDTs that expire, which this version cannot read; the data of this "
+            f"keyspace {quoted(keyspace.name)} has {content}, which this version cannot read; the data of this "
             "folder is kept. Upgrade the kvstore package, and open it again"
         )
+
+
+def check_backup_data(keyspace: Keyspace, data: bytes, level: int, *, is_log: bool) -> None:
+    """Keep the forms of level 6 from the backup of a client that reads only this level. Raises VersionSkew.
+
+    It would report such a CRDT as damaged, and its restore would replay a renewal as a delete or not at all.
+    """
+    settings = keyspace.settings
+    if Feature.RENEWALS.is_at(level) or settings.mode == "leader":
+        return
+
+    items = msgspec.msgpack.decode(data)
+    if is_log and settings.mode == "multileader":
+        levels = (level_of_commit(commit, merges=settings.merges) for commit in items)
+    else:
+        levels = (level_of_record(record, merges=settings.merges) for _, record in items)
+    if any(map(Feature.RENEWALS.is_at, levels)):
+        raise _refusal(keyspace, "has counters or changes of expiry that this client cannot back up")
+
+
+def write_level(keyspace: Keyspace, cluster_level: int) -> int:
+    """Return the format level that all replicas of a keyspace read, including its offline leaders.
+
+    Nearly every counter has the forms of level 6. So these wait for older offline leaders, which would be refused.
+    """
+    if keyspace.home is not None:
+        return min(cluster_level, keyspace.home.level)
+    return min([cluster_level, *(leader.level for leader in keyspace.offline_leaders)])
 
 
 def _refusal(keyspace: Keyspace, reason: str) -> VersionSkew:

@@ -47,6 +47,7 @@ from kvstore.node.requests.default_ttl import share_with_ttl, with_default_ttl
 from kvstore.node.requests.handles import is_client_handle
 from kvstore.node.requests.intent_checks import check_intents
 from kvstore.node.requests.messages import Acks, WriteRequest, Written
+from kvstore.node.requests.older_clients import write_level
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.quota_exemptions import QuotaExemptions
 from kvstore.node.requests.redirects import Redirects
@@ -54,6 +55,7 @@ from kvstore.node.requests.validation import (
     CheckRoom,
     check_crdt_level,
     check_format_level,
+    check_renewal_level,
     check_transaction,
     check_write,
 )
@@ -173,7 +175,10 @@ class WriteRouter:
             assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses transactions in this mode"
             if self._may_be_replaced and len(place.partition.replicas) > 1:
                 request = _with_second_copy(request, place.keyspace.settings)
-            partition.write(out, handle, request, batch, self._open_requests.deadline_of(handle))
+            level = write_level(place.keyspace, self._replicas.metadata.level)
+            if not place.keyspace.settings.merges:
+                check_renewal_level(batch, level)
+            partition.write(out, handle, request, batch, self._open_requests.deadline_of(handle), level)
             self._replicas.touch(partition.group)
 
         count = len(batch)

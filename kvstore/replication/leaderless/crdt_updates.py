@@ -13,9 +13,10 @@ A *dot* (actor, counter) identifies a write, and a *context* is the set of write
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from kvstore.core.causality import Context, Versions, descends, joined
+from kvstore.core.causality import Context, Versions, includes, joined
 from kvstore.core.commands import Command, Kind
-from kvstore.core.crdt import expiry
+from kvstore.core.crdt import causal_records
+from kvstore.core.crdt.causal_writes import CrdtWrite
 from kvstore.core.crdt.data_types import Dot
 from kvstore.core.crdt.imports import imported_with_history
 from kvstore.core.crdt.state import (
@@ -24,12 +25,10 @@ from kvstore.core.crdt.state import (
     State,
     decode,
     emptied,
-    encode_within_limit,
     merge_states,
 )
 from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Millis
-from kvstore.core.limits import RECORD_BYTES_MAX
 
 _PUT = int(Kind.PUT)
 _DELETE = int(Kind.DELETE)
@@ -47,7 +46,7 @@ def check_contexts(
     for command, context, versions in zip(commands, contexts, known, strict=True):
         if command.kind == _PUT and decode(command.value).seen.get(latest[0], 0) > latest[1]:
             raise InvalidRequest("the value contains updates that never happened", key=command.key)
-        if command.kind not in (_PUT, _DELETE) and not descends(versions.context, context):
+        if command.kind not in (_PUT, _DELETE) and not includes(versions.context, context):
             raise NotReady(
                 "this replica lacks updates of the key that the client has seen; nothing was written",
                 key=command.key,
@@ -63,37 +62,35 @@ class ReplacementValue(NamedTuple):
 
 
 def replacement_for(
-    known: Versions, command: Command, context: Context, dot: Dot, stamp: int, bytes_max: int, wall: Millis
+    known: Versions, command: Command, context: Context, dot: Dot, stamp: int, bytes_max: int, wall: Millis, level: int
 ) -> ReplacementValue | Refusal:
     """Return the value after an update, after a delete of what `context` covers, or with a whole value merged in.
 
-    A delete leaves a value as well, which is empty except for the context. Otherwise a concurrent update by a
+    A delete leaves a value as well, which has a context but no content. Otherwise a concurrent update by a
     coordinator that had not received the delete would restore everything. Raise InvalidRequest or Corruption.
     """
-    before = merge_states(known)
-    content = State(before.seen, expiry.content_at(before.fields, wall))
+    write = CrdtWrite(merge_states(known), command, context if command.context else None, dot, stamp, wall)
     context = {actor: counter for actor, counter in context.items() if actor > 0}  # the vector part of a dotted context
     everything = joined(known.context, context)
-    seen = context if command.context else None
 
     after: State | Refusal
     if command.kind == _DELETE:
-        after = emptied(content, dot, seen)
+        after = emptied(write.content, dot, context if command.context else None)
     elif command.kind == _PUT:
-        both = imported_with_history(command.key, content, command.value)
+        both = imported_with_history(command.key, write.content, command.value)
         everything = joined(everything, both.seen)
         after = State(joined(both.seen, {dot[0]: dot[1]}), both.fields)
     else:
-        after = expiry.updated(content, command, dot, stamp, seen)
+        after = write.updated()
     if isinstance(after, Refusal):
         return after
 
-    fields = expiry.with_expiry(after.fields, before.fields, command, dot, stamp, wall)
-    limit = bytes_max if expiry.may_grow(command) else RECORD_BYTES_MAX
-    value = encode_within_limit(State(after.seen, fields), max(map(len, known.values), default=0), limit)
+    whole = State(after.seen, write.with_metadata(after, level))
+    value = write.encode_within_limit(whole, bytes_max)
     if isinstance(value, Refusal):
         return value
-    return ReplacementValue(value.data, everything, EMPTY_EXPIRES if value.is_empty else expiry.expires_of(fields))
+    expires = EMPTY_EXPIRES if value.is_empty else causal_records.stored_expiry(whole)
+    return ReplacementValue(value.data, everything, expires)
 
 
 def has_expired(known: Versions, wall: Millis) -> bool:

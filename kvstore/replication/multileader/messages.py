@@ -50,6 +50,8 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
     """A digest of the names of the offline leaders that the sender knows; 0: none."""
     progress: int = 0
     """Bytes that the sender's process has applied or fetched (`lagging_peers.py`); 0 from older versions."""
+    confirmed_until: int = 0
+    """With `stable`: `vector` has all writes up to this time (`vector_rounds.py`); 0 from older versions."""
 
 
 class Truncated(msgspec.Struct, frozen=True, gc=False):

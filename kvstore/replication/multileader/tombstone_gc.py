@@ -6,10 +6,10 @@ it, and this leader has applied everything that they had applied by then, no suc
 is removed (causal stability: Baquero, Almeida and Shoker 2014). Each leader decides this on its own; in the end none
 has the row. While a leader is away for long, the tombstones of that time are kept, and `why-not-gc` names it.
 
-Expired values are removed in the same way, and become tombstones if that takes long (`expired_values.py`). With
-siblings or CRDTs, deletes leave nothing to collect. If the newest sibling expires, it stays as a tombstone while an
-older one lives, because a reader that takes the newest would otherwise get the older value. Expired CRDTs are deleted
-by `expired_crdts.py`.
+An expired value also waits until no renewal of it can be in transit (`vector_rounds.py`), and becomes a tombstone if
+that takes long (`expired_values.py`). With siblings, deletes leave nothing to collect. If the newest sibling expires,
+it stays as a tombstone while an older one lives, because a reader that takes the newest would otherwise get the older
+value. CRDTs are deleted by `expired_crdts.py`.
 """
 
 from collections.abc import Sequence
@@ -23,9 +23,10 @@ from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, stamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.expired_values import ExpiredValues
+from kvstore.replication.multileader import expired_crdts
 from kvstore.replication.multileader.conflict_policies import CRDT, build_versions, encode_record
 from kvstore.replication.multileader.effects import Effects
-from kvstore.replication.multileader.expired_crdts import ExpiredCrdts, due_at
+from kvstore.replication.multileader.vector_rounds import INTERVAL_MS_MIN, VectorRounds
 from kvstore.replication.table_scans import SCAN_INTERVAL_MS, TOMBSTONES_MAX, Tombstones
 
 if TYPE_CHECKING:
@@ -42,9 +43,11 @@ class TombstoneCollector:
 
     def __init__(self, replica: "MultileaderReplica") -> None:
         holds_crdts = replica.settings.policy is CRDT
-        gone_from = partial(due_at, replica) if holds_crdts else _first_expiry
+        gone_from = partial(expired_crdts.due_at if holds_crdts else _first_due, replica)
         self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms, gone_from)
-        self._expired_crdts = ExpiredCrdts(self.tombstones) if holds_crdts else None
+        self.rounds = VectorRounds()
+        self._awaits_round = False
+        """Whether one of the waiting keys has an expired value."""
         self._expired_values = ExpiredValues(replica.table, replica.clock, replica.settings.collect_after_ms)
         self._unreported_stamp: int = replica.clock.latest
         """A bound for tombstones that `collected_stamp` misses: those of repaired rows, and of earlier releases."""
@@ -53,8 +56,8 @@ class TombstoneCollector:
         self._next_at = Millis(0)
         self._stable: Context = {}
         """What all leaders have applied, and no older write is in transit to this one."""
-        self._last_tried: Context = {}
-        """The value of `_stable` at the last attempt."""
+        self._last_tried = (self._stable, self.rounds.confirmed_until)
+        """What was stable and confirmed at the last attempt."""
         self._floor: Context = {}
         self._floor_requires: Context | None = None
         """When this leader has applied this, `_floor` is stable."""
@@ -121,20 +124,26 @@ class TombstoneCollector:
         self.tombstones.scan_some()
         if not self._waiting and not self._is_due(now):
             return
-        if self._expired_crdts is not None:
-            if not self._expired_crdts.tick(replica, now, out):
-                self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
+
+        # This comes before the next round begins, which makes the vectors of the peers outdated.
+        self.rounds.update(replica, now)
+        progress = (self.stable_vector(replica), self.rounds.confirmed_until)
+        if replica.settings.policy is CRDT:
+            self._delete_crdts(replica, now, out)
             return
 
-        # Keys that could not be collected get another try only when the stable vector has changed.
-        if self.stable_vector(replica) != self._last_tried:
-            self._last_tried = self._stable
+        # Keys that could not be collected get another try only after some progress.
+        if progress != self._last_tried:
+            self._last_tried = progress
+            self._awaits_round = False
             self.tombstones.retry_at(self._waiting, now.wall)
             self._waiting = []
         if self._is_due(now):
             due_keys = self.tombstones.pop_due(now.wall, KEYS_PER_TICK)
             self._waiting += [key for key in due_keys if not self._collect(replica, key, now.wall)]
 
+        if self._awaits_round:
+            self.rounds.request(replica, now, out)
         if self._waiting:
             self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
             for peer in replica.sources:
@@ -143,6 +152,19 @@ class TombstoneCollector:
                 # vector with its own.
                 if link.offline_relation is not None or link.knows_other_leaders(replica):
                     link.request_vector(replica, out)
+
+    def _delete_crdts(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
+        if not (replica.is_serving and replica.membership.is_settled) or replica.is_splitting or replica.has_kept_log:
+            self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
+            return
+
+        until = min(self.rounds.confirmed_until, now.wall)
+        expired_crdts.delete_some(replica, now, self.tombstones, until, self._stable)
+
+        due = self.tombstones.next_at
+        if due is not None and until < due <= now.wall:
+            self.rounds.request(replica, now, out)
+            self._next_at = Millis(now.monotonic + INTERVAL_MS_MIN)
 
     def _collect(self, replica: "MultileaderReplica", key: bytes, wall: Millis) -> bool:
         """Remove the deleted and expired values of a key that are stable. Return False if some are not stable yet."""
@@ -154,7 +176,10 @@ class TombstoneCollector:
             return True  # the key is in the queue again, and does not wait for the stable vector
 
         gone = [each for each in siblings if each.value is None or 0 < each.expires <= wall]
-        stable = [each for each in gone if covers(self._stable, each.dot)]
+        final = [each for each in gone if not self._may_be_renewed(replica, each)]
+        self._awaits_round |= len(final) < len(gone)
+
+        stable = [each for each in final if covers(self._stable, each.dot)]
         left = [each for each in siblings if each not in stable]
         if stable and len(gone) < len(siblings) and (newest := max(siblings, key=write_order)) in stable:
             left.append(replace(newest, value=None))
@@ -167,6 +192,9 @@ class TombstoneCollector:
             return False
         self.tombstones.record(key, after)  # another value may expire later
         return True
+
+    def _may_be_renewed(self, replica: "MultileaderReplica", gone: Sibling) -> bool:
+        return bool(replica.links) and _due_at(replica, gone) > self.rounds.confirmed_until
 
     def stable_vector(self, replica: "MultileaderReplica") -> Context:
         """Return the vector of writes that no older write can follow any more."""
@@ -197,6 +225,7 @@ class TombstoneCollector:
     def require_new_vectors(self, replica: "MultileaderReplica") -> None:
         """Handle the end of a change of leaders: earlier vectors may lack the last writes of a dead leader."""
         self._floor_requires = None
+        self.rounds.forget_answers()
         for link in replica.links.values():
             link.has_sent_vector = False
             link.require_new_vector(replica)
@@ -206,6 +235,7 @@ class TombstoneCollector:
         Others may have reached a leader after that one's last vector; those of an offline leader only reach the nodes.
         """
         self._floor_requires = None
+        self.rounds.forget_answers()
         for link in replica.links.values():
             if link is not ended and (link.offline_relation is None or ended.offline_relation is None):
                 link.require_new_vector(replica)
@@ -235,7 +265,7 @@ class TombstoneCollector:
         }
         if dots and not lacking:
             lacking = {
-                peer: "is away, and may have older writes of a leader that has ended"
+                peer: "is away, and may have a renewal, or older writes of a leader that has ended"
                 for peer, link in replica.links.items()
                 if link.is_vector_outdated and peer in replica.down and not replica.is_offline_leader
             }
@@ -244,12 +274,16 @@ class TombstoneCollector:
         return lacking or ({replica.me: "waits for older writes of other leaders, or until it is due"} if dots else {})
 
 
-def _first_expiry(versions: Versions) -> Millis | None:
-    """Return the wall clock time, in milliseconds, at which the first of these values is deleted or expired; None if
-    no value ever is.
-    """
+def _first_due(replica: "MultileaderReplica", versions: Versions) -> Millis | None:
+    """Return the wall-clock time from which the first of these values can be removed; None if no value ever can."""
     siblings = _without_hiding_tombstone(versions.siblings)
-    return min((Millis(each.expires) for each in siblings if each.value is None or each.expires), default=None)
+    return min((_due_at(replica, each) for each in siblings if each.value is None or each.expires), default=None)
+
+
+def _due_at(replica: "MultileaderReplica", gone: Sibling) -> Millis:
+    """Return when a value has expired by the clocks of all leaders, so that none renews it; 0 for a deleted one."""
+    margin_ms = replica.clock.ahead_ms_max if gone.expires and replica.links else 0
+    return Millis(gone.expires + margin_ms)
 
 
 def _without_hiding_tombstone(siblings: Sequence[Sibling]) -> Sequence[Sibling]:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from kvstore.core.causal_commits import CausalCommit, record_digest
 from kvstore.core.causality import EMPTY_VERSIONS, Context, visible_at
 from kvstore.core.commands import Command, Status
-from kvstore.core.crdt import expiry
+from kvstore.core.crdt import causal_records
 from kvstore.core.errors import KvError
 from kvstore.core.ids import Instant
 from kvstore.core.request_failures import before_any_change
@@ -74,10 +74,11 @@ def _first_changed(replica: "MultileaderReplica", now: Instant, transaction: Cau
     """Return the position of the first check whose key now looks different to a reader. Raises Corruption."""
     wall = replica.clock.expiry_time(now.wall)
     merger = replica.settings.merger
+    unexpired = causal_records.visible_at if replica.settings.policy is CRDT else visible_at
     for position, (key, digest) in enumerate(transaction.checks):
         record = replica.record_for_client(key)
         if record:
-            record = expiry.visible_at(record, wall) if replica.settings.policy is CRDT else visible_at(record, wall)
+            record = unexpired(record, wall)
             record = record if merger is None else merger.merge_for_reader(record, wall)
         if record_digest(record) != digest:
             return position

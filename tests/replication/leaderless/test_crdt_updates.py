@@ -5,9 +5,11 @@ from typing import Any
 
 import pytest
 
+from chaos.workloads.crdt import value_in
 from kvstore.core.causality import Context, encode_context
 from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.crdt import updates
+from kvstore.core.crdt.causal_records import content_at
 from kvstore.core.crdt.ordered_updates import LEADER
 from kvstore.core.crdt.state import State, encode, merge_states, value_of
 from kvstore.core.crdt.updates import Type, Update, Verb
@@ -40,7 +42,8 @@ class CrdtCluster(LeaderlessCluster):
         return self.handles
 
     def value(self, at: NodeId) -> Any:
-        return value_of(merge_states(self.tables[at].known(KEY)))
+        state = merge_states(self.tables[at].known(KEY))
+        return value_of(state._replace(fields=content_at(state, 0)[0]))
 
     def values(self) -> list[Any]:
         return [self.value(name) for name in self.names]
@@ -183,7 +186,7 @@ def test_a_random_run_ends_with_the_sum_of_its_updates(seed: int) -> None:
     cluster.run(12_000)
     read = cluster.read(N1, KEY, needed=3)  # which repairs writes whose hints were lost
     cluster.run(2_000)
-    value = value_of(merge_states(cluster.found(read)))
+    value = value_in(cluster.found(read))
     assert cluster.values() == [value] * 3
     acknowledged = sum(
         amount for handle, amount in amounts.items() if isinstance(cluster.answers.get(handle), WriteDone)

@@ -2,8 +2,7 @@
 
 import pytest
 
-from kvstore.core.crdt.state import decode as decode_state
-from kvstore.core.crdt.state import value_of
+from chaos.workloads.crdt import value_in
 from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.ids import NodeId
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS
@@ -88,7 +87,7 @@ def test_leaders_that_wait_for_the_same_lost_writes_merge_their_states(policy, s
     assert all_serve(cluster) and same_rows(cluster)
     values = [cluster.tables[source].known(key).values for key in KEYS]
     if policy is CRDT:
-        assert [value_of(decode_state(value)) for (value,) in values] == [1, 2, 3]
+        assert [value_in(cluster.tables[source].known(key)) for key in KEYS] == [1, 2, 3]
     else:
         assert values == [[b"old"], [b"lost"], [b"lost"]]
 

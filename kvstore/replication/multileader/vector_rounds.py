@@ -1,0 +1,75 @@
+"""Confirms that a leader has all writes that were made up to some time, before it removes expired values.
+
+Another leader may have changed the expiry just before it, and that write may still be in transit. So in each round the
+leader requests the vectors of all others, and waits until it has applied them. No round ends while a leader is away.
+
+An offline leader does not know the other offline leaders. It adopts the time that a node has confirmed.
+"""
+
+from functools import reduce
+from typing import TYPE_CHECKING, Final
+
+from kvstore.core.causality import Context, descends, joined
+from kvstore.core.ids import Instant, Millis
+from kvstore.replication.multileader.effects import Effects
+
+if TYPE_CHECKING:
+    from kvstore.replication.multileader.replica import MultileaderReplica
+
+INTERVAL_MS_MIN: Final = 500
+"""Between the beginnings of two rounds, and between the requests of one."""
+
+
+class VectorRounds:
+    """The rounds of one leader."""
+
+    def __init__(self) -> None:
+        self.confirmed_until = Millis(1)
+        """A wall-clock time. It is never 0, which offline leaders get from nodes that have no renewals."""
+        self._began: Millis | None = None
+        self._next_request_at = Millis(0)
+        self._awaited: Context | None = None
+        """What all leaders had applied when they answered in this round."""
+
+    def request(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
+        """Begin a round, or ask again for the vectors that the present one lacks."""
+        if now.monotonic < self._next_request_at:
+            return
+        self._next_request_at = Millis(now.monotonic + INTERVAL_MS_MIN)
+
+        if self._began is None and not replica.is_offline_leader:
+            self._began = now.wall
+            self._awaited = None
+            for link in replica.links.values():
+                link.require_new_vector(replica)
+
+        for link in replica.links.values():
+            if link.peer not in replica.down and (replica.is_offline_leader or not link.has_reliable_vector(replica)):
+                link.request_vector(replica, out)
+
+    def update(self, replica: "MultileaderReplica", now: Instant) -> None:
+        """End the round if this leader has applied the answers of all others."""
+        if replica.is_offline_leader:
+            self._follow_nodes(replica, now)
+            return
+
+        links = replica.links.values()
+        knows_all_writers = replica.membership.is_settled and not replica.has_kept_log
+        if self._began is None or not (knows_all_writers and all(link.has_reliable_vector(replica) for link in links)):
+            self._awaited = None
+            return
+
+        if self._awaited is None:
+            self._awaited = reduce(joined, (link.vector for link in links), replica.vector)
+        if descends(replica.vector, self._awaited):
+            self.confirmed_until = self._began
+            self._began = None
+
+    def forget_answers(self) -> None:
+        """Handle the end of a writer. The answers may lack its last writes, or name some that never arrive."""
+        self._awaited = None
+
+    def _follow_nodes(self, replica: "MultileaderReplica", now: Instant) -> None:
+        for link in replica.links.values():
+            if link.stable is not None and descends(replica.vector, link.stable[1]):
+                self.confirmed_until = max(self.confirmed_until, link.confirmed_until or now.wall)
