@@ -15,13 +15,13 @@ the others are replaced at random times.
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import count
-from typing import Final, cast
+from typing import ClassVar, Final, cast
 
 from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.history import Operation
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
-from chaos.workloads.workload import Workload, WorkloadConfig, check_readable, final_reads, read_back
+from chaos.workloads.workload import Mix, Workload, WorkloadConfig, check_readable, final_reads, read_back
 
 Content = tuple[tuple[str, str], ...]
 EQUAL: Final = "every mirror ends equal to its keyspace"
@@ -46,7 +46,7 @@ class Mirrors(Workload):
     clients = 3
     background_clients = 2
     pause_s = 0.25
-    mix = (("put", 3), ("delete", 1))
+    mix: ClassVar[Mix] = (("put", 3), ("delete", 1))
 
     def __init__(self, config: WorkloadConfig) -> None:
         super().__init__(config)

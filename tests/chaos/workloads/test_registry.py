@@ -27,7 +27,9 @@ async def test_a_correct_store_is_valid(name: str, mode: str, tmp_path: Path, mo
     testbed, enough, lines = OneNode(tmp_path), asyncio.Event(), count()
 
     def on_line(line: str) -> None:
-        if next(lines) > (FEW_LINES if name in ("lock", "queue", "election", "mirror") else LINES):
+        if next(lines) > (
+            FEW_LINES if name in ("lock", "queue", "election", "mirror", "renewals", "expiring-crdts") else LINES
+        ):
             enough.set()
 
     run = Run(testbed, kind_for(name, mode)(WorkloadConfig(mode, 1, Random(1))), 1, on_line)
