@@ -5,16 +5,18 @@ from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from itertools import cycle, islice
 from typing import Any
 
 import click
 
 from bench.harness.arrivals import poisson_times
-from bench.harness.workload import FailureCounter, OperationSource
+from bench.harness.workload import BATCH_PUTS, FailureCounter, OperationSource
 from bench.stores.kvstore_cluster import KvstoreCluster
-from bench.stores.kvstore_load import KEYSPACE, Call, check_read_after_write, drive_open, preload, put_or_get
+from bench.stores.kvstore_load import KEYSPACE, Call, check_read_after_write, drive_open, preload, put_all, put_or_get
 from kvstore.benchmark.latencies import Latencies
 from kvstore.client import AsyncClient
+from kvstore.client.options import TIMEOUT_DEFAULT_S
 
 KEY_COUNT = 20_000
 OUTSTANDING_MAX = 4_096
@@ -75,23 +77,36 @@ class StageTally(FailureCounter):
 
 
 @asynccontextmanager
-async def open_calls(cluster: KvstoreCluster, op: str) -> AsyncIterator[Iterator[Call]]:
+async def open_calls(
+    cluster: KvstoreCluster, op: str, timeout_s: float = TIMEOUT_DEFAULT_S
+) -> AsyncIterator[Iterator[Call]]:
     """Create and load the keyspace, and provide calls to it without end.
 
     Raises LoadFailed or KvError, and StoreFailed if a node has ended meanwhile.
     """
     workload = OperationSource(op, KEY_COUNT, seed=1)
     settings: dict[str, Any] = cluster.settings
-    async with AsyncClient("kv://" + ",".join(cluster.endpoints)) as client:
+    url = "kv://" + ",".join(cluster.endpoints)
+    async with AsyncClient(url) as client:
         await client.create_keyspace(KEYSPACE, **settings)
         db = client.keyspace(KEYSPACE)
         await preload(db, workload)
         await check_read_after_write(db, workload)
-        yield (put_or_get(db, key, value) for key, value in workload.operations())
+
+    async with AsyncClient(url, timeout=timeout_s) as client:
+        db = client.keyspace(KEYSPACE)
+        await db.get(workload.key(), timeout=TIMEOUT_DEFAULT_S)  # connects
+        if op == "batch":
+            batches = islice(workload.batches(), KEY_COUNT // BATCH_PUTS)  # to draw a batch costs as much as to send it
+            yield (put_all(db, batch) for batch in cycle(batches))
+        else:
+            yield (put_or_get(db, key, value) for key, value in workload.operations())
     _ = cluster.pids  # raises; the other nodes serve all calls, so no error of a call shows a crash
 
 
-async def run_stages(calls: Iterator[Call], rates: Sequence[float], seconds: float) -> list[Stage]:
+async def run_stages(
+    calls: Iterator[Call], rates: Sequence[float], seconds: float, outstanding: int = OUTSTANDING_MAX
+) -> list[Stage]:
     """Offer each rate for `seconds`, without a pause between them, and wait for the end of all calls."""
     start_ns, stage_ns, served = time.perf_counter_ns(), int(seconds * 1e9), Counter[int]()
     tallies = [StageTally(start_ns, stage_ns, served) for _ in rates]
@@ -104,7 +119,7 @@ async def run_stages(calls: Iterator[Call], rates: Sequence[float], seconds: flo
                     break
                 yield due, tally
 
-    await drive_open(calls, schedule(), OUTSTANDING_MAX)
+    await drive_open(calls, schedule(), outstanding)
     return [
         Stage(
             offered_per_s=round(rate, 1),

@@ -1,9 +1,10 @@
-"""`bench spike`: a sudden load above the capacity between two quiet periods, and the time to recover from it."""
+"""`bench spike`: a sudden load above the capacity between two quiet periods: the goodput, and the time to recover."""
 
 import time
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from pathlib import Path
+from statistics import fmean
 
 import click
 import uvloop
@@ -14,11 +15,10 @@ from bench.harness.stages import (
     Stage,
     cells_of,
     objective_option,
-    op_option,
     open_calls,
     run_stages,
 )
-from bench.harness.workload import FailureCounter
+from bench.harness.workload import BATCH_PUTS, FailureCounter
 from bench.load import (
     exit_on_failure,
     exit_with_verdict,
@@ -31,14 +31,21 @@ from bench.load import (
 from bench.stores.kvstore_cluster import KvstoreCluster, steady_settings
 from bench.stores.kvstore_load import Call, drive_open
 
-BEFORE, DURING, AFTER = 3, 3, 14
+BEFORE, DURING, AFTER = 3, 8, 9
 """The lines before, during and after the spike."""
 RECOVERED_MIN = 3
 """The last lines, which must meet the objective."""
 PEAK_FACTOR = 2
+QUIET_KEYS_PER_S = 1_000
+GOODPUT_MIN = 0.5
+"""The share of the capacity that must be served after the first line of the spike."""
+TIMEOUT_S_MIN = 1.0
+"""Calls have the duration of a line as their timeout, or this one. Only calls that expire can show a collapse."""
+IN_PROGRESS_MAX = 1_000_000
+"""The timeout ends calls long before there are so many."""
 
 
-async def highest_rate(calls: Iterator[Call], seconds: float) -> float:
+async def highest_rate(calls: Iterator[Call], seconds: float, outstanding: int) -> float:
     """Return the calls per second while the next one is always due."""
     started, made, tally = time.perf_counter(), 0, FailureCounter()
 
@@ -48,28 +55,34 @@ async def highest_rate(calls: Iterator[Call], seconds: float) -> float:
             made += 1
             yield 0, tally
 
-    await drive_open(calls, schedule(), OUTSTANDING_MAX)
-    return made / (time.perf_counter() - started)
+    await drive_open(calls, schedule(), outstanding)
+    return (made - tally.errors) / (time.perf_counter() - started)
 
 
-def verdict_of(stages: Sequence[Stage], seconds: float, p99_ms_max: float) -> tuple[bool, str]:
-    """Return whether no call failed and the latency came back to the objective, and a line that says so."""
-    if failed := [stage for stage in stages if stage.errors]:
-        errors = sum(stage.errors for stage in failed)
-        return False, f"failed: {errors:,} calls ended with an error, the first: {failed[0].first_error}"
+def verdict_of(stages: Sequence[Stage], capacity: float, seconds: float, p99_ms_max: float) -> tuple[bool, str]:
+    """Return whether the goodput held and the latency came back to the objective, and a line that says so."""
+    peak = stages[BEFORE + 1 : BEFORE + DURING]
+    goodput = fmean(stage.served_per_s / min(capacity, stage.offered_per_s) for stage in peak)
+    served = f"goodput was {goodput:.0%} at a capacity of {capacity:,.0f} calls/s"
+    if goodput < GOODPUT_MIN:
+        return False, f"failed: {served}"
+
     after = stages[BEFORE + DURING :]
     recovered = len(list(takewhile(lambda stage: stage.meets(p99_ms_max), reversed(after))))
     if recovered < RECOVERED_MIN:
-        return False, f"failed: p99 is above {p99_ms_max:g} ms in one of the last {RECOVERED_MIN} lines"
+        return (
+            False,
+            f"failed: an error or a p99 above {p99_ms_max:g} ms in one of the last {RECOVERED_MIN} lines",
+        )
     return True, (
-        f"passed: no call failed. p99 rose to {max(stage.p99_ms for stage in stages):,.0f} ms, and stayed within "
+        f"passed: {served}. p99 rose to {max(stage.p99_ms for stage in stages):,.0f} ms, and stayed within "
         f"{p99_ms_max:g} ms from {(len(after) - recovered) * seconds:g} s after the spike"
     )
 
 
 @click.command("spike")
-@op_option
-@click.option("--rate", type=click.FloatRange(10, 1e6), default=1_000, show_default=True, help="The quiet rate.")
+@click.option("--op", type=click.Choice(("batch", "put", "get", "mixed")), default="batch", show_default=True)
+@click.option("--rate", type=click.FloatRange(10, 1e6), help="The quiet rate; default: 1,000 keys a second.")
 @click.option("--peak", type=click.FloatRange(10, 1e6), help="The rate of the spike; default: twice the capacity.")
 @click.option("--seconds", type=click.FloatRange(0.1), default=1.0, show_default=True, help="Duration of each line.")
 @objective_option
@@ -79,7 +92,7 @@ def verdict_of(stages: Sequence[Stage], seconds: float, p99_ms_max: float) -> tu
 @output_option
 def command(
     op: str,
-    rate: float,
+    rate: float | None,
     peak: float | None,
     seconds: float,
     p99_ms_max: float,
@@ -88,19 +101,23 @@ def command(
     folder: Path | None,
     output: str,
 ) -> None:
-    """Offer few calls per second for 3 lines, too many for 3, and few again for 14.
+    """Offer few calls per second for 3 lines, too many for 8, and few again for 9.
 
-    Exit status 1 if a call fails, a node ends, or one of the last 3 lines misses the objective.
+    Calls time out after one line, or one second. Exit status 1 if under half of the capacity is served during the
+    spike, a node ends, or one of the last 3 lines has an error or misses the objective.
     """
-    if peak is not None and peak <= rate:
+    keys = BATCH_PUTS if op == "batch" else 1
+    quiet = rate or QUIET_KEYS_PER_S / keys
+    if peak is not None and peak <= quiet:
         raise click.BadParameter("--peak must be above --rate")
 
-    async def run(cluster: KvstoreCluster) -> list[Stage]:
-        async with open_calls(cluster, op) as calls:
-            high = peak or PEAK_FACTOR * await highest_rate(calls, DURING * seconds)
-            return await run_stages(calls, [rate] * BEFORE + [high] * DURING + [rate] * AFTER, seconds)
+    async def run(cluster: KvstoreCluster) -> tuple[float, list[Stage]]:
+        async with open_calls(cluster, op, max(seconds, TIMEOUT_S_MIN)) as calls:
+            capacity = max(1.0, await highest_rate(calls, DURING * seconds, OUTSTANDING_MAX // keys))
+            rates = [quiet] * BEFORE + [peak or PEAK_FACTOR * capacity] * DURING + [quiet] * AFTER
+            return capacity, await run_stages(calls, rates, seconds, IN_PROGRESS_MAX)
 
     with exit_on_failure("spike"), KvstoreCluster(nodes, folder, settings=steady_settings(mode)) as cluster:
-        stages = uvloop.run(run(cluster))
+        capacity, stages = uvloop.run(run(cluster))
     print_figures(stages, HEAD, cells_of, folder, output)
-    exit_with_verdict(*verdict_of(stages, seconds, p99_ms_max), output)
+    exit_with_verdict(*verdict_of(stages, capacity, seconds, p99_ms_max), output)

@@ -70,7 +70,8 @@ async def test_a_node_that_has_ended_fails_a_load_without_errors(monkeypatch):
     monkeypatch.setattr("bench.harness.stages.KEY_COUNT", 100)
     client = MagicMock(create_keyspace=AsyncMock(), __aexit__=AsyncMock(return_value=False))
     client.__aenter__.return_value = client
-    monkeypatch.setattr("bench.harness.stages.AsyncClient", lambda _: client)
+    monkeypatch.setattr("bench.harness.stages.AsyncClient", lambda _, **options: client)
+    client.keyspace.return_value.get = AsyncMock()
     for name in ("preload", "check_read_after_write"):
         monkeypatch.setattr(f"bench.harness.stages.{name}", AsyncMock())
     cluster = MagicMock(settings={}, endpoints=())
@@ -96,15 +97,21 @@ def test_stress_fails(stages):
 
 
 def test_spike():
-    during = [GOOD] * spike.BEFORE + [SLOW] * spike.DURING
-    has_passed, line = spike.verdict_of([*during, SLOW, GOOD, SLOW, GOOD, GOOD, GOOD], 2.0, 250)
-    assert has_passed and "from 6 s after" in line
-    assert not spike.verdict_of([*during, GOOD, SLOW, GOOD, GOOD], 2.0, 250)[0]
-    assert not spike.verdict_of([*during, FAILING, GOOD, GOOD, GOOD], 2.0, 250)[0]
+    during = [GOOD] * spike.BEFORE + [replace(FAILING, offered_per_s=200)] * spike.DURING
+    has_passed, line = spike.verdict_of([*during, SLOW, GOOD, SLOW, GOOD, GOOD, GOOD], 100, 2.0, 250)
+    assert has_passed and "goodput was 100%" in line and "from 6 s after" in line
+    assert not spike.verdict_of([*during, GOOD, SLOW, GOOD, GOOD], 100, 2.0, 250)[0]
+    assert not spike.verdict_of([*during, GOOD, FAILING, GOOD, GOOD], 100, 2.0, 250)[0]
+
+
+def test_a_spike_fails_if_the_goodput_collapses():
+    during = [replace(FAILING, offered_per_s=200, served_per_s=10)] * spike.DURING
+    has_passed, line = spike.verdict_of([GOOD] * spike.BEFORE + during + [GOOD] * spike.AFTER, 100, 1.0, 250)
+    assert not has_passed and "goodput was 10%" in line
 
 
 def test_a_spike_needs_a_peak_above_the_quiet_rate():
-    done = CliRunner().invoke(main, ["spike", "--peak", "500"])
+    done = CliRunner().invoke(main, ["spike", "--peak", "10"])
     assert done.exit_code == 2 and "above --rate" in done.output
 
 
@@ -133,7 +140,7 @@ def test_a_short_soak_does_not_call_memory_flat():
 @pytest.mark.parametrize(
     ("command", "status", "lines"),
     [
-        ("spike --mode leaderless --op mixed --rate 100 --seconds 0.1 --p99 60000", 0, 20),
+        ("spike --mode leaderless --op mixed --rate 100 --peak 300 --seconds 0.1 --p99 60000", 0, 20),
         ("stress --mode multileader --rate 100 --seconds 0.2 --p99 0.001", 1, 2),
     ],
 )
