@@ -3,6 +3,7 @@
 `linearizable`           every operation seems to take effect at one instant between its invocation and its return
 `durability`             every acknowledged write, or a later one, is in the final state
 `convergence`            after healing, all replicas of a partition hold the same data
+`progress`               under load the goodput holds, and leaders and leases are kept
 
 `isolation`              transactions keep an isolation level, from read uncommitted to strict serializable
 `bank`                   every read of all accounts shows the same total

@@ -27,8 +27,9 @@ if TYPE_CHECKING:
 CALL_BYTES: Final = 1 << 10
 """A call costs a node as much as this many bytes."""
 WINDOW_BYTES_MIN: Final = 4 << 10
-GROWTH: Final = 0.25
-"""The share by which a full window grows in a round trip."""
+GROWTH: Final = 1.25
+GROWTH_INTERVAL_S: Final = 0.1
+"""A full window grows by this factor in a round trip, or in this time, which a node needs to report a wait."""
 BULK_BYTES: Final = 64 << 10
 """The parts of one bulk operation may exceed the window by this much, so that they travel together."""
 
@@ -59,7 +60,7 @@ class Window:
         """That of the batch that was sent last. The parts of a bulk operation have the same one."""
 
         self._size = inf
-        self._shrunk_at = self._paused_until = self._ends_at = -inf
+        self._shrunk_at = self._grows_at = self._paused_until = self._ends_at = -inf
         self._queued_s = self._service_s = 0.0
         """How long recent calls have waited at their nodes, and how long they took besides."""
 
@@ -100,8 +101,9 @@ class Window:
 
         if queued_s:
             self._shrink(batch)
-        elif self._held:
-            self._size += GROWTH * _cost(batch)
+        elif self._held and batch.last_sent >= self._grows_at:
+            self._size *= GROWTH
+            self._grows_at = self._clock() + GROWTH_INTERVAL_S
         if self._held:
             self._release_soon()
 
@@ -117,7 +119,7 @@ class Window:
         self._ends_at = now + LIFE_S
         if batch.last_sent >= self._shrunk_at:  # earlier calls say nothing about the present size
             self._size = max(WINDOW_BYTES_MIN, min(self._size, self._bytes_in_flight(now)) / 2)
-            self._shrunk_at = now
+            self._shrunk_at = self._grows_at = now
 
     # --- sending ------------------------------------------------------------------------------------------------------
 

@@ -17,5 +17,5 @@ request; nodes trust each other.
     operation_ids.py   separate operation ids for each user
     views.py           the ring, status reports and metrics without the keyspaces that a user has no rights in
     limits.py          connections, and operations per second
-    fairness.py        shares of the node's time, so that one client cannot starve the others
+    fairness.py        shares of the node's queue, so that one client cannot fill it for the others
 """

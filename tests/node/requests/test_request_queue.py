@@ -86,6 +86,12 @@ def test_a_request_is_refused_in_time_even_before_its_turn():
     assert (node.queue.waiting, node.queue.refused) == (3, 1)
 
 
+def test_later_writes_of_a_connection_do_not_overtake_a_refused_one():
+    node = Stepped()
+    hurried, later, other = node.add(left_ms=100), node.add(), node.add(sender=2)
+    assert node.step(40) == [other] and list(node.refusals) == [hurried, later]
+
+
 def test_an_abandoned_request_is_not_begun_and_administration_never_waits():
     node = Stepped()
     node.closed.add(node.add())

@@ -1,0 +1,137 @@
+"""Clients of simulated nodes with a finite CPU, which serve about 50 puts of VALUE a second."""
+
+import asyncio
+from contextlib import contextmanager
+
+import pytest
+
+import kvstore
+from kvstore.client.rpc.window import Window
+from kvstore.core.errors import DeadlineExceeded, Overloaded
+from kvstore.sim.cpu import Cpu
+from kvstore.testing import SimCluster
+
+VALUE = bytes(19_000)
+CAPACITY = 50
+
+
+@contextmanager
+def slow_cluster(mode="leader"):
+    with SimCluster(3, seed=1, mode=mode) as cluster:
+        cluster.client().put("warm", b"")
+        for machine in cluster._cluster.up():
+            machine.cpu = Cpu()
+        yield cluster
+
+
+def nodes_of(cluster):
+    return [machine.node for machine in cluster._cluster.up()]
+
+
+async def offer(call, rate, seconds):
+    """Return the results and errors of calls that begin at a fixed rate."""
+    tasks = []
+    for number in range(int(rate * seconds)):
+        tasks.append(asyncio.ensure_future(call(number)))
+        await asyncio.sleep(1 / rate)
+    return await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def errors_of(results):
+    return [result for result in results if isinstance(result, Exception)]
+
+
+def flood(cluster):
+    """Offer four times the capacity for four seconds."""
+
+    async def main():
+        clients = [cluster.async_client(timeout=1) for _ in range(4)]
+        return await offer(lambda number: clients[number % 4].put(f"key{number}", VALUE), 4 * CAPACITY, 4)
+
+    return cluster.run(main())
+
+
+@pytest.mark.detects("calls-wait-in-a-window")
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+def test_the_capacity_is_served_and_the_rest_is_not_sent(mode):
+    with slow_cluster(mode) as cluster:
+        results = flood(cluster)
+        errors = errors_of(results)
+        unsent = [number for number, result in enumerate(results) if "overloaded; nothing was written" in str(result)]
+
+        assert len(results) - len(errors) > 0.8 * 4 * CAPACITY
+        assert len(unsent) > 0.8 * len(errors) and isinstance(results[unsent[0]], DeadlineExceeded)
+        assert not any(cluster.client().get_many([f"key{number}" for number in unsent]).values())
+
+
+@pytest.mark.detects("steps-have-a-budget")
+def test_a_node_protects_itself_from_clients_without_a_window(monkeypatch):
+    monkeypatch.setattr(Window, "holds", lambda self, batch: False)
+    monkeypatch.setattr("kvstore.client.rpc.dispatcher.waits_in_window", lambda batch: False)
+    with slow_cluster() as cluster:
+        results = flood(cluster)
+        errors = errors_of(results)
+
+        assert len(results) - len(errors) > 0.7 * 4 * CAPACITY
+        assert sum(isinstance(error, Overloaded) for error in errors) > 0.7 * len(errors)
+
+
+def test_a_bulk_writer_is_only_slowed_and_keeps_its_order():
+    async def main():
+        db = cluster.async_client(timeout=5)
+        versions = await offer(lambda _: db.put("key", VALUE), 800, 0.25)
+        assert not errors_of(versions) and versions == sorted(versions)
+
+        await asyncio.sleep(3)
+        assert not db._runtime.dispatcher.windows
+
+    with slow_cluster() as cluster:
+        cluster.run(main())
+        assert any(node.request_queue.refused for node in nodes_of(cluster))
+
+
+def test_a_client_keeps_its_lease_in_the_keyspace_that_it_floods():
+    async def main():
+        db = cluster.async_client(timeout=3)
+        async with db.lease(ttl=1.5) as lease:
+            await lease.put("holder", b"")
+            results = await offer(lambda number: db.put(f"key{number}", VALUE), 3 * CAPACITY, 3)
+            assert errors_of(results) and not lease.lost
+
+    with slow_cluster() as cluster:
+        cluster.run(main())
+
+
+def test_transactions_that_have_begun_are_completed():
+    async def rewrite(tx, key):
+        await tx.get("template")
+        await tx.get(key)
+        await tx.put(key, VALUE)
+
+    async def main():
+        db = cluster.async_client()
+        await db.put("template", bytes(2_000))
+
+        async def transact(number):
+            with kvstore.timeout(1):
+                await db.run_transaction(rewrite, f"key{number}")
+
+        return await offer(transact, 3 * CAPACITY, 5)
+
+    with slow_cluster() as cluster:
+        results = cluster.run(main())
+    later = results[len(results) * 2 // 5 :]
+    assert len(later) - len(errors_of(later)) > 0.6 * 3 * CAPACITY
+
+
+def test_a_call_whose_deadline_has_passed_in_the_socket_is_not_executed():
+    with SimCluster(1, seed=1) as cluster:
+        db = cluster.client()
+        db.put("key", b"old")
+        cluster.pause("n1")
+        with pytest.raises(DeadlineExceeded):
+            db.put("key", b"new", timeout=1)
+        cluster.sleep(0.2)
+        cluster.resume("n1")
+        cluster.sleep(1)
+        assert db.get("key") == b"old"
