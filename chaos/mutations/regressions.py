@@ -94,6 +94,15 @@ def _read_damaged_rows(check: Function) -> Function:
     return staticmethod(broken)
 
 
+def _lock_without_clock(serve: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: Any, out: StepOutput, handle: int, state: Any, request: Any, **options: Any) -> None:
+        if getattr(request, "lock", b""):
+            del options["wall"]
+        serve(self, out, handle, state, request, **options)
+
+    return broken
+
+
 def _distrust_founders(started: Function) -> Function:
     def broken(self: Invariants, machine: Machine) -> None:
         if not machine.wipes and not machine.has_bit_rot and machine.node is not None:
@@ -151,6 +160,12 @@ RULES: Final = (
         "A new replica is opened only when the log of its node's hints is deleted on disk.",
         replace_with(ReplicaLifecycle, "_has_hint_log", lambda self, group: group in self._replicas.hint_stores),
         mode="merge",
+    ),
+    Rule(
+        "locking-reads-see-expiries",
+        "A read that takes a lock returns no value that has expired by the leader's clock.",
+        wrap_with(LeaderPartitionReads, "_serve", _lock_without_clock),
+        mode="transactions",
     ),
     # errors of the checks themselves, which reported correct behaviour
     Rule(

@@ -1,8 +1,11 @@
 """A read that takes a lock treats an expired value as other reads do."""
 
+import pytest
+
 from kvstore.testing import SimCluster
 
 
+@pytest.mark.detects("locking-reads-see-expiries")
 def test_a_pessimistic_transaction_finds_no_value_that_has_just_expired():
     with SimCluster(partitions=1) as cluster:
         db = cluster.client()
