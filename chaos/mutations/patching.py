@@ -11,6 +11,13 @@ from chaos.mutations.usage import Usage
 Owner = ModuleType | type
 NOT_IN_NODES: Final = ("chaos.", "kvstore.client.", "kvstore.sim.", "kvstore.storage.memory_engine")
 """Prefixes of modules that real nodes do not run."""
+CAUSAL_CODE: Final = ("node.causal.", "node.split.", "replication.attempts", "replication.write_rules")
+CODE_OF_MODES: Final = {
+    "leader": ("node.leader.", "node.snapshots.", "replication.raft.", "txn."),
+    "leaderless": ("node.leaderless.", "replication.leaderless.", *CAUSAL_CODE),
+    "multileader": ("node.multileader.", "replication.multileader.", "core.causal_commits", *CAUSAL_CODE),
+}
+"""Prefixes of the modules of `kvstore` that serve the keyspaces of some replication modes only."""
 
 
 @contextmanager
@@ -36,6 +43,12 @@ class Patch:
     def module_name(self) -> str:
         """The module whose code it changes."""
         return self.owner.__name__ if isinstance(self.owner, ModuleType) else self.owner.__module__
+
+    @property
+    def modes(self) -> list[str]:
+        """The replication modes whose keyspaces may use that module."""
+        module = self.module_name.removeprefix("kvstore.")
+        return [mode for mode, code in CODE_OF_MODES.items() if module.startswith(code)] or list(CODE_OF_MODES)
 
 
 class Break(tuple[Patch, ...]):
@@ -86,6 +99,18 @@ class Rule:
     def runs_in_nodes(self) -> bool:
         """Whether the mutation changes only code that real nodes run, not clients or parts of the simulator."""
         return not any(patch.module_name.startswith(NOT_IN_NODES) for patch in self.broken)
+
+    def check_used_in(self, mode: str, *, has_intents: bool = False) -> None:
+        """Raise ValueError if the mutation changes only the code of other replication modes."""
+        modes = {each for patch in self.broken for each in patch.modes}
+        # Intents are in a hidden keyspace in leader mode.
+        if mode in modes or (has_intents and "leader" in modes):
+            return
+
+        advice = f"use --mode {' or '.join(sorted(modes))}"
+        if mode == "leaderless" and "leader" in modes:
+            advice += ", or a workload with transactions"
+        raise ValueError(f"this run in mode {mode} does not use the rule {self.name}: {advice}")
 
 
 def return_false(*args: Any, **kwargs: Any) -> bool:

@@ -14,7 +14,7 @@ from chaos.output_path import OutputPath
 from chaos.shrinking.case import Case, to_toml
 from chaos.shrinking.shrink import Shrinker
 from chaos.shrinking.summary import summarize
-from chaos.simulation.run import DRAW_FUNCTIONS
+from chaos.simulation.run import DRAW_FUNCTIONS, config_of
 
 RUNS = 200
 
@@ -32,6 +32,12 @@ def shrink(mode: str, seed: int, seconds: float, runs: int, save: Path | None, b
     """Remove everything from a failing seed that the failure does not need, and summarize what remains."""
     if broken and broken not in RULES:
         raise click.BadParameter(f"no such rule: {broken}; rules: {', '.join(RULES)}")
+    if broken:
+        try:
+            RULES[broken].check_used_in(config_of(seed, mode).keyspace.mode)
+        except ValueError as error:
+            raise click.UsageError(str(error)) from error
+
     shrinker = Shrinker(Case(mode=mode, seed=seed, seconds=seconds, rule=broken), runs, click.echo)
     case = shrinker.shrink()
     if not case.check:

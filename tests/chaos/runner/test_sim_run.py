@@ -128,6 +128,22 @@ def test_an_unexpected_error_in_a_node_makes_the_run_invalid(monkeypatch, functi
     assert played.history
 
 
+def test_a_rule_of_another_mode_is_refused():
+    result = CliRunner().invoke(sim, ["--mode", "multileader", "--broken", "writes-merge", "--seed", "1"])
+    assert result.exit_code == 2 and "does not use the rule writes-merge: use --mode leaderless" in result.output
+
+
+def test_leaderless_runs_use_the_rules_of_leader_mode_only_for_transactions():
+    RunPlan("sim", "leaderless", "append", "none", 1.0, 1, 3, broken="reads-are-validated").check()
+    with pytest.raises(ValueError, match="or a workload with transactions"):
+        RunPlan("sim", "leaderless", "register", "none", 1.0, 1, 3, broken="reads-are-validated").check()
+
+
+def test_a_run_says_if_it_never_reached_the_broken_rule():
+    recording, _ = run_simulated(RunPlan("sim", "leader", "lock", "none", 0.1, 1, 1, broken="redis-keys-in-order"))
+    assert any(note.startswith("this run shows nothing about the rule") for note in recording.notes)
+
+
 def test_a_mode_without_workloads_is_refused() -> None:
     result = CliRunner().invoke(sim, ["--mode", "crdt", "--workload", "carts", "--seed", "1"])
     assert result.exit_code == 2 and "carts is for mode leaderless or multileader" in result.output
