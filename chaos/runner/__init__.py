@@ -14,6 +14,7 @@
     splits.py              splits of the keyspace beside the faults
     planned.py             planned operations instead of faults, and their stricter verdict
     overload.py            too much work instead of faults; `flood.py` makes the calls
+    imports.py             bulk writes over distant and thin links
     parallel_runs.py       several runs at once on one cluster, with one recording
     recording_client.py    clients that record every call
     synchronous_worker.py  a thread with a synchronous client, for the same workloads

@@ -12,6 +12,7 @@ from kvstore.core.ids import GroupId, NodeId
 
 CONVERGENCE_TIMEOUT_S: Final = 90.0
 """Seconds after healing within which all replicas must be equal."""
+STATUS_TIMEOUT_S: Final = 30.0
 POLL_INTERVAL_S: Final = 0.25
 
 
@@ -29,6 +30,21 @@ async def leaders(client: AsyncClient, keyspace: str) -> Mapping[GroupId, NodeId
             number = GroupId(group["group"])
             found[number] = max(found.get(number, (-1, node)), (int(group["term"]), node))
     return {number: node for number, (_, node) in found.items()}
+
+
+async def terms(client: AsyncClient) -> dict[int, int]:
+    """Return the term of each Raft group."""
+    found: dict[int, int] = {}
+    for node in (await client.status(timeout=STATUS_TIMEOUT_S)).nodes:
+        for replica in node.get("groups", ()):
+            group = replica.get("raft_group") or replica["group"]
+            found[group] = max(found.get(group, 0), replica["term"])
+    return found
+
+
+async def elections_since(client: AsyncClient, before: Mapping[int, int]) -> int:
+    """Return by how much the terms have risen since an earlier call of `terms`."""
+    return sum(term - before.get(group, term) for group, term in (await terms(client)).items())
 
 
 async def wait_converged(

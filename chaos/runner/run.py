@@ -15,6 +15,7 @@ from chaos.recording import CheckResult
 from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import is_healthy, wait_converged
+from chaos.runner.imports import Imports
 from chaos.runner.member_changes import MemberChanges
 from chaos.runner.overload import PAUSE_S, Overload
 from chaos.runner.planned import PlannedOperations
@@ -81,7 +82,8 @@ class Run:
     member_changes: MemberChanges = field(init=False)
     planned: PlannedOperations | None = None
     """Set in a run with planned operations only."""
-    overload: Overload | None = None
+    overload: Overload | Imports | None = None
+    """Set in a run that overloads the nodes or their links."""
     hand_overs: int = 0
     doublings: int = 0
     """How often splits have doubled the partitions of the keyspace."""

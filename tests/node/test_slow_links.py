@@ -180,6 +180,8 @@ def test_a_slow_disk_of_the_receiver_does_not_shrink_the_parts():
 THIN = NetworkFaults(delay_us_min=40_000, delay_us_max=42_000, bytes_per_s=100_000, below_tcp=True)
 
 
+@pytest.mark.detects("heartbeats-overtake-data")
+@pytest.mark.detects("repeat-only-lost-messages")
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
 def test_a_large_value_crosses_each_link_once_and_delays_no_heartbeat(mode):
     with SimCluster(seed=1, mode=mode, partitions=1) as cluster:
@@ -217,6 +219,7 @@ def test_a_large_write_that_is_really_lost_is_repeated_soon(mode):
         assert 0.05 < cluster.run(main(cluster.async_client())) < 0.7
 
 
+@pytest.mark.detects("overtaken-heartbeats-are-ignored")
 def test_a_heartbeat_that_waited_behind_data_does_not_set_back_the_clock_of_its_sender():
     async def main(db):
         await db.route_to(node="n1")

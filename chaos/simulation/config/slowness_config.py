@@ -49,6 +49,8 @@ def _in_wide_area(config: RunConfig, rng: Random) -> RunConfig:
         election_timeout_ms_max=usual.election_timeout_ms_max,
     )
     network = NetworkFaults(delay_us_min=40_000, delay_us_max=150_000, loss_per_mille=rng.choice((0, 10)))
+    if rng.random() < 0.5:  # heartbeats and the messages of each mode then overtake each other
+        network = replace(network, below_tcp=True, bytes_per_s=rng.choice((0, 250_000)))
     return replace(
         config,
         cluster=replace(config.cluster, raft=raft, network=network, short_timeout_nodes=()),
