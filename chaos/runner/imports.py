@@ -20,12 +20,16 @@ from kvstore.client.options import ReplicationMode
 from kvstore.core.errors import KvError
 from kvstore.faults import Heal, NetworkFaults, Weather, between
 from kvstore.faults.units import MILLI
+from kvstore.replication.raft.replica import RaftSettings
 
 if TYPE_CHECKING:
     from chaos.runner.run import Run
 
 MAKES_PROGRESS: Final = "bulk writes on slow links stop no other work"
 KEYSPACE: Final = "import"
+
+SETTLE_S: Final = RaftSettings().prefer_after_ms / 1_000 + 2
+"""In a new cluster, the preferred leaders take over within this time. Their terms would count as elections."""
 
 REGIONS_MS: Final = (80, 160, 220)
 """The round trips between three regions."""
@@ -63,6 +67,7 @@ class Imports:
         await self._create_keyspace(KEYSPACE, self._mode)
         for mode in self._quiet_modes:
             await self._create_keyspace(f"quiet-{mode}", mode)
+        await asyncio.sleep(SETTLE_S)
 
         for name, faults in (("regions", self._draw_regions()), ("thin-links", self._draw_thin_links())):
             before = await terms(self._run.observer)

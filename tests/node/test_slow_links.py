@@ -195,6 +195,22 @@ def test_a_large_value_crosses_each_link_once_and_delays_no_heartbeat(mode):
         assert 1_400_000 < cluster._cluster.network.counts["bytes on slow links"] < 1_700_000
 
 
+def test_a_large_value_in_one_mode_delays_no_call_in_the_others():
+    with SimCluster(seed=1, mode="multileader", partitions=1) as cluster:
+        db = cluster.client()
+        db.route_to(node="n1")
+        for mode in ("leader", "leaderless"):
+            db.create_keyspace(mode, mode=mode)
+            db.keyspace(mode).put("first", b"")
+        cluster.inject(Weather(THIN))
+
+        began = cluster.now
+        db.put("large", bytes(700_000))
+        for mode in ("leader", "leaderless"):
+            db.keyspace(mode).put("second", b"")
+        assert cluster.now - began < 1
+
+
 def test_a_write_does_not_become_a_hint_while_it_is_under_way_to_the_last_replica():
     with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
         db = cluster.client()

@@ -1,5 +1,6 @@
 """A real cluster whose network drops packets."""
 
+import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ from chaos.runner.command import live
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import NodeId
-from kvstore.faults import Mend, isolated
+from kvstore.faults import ClientWeather, Heal, Mend, NetworkFaults, isolated
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
@@ -57,6 +58,22 @@ def test_writes_continue_while_the_packets_of_a_leader_are_dropped(network: Name
         network.inject(Mend(cut))
         assert wait_until(reach_each_other, TIMEOUT_S)
         assert client.get("key") == b"meanwhile"
+
+
+def test_real_packets_are_delayed_and_lost_until_the_network_is_healed(network):
+    def answer_s(timeout_s):
+        began = time.monotonic()
+        with pytest.raises(ConnectionRefusedError):  # no node runs in the namespace
+            socket.create_connection((network.node_homes["n1"].host, 7400), timeout_s)
+        return time.monotonic() - began
+
+    network.inject(ClientWeather(NetworkFaults(delay_us_min=100_000, delay_us_max=100_000)))
+    assert answer_s(TIMEOUT_S) >= 0.2
+    network.inject(ClientWeather(NetworkFaults(loss_per_mille=1_000)))
+    with pytest.raises(TimeoutError):
+        answer_s(0.3)
+    network.inject(Heal())
+    answer_s(TIMEOUT_S)
 
 
 def test_no_namespace_is_left_afterwards() -> None:
