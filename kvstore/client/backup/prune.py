@@ -50,7 +50,11 @@ def prune_backups(target: Location, *, keep: Duration, dry_run: bool = False) ->
 
 
 class Prune:
-    """One prune. With an `origin`, it removes no complete backup of another cluster. Its methods block."""
+    """One prune. Its methods block.
+
+    That of a schedule has an `origin`, and removes no complete backup of another cluster. It follows every backup, so
+    it reads and reports the recent ones only if something is due.
+    """
 
     def __init__(
         self, catalog: Catalog, keep_ms: int, origin: int | None = None, on_progress: Callable[[], None] = lambda: None
@@ -63,7 +67,11 @@ class Prune:
         self._problems: list[str] = []
         self._verified: set[str] = set()
         self._expired_markers: list[str] = []
-        self._backups = {name: self._describe(name) for name in sorted({*catalog.names, *catalog.marked})}
+        self._backups: dict[str, Stored] = {}
+
+        names = sorted({*catalog.names, *catalog.marked})
+        if origin is None or self._is_any_due(names):
+            self._backups = {name: self._backups.get(name) or self._describe(name) for name in names}
 
     def run(self, *, dry_run: bool = False) -> PruneResult:
         """Raises BackupError."""
@@ -94,6 +102,18 @@ class Prune:
                 return True
             name = backup.parent
         return False
+
+    def _is_any_due(self, names: list[str]) -> bool:
+        """Describe the marked backups, and all up to the first recent one that replaces those before it."""
+        is_replaced = False
+        for name in names:
+            if not is_replaced or name in self._catalog.marked:
+                backup = self._backups[name] = self._describe(name)
+                is_recent = self._now_ms - backup.time_ms <= self._keep_ms
+                is_replaced |= is_recent and backup.origin == self._origin and backup.only is None
+
+        kept = retention.kept_backups(list(self._backups.values()), self._now_ms, self._keep_ms, self._origin)
+        return len(kept) < len(self._backups)
 
     def _describe(self, name: str) -> Stored:
         began_ms = began_ms_of(name)

@@ -9,8 +9,11 @@ import pytest
 
 from kvstore import errors, list_backups, prune_backups, verify_backups
 from kvstore.client.backup import blocks
-from kvstore.client.backup.targets import FolderTarget
+from kvstore.client.backup.catalog import Catalog
+from kvstore.client.backup.prune import Prune
+from kvstore.client.backup.targets import FolderTarget, open_target
 from kvstore.client.deadlines import MACHINE, clocks
+from kvstore.core.ids import origin_of
 from kvstore.testing import SimCluster
 from tests.support.client.backups import restored
 
@@ -63,6 +66,15 @@ def test_a_changed_byte_in_the_new_chain_keeps_the_old_one(cluster, tmp_path, na
     file.write_bytes(file.read_bytes()[:-1] + b"?")
     result = prune_after(WEEK_S, tmp_path)
     assert not result.removed and str(file) in result.problems[0]
+
+
+def test_a_scheduled_prune_reads_the_recent_manifests_only_if_something_is_due(cluster, tmp_path):
+    names = take_chains(cluster, tmp_path)
+    origin = origin_of(Catalog(open_target(tmp_path)).get(names[0]).timeline)
+    for keep_ms, read, removed in (60_000, names[:1], []), (11_000, names[:2], []), (8_000, names, names[:2]):
+        catalog = Catalog(open_target(tmp_path))
+        assert list(Prune(catalog, keep_ms, origin).run().removed) == removed
+        assert list(catalog._manifests) == read
 
 
 def test_a_prune_that_ends_after_any_file_leaves_no_damage(cluster, tmp_path, monkeypatch):
