@@ -73,6 +73,8 @@ class NodeView:
     is_cut_off: bool = False
     """Whether it is DOWN for some peers, but the client or another peer hears it."""
     version: str | None = None
+    archives: int | None = None
+    """The part of `disk` with past writes that are kept beside the logs, for watches and backups."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -404,6 +406,7 @@ def _node(report: Report, committed: Mapping[int, int], answered: Sequence[Repor
         open=max(0, report["requests_open"] - 1),
         disk=report["storage_bytes"],
         files=report.get("storage_file_bytes"),
+        archives=report.get("archive_bytes"),
         disk_max=report["storage_bytes_max"],
         hints=_hints(report),
         suspicion=max([0.0, *(_suspicion(other, name) for other in answered)]),

@@ -13,6 +13,7 @@ dropped_values.py         values that lost against a concurrent write, or were r
 versions.py               version tokens, for compare-and-set and as context
 voter_status.py           whether a replica is complete, or has to recover first
 session_token.py          the writes that a session has seen, as a token
+short_vectors.py          multileader positions without former writers
 token_text.py             the text form of tokens and cursors
 commands.py               writes of clients to a partition, their results, and log entries
 transaction_messages.py   the same for transactions

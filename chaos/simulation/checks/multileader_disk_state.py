@@ -1,7 +1,7 @@
 """Reads from a machine's disk the writes of a multileader group that its leader would have applied after a restart."""
 
 from kvstore.core.causality import Context, descends, joined
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import GroupId, Index, NodeId
 from kvstore.replication.multileader.log import decode_step
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
@@ -13,7 +13,11 @@ def applied_on_disk(machine: Machine, group: GroupId) -> Context:
     """Return the vector of applied writes, as the worst possible crash would leave it."""
     start, end = log_range(group)
     for key, row in machine.disk.engine.scan(start, end, reverse=True):
-        return decode_step(entry_log.decode_row(key, row).payload).vector
+        last = decode_step(entry_log.decode_row(key, row).payload)
+        if not last.base:
+            return last.vector
+        (base,) = entry_log.load(machine.disk.engine, group, Index(last.base - 1), 1)
+        return decode_step(base.payload).vector | last.vector
     return {}
 
 

@@ -58,4 +58,4 @@ def leaders_with_parents_feed(replica: MultileaderReplica, cursor: bytes) -> tup
 def _is_before_log(replica: MultileaderReplica, cursor: bytes) -> bool:
     if not cursor or replica.is_recovering:
         return False
-    return replica.log.find_position(decode_position(cursor), replica.vector, Index(0)) is None
+    return replica.log.find_cursor(decode_position(cursor), replica.vector, Index(0)) is None

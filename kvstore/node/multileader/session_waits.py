@@ -12,10 +12,11 @@ rather try another leader than wait long.
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from kvstore.core.causality import Context, descends
+from kvstore.core.causality import Context
 from kvstore.core.errors import InvalidRequest, KvError, NotReady
 from kvstore.core.ids import Millis
 from kvstore.core.session_token import BRIEF_WAIT, UNKNOWN_WRITES, decode_position
+from kvstore.core.short_vectors import has_applied
 from kvstore.node.requests.messages import Failure
 from kvstore.node.step_output import StepOutput
 
@@ -51,7 +52,7 @@ class SessionWaits:
 
     def on_applied(self, out: StepOutput, vector: Context) -> None:
         """Serve the requests that waited for this vector."""
-        ready = [each for each in self._requests if descends(vector, each.after)]
+        ready = [each for each in self._requests if has_applied(vector, each.after)]
         if not ready:
             return
         self._requests = [each for each in self._requests if each not in ready]

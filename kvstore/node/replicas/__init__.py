@@ -13,4 +13,5 @@ member_changes.py     how a Raft leader changes the members of its group
 write_gathering.py    when replicas propose their collected writes
 alarms.py             their timers
 space_reclaimer.py    frees their disk space
+archive_trimmer.py    limits their feed archives
 """

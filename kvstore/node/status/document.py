@@ -246,6 +246,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     backups: BackupStatus | None = None
     storage_file_bytes: int = 0
     """The size of the data file and the journal. `storage_bytes` of it are in use."""
+    archive_bytes: int = 0
+    """The part of `storage_bytes` with past writes that are kept beside the logs, for watches and backups."""
     replacements: list[Outlook] = []
     """What happens to the members that are down. Only the leader of the metadata group knows that."""
     zones: tuple[ZoneLoss, ...] = ()

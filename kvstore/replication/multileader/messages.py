@@ -38,6 +38,8 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
     something. `wants_reply`: respond with the same message. `catching_up`: the sender's state is not causally
     consistent yet, see `state_transfer.py`. `actor`: the actor as which the sender writes. `stable`, for an offline
     leader: once it has applied `vector`, it can receive no more writes whose leaders had not applied `stable`.
+
+    Between nodes, the vector that acknowledges commits may be short (`core/short_vectors.py`).
     """
 
     id: int

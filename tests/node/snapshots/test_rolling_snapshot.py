@@ -114,7 +114,7 @@ class Receiver:
 
     def restart(self):
         self.store = SnapshotStore(self.engine, 1_024, next_data_id(self.engine))
-        archive = FeedArchive(self.engine, GROUP, NodeArchives(), rows_max=1, bytes_max=1)
+        archive = FeedArchive(self.engine, GROUP, NodeArchives(self.engine), rows_max=1, bytes_max=1)
         self.receiver = SharedSnapshotReceiver(GROUP, self.store, {}, archive)
 
     @property
