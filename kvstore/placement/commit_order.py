@@ -2,6 +2,8 @@
 
 Transactions at different leaders do not conflict. So all clients and nodes prefer the leaders in the same order,
 whatever their zones, and a healthy cluster commits at one of them: the partition's *first leader*.
+
+Clients use the same order for the other calls of leaderless and multileader partitions, among equally near replicas.
 """
 
 from functools import lru_cache
