@@ -19,6 +19,8 @@ SETTINGS = {
 }
 ROUNDS = 2
 CALLS = 20
+SLACK = {f"rows of table {table}": 40 for table in "hlw"}
+"""History, logs and archives have the last writes, more or fewer by the time of the last cut."""
 
 
 class AgeingCluster:
@@ -98,9 +100,9 @@ class AgeingCluster:
         found = Counter()
         send = Network.send
 
-        def count_and_send(network, sender, incarnation, to, messages, *rest):
+        def count_and_send(network, sender, incarnation, to, messages, *rest, **options):
             found[f"bytes between nodes for a {mode} put"] += len(encode_frame(messages)) / CALLS
-            send(network, sender, incarnation, to, messages, *rest)
+            send(network, sender, incarnation, to, messages, *rest, **options)
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(Network, "send", count_and_send)
@@ -125,5 +127,5 @@ def test_ten_times_the_history_costs_no_more(tmp_path):
         ageing.live_through(range(ROUNDS, 10 * ROUNDS))
         old = ageing.measure()
 
-    grown = {name: (young.get(name), cost) for name, cost in old.items() if cost > 1.3 * young.get(name, 0) + 10}
-    assert not grown
+    allowed = {name: 1.3 * young.get(name, 0) + SLACK.get(name, 10) for name in old}
+    assert not {name: (young.get(name), cost) for name, cost in old.items() if cost > allowed[name]}
