@@ -11,8 +11,8 @@ from kvstore.core.errors import KvError
 
 KEYSPACE: Final = "flood"
 DISTINCT_BATCHES: Final = 50
-STARTS_PER_TURN: Final = 50
-"""A generator that lags starts only this many calls before it reads replies again."""
+STARTS_PER_TURN: Final = 3
+"""A generator that lags starts only this many calls at once, because all clients of a run share its event loop."""
 
 
 class Batch(NamedTuple):
