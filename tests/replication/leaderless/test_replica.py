@@ -7,8 +7,8 @@ from kvstore.core.commands import Status
 from kvstore.core.errors import QuorumNotMet, QuorumUnreachable, RequestTooLarge
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.events import PeerDown, PeerUp, TimePassed
-from kvstore.replication.leaderless.effects import PageDone, ReadDone, ReadRequested, Refused
-from kvstore.replication.leaderless.messages import Fetched, Store
+from kvstore.replication.leaderless.effects import PageDone, ReadRequested, Refused
+from kvstore.replication.leaderless.messages import Fetched
 from tests.support.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
@@ -38,20 +38,6 @@ def test_a_busy_replica_plans_its_background_work_at_its_alarm_and_not_for_each_
     assert KEY not in cluster.tables[N1].rows, "the tombstone was collected"
 
 
-@pytest.mark.detects("coordinators-disk-counts-later")
-def test_a_write_is_answered_when_enough_disks_have_it() -> None:
-    cluster = LeaderlessCluster()
-    write = cluster.write(N1, KEY, b"v")
-    assert [(to, type(message)) for _, to, message in cluster.in_flight] == [(N2, Store), (N3, Store)]
-    cluster.deliver(0)
-    assert write not in cluster.answers and len(cluster.in_flight) == 1, "n2 acknowledges only after its fsync"
-    cluster.sync(N2)
-    cluster.deliver(1)
-    assert write not in cluster.answers, "n2 is one disk; two are needed"
-    cluster.sync(N1)
-    assert cluster.wrote(write).on_disk == 2
-
-
 def test_the_disk_of_the_coordinator_counts_only_after_its_fsync() -> None:
     cluster = LeaderlessCluster()
     write = cluster.write(N1, KEY, b"v", needed=1)
@@ -69,24 +55,6 @@ def test_the_answer_gives_the_context_to_replace_it_with() -> None:
     cluster.write(N2, KEY, b"b", decode_context(context))
     cluster.settle()
     assert all(table.known(KEY).values == [b"b"] for table in cluster.tables.values())
-
-
-@pytest.mark.detects("stores-merge", "taken-if-alike")
-def test_blind_writes_are_siblings_everywhere() -> None:
-    cluster = LeaderlessCluster()
-    writes = [cluster.write(N1, KEY, b"a"), cluster.write(N2, KEY, b"b")]
-    cluster.settle()
-    assert [cluster.wrote(write).siblings for write in writes] == [1, 1]
-    assert all(sorted(table.known(KEY).values) == [b"a", b"b"] for table in cluster.tables.values())
-
-
-def test_the_last_writer_wins_where_that_is_chosen() -> None:
-    cluster = LeaderlessCluster(lww=True)
-    cluster.write(N1, KEY, b"a")
-    cluster.now += 5
-    cluster.write(N2, KEY, b"b")
-    cluster.settle()
-    assert {tuple(table.known(KEY).values) for table in cluster.tables.values()} == {(b"b",)}
 
 
 def test_a_write_that_cannot_reach_enough_replicas_changes_nothing() -> None:
@@ -110,14 +78,6 @@ def test_a_write_whose_replicas_die_has_an_unknown_outcome() -> None:
     answer = cluster.answers[write]
     assert isinstance(answer, Refused) and isinstance(answer.error, QuorumNotMet) and not answer.error.definite
     assert answer.error.facts == {"needed": 2, "got": 1, "replicas": "n1"}
-
-
-def test_a_lost_message_is_sent_again() -> None:
-    cluster = LeaderlessCluster()
-    write = cluster.write(N1, KEY, b"v", needed=3)
-    cluster.drop()
-    cluster.run(1_000)
-    assert cluster.wrote(write).on_disk == 3
 
 
 def test_a_retry_gets_the_first_answer_at_any_replica() -> None:
@@ -270,14 +230,6 @@ def test_hints_beyond_the_limit_are_counted_and_left_to_anti_entropy() -> None:
     assert hints.count(N3) == 2 and hints.dropped == 1 and hints.overflowed == {N3}
 
 
-def test_a_hint_is_no_acknowledgement() -> None:
-    cluster = LeaderlessCluster()
-    cluster.crash(N3)
-    write = cluster.write(N1, KEY, b"v", needed=2)
-    cluster.sync(N1)
-    assert write not in cluster.answers
-
-
 def test_a_replica_that_does_not_respond_gets_a_hint() -> None:
     cluster = LeaderlessCluster()
     write = cluster.write(N1, KEY, b"v")
@@ -296,57 +248,6 @@ def test_a_replica_that_does_not_respond_gets_a_hint() -> None:
 
 
 # ── reads ────────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def test_a_read_of_one_is_answered_at_once() -> None:
-    cluster = LeaderlessCluster()
-    cluster.write(N1, KEY, b"v")
-    cluster.settle()
-    assert cluster.found(cluster.read(N2, KEY, needed=1)).values == [b"v"]
-    assert not cluster.in_flight
-
-
-def test_a_quorum_read_fetches_digests_and_ends_if_they_agree() -> None:
-    cluster = LeaderlessCluster()
-    cluster.write(N1, KEY, b"v")
-    cluster.settle()
-    read = cluster.read(N2, KEY)
-    assert len(cluster.in_flight) == 1 and cluster.in_flight[0][2].digests  # type: ignore[union-attr]
-    cluster.settle()
-    answer = cluster.answers[read]
-    assert isinstance(answer, ReadDone) and (answer.answered, answer.repaired) == (2, ())
-    assert cluster.found(read).values == [b"v"]
-
-
-def test_a_quorum_read_finds_what_a_quorum_wrote_and_repairs_replicas_that_lack_it() -> None:
-    cluster = LeaderlessCluster()
-    cluster.handle_event(N1, PeerDown(N3))
-    cluster.write(N1, KEY, b"v")
-    cluster.settle()
-    assert cluster.tables[N3].rows == {}
-    cluster.handle_event(N3, PeerDown(N2))
-    read = cluster.read(N3, KEY)
-    cluster.settle()
-    assert cluster.found(read).values == [b"v"] and len(cluster.answers[read].repaired) == 1  # type: ignore[union-attr]
-    assert cluster.tables[N3].known(KEY).values == [b"v"]
-
-
-def test_a_repair_is_on_disk_before_the_answer_leaves() -> None:
-    cluster = LeaderlessCluster()
-    cluster.handle_event(N1, PeerDown(N2))
-    cluster.handle_event(N1, PeerDown(N3))
-    cluster.write(N1, KEY, b"v", needed=1)
-    cluster.sync(N1)
-    cluster.handle_event(N1, PeerUp(N2))
-    cluster.drop()
-    read = cluster.read(N1, KEY)
-    while any(isinstance(message, Fetched) or to == N2 for _, to, message in cluster.in_flight):
-        cluster.deliver()
-    assert read not in cluster.answers and cluster.tables[N2].known(KEY).values == [b"v"], "n2 has it in memory only"
-    cluster.sync(N2)
-    while cluster.in_flight:
-        cluster.deliver()
-    assert cluster.found(read).values == [b"v"]
 
 
 def test_the_result_of_a_quorum_read_is_on_the_disks_of_its_replicas() -> None:

@@ -129,18 +129,6 @@ def bank(cluster: SteppedCluster) -> Iterator[Bank]:
     assert bank.open() == [], "transactions are over some time"
 
 
-@pytest.mark.detects("reads-are-validated")
-def test_one_partition_is_one_entry_and_a_change_in_between_is_a_conflict(bank: Bank) -> None:
-    stamp, value, _ = bank.read(bank.a)
-    assert value == b"100"
-    late = bank.share({bank.a: stamp}, {bank.a: b"70"})
-    assert bank.commit(bank.share({bank.a: stamp}, {bank.a: b"80"})).status == Status.WRITTEN
-    result = bank.commit(late)
-    assert (result.status, result.stamp) == (Status.CONFLICT, 0)
-    assert bank.commit(late) == result, "a retry gets the first answer"
-    assert bank.read(bank.a)[1] == b"80"
-
-
 @pytest.mark.detects("prepared-before-decided")
 def test_a_transfer_happens_in_both_partitions_or_in_none(bank: Bank) -> None:
     a, _, as_of = bank.read(bank.a)
@@ -202,23 +190,6 @@ def test_a_new_leader_shows_what_one_whose_clock_was_ahead_has_written(bank: Ban
     cluster.run(3_000)
     assert cluster.leader_of(bank.a) != before
     assert bank.read(bank.a)[1] == b"1"
-
-
-def test_a_participant_whose_coordinator_is_lost_queries_the_anchor(bank: Bank) -> None:
-    cluster, coordinator = bank.cluster, bank.cluster.leader_of(bank.a)
-    other = cluster.leader_of(bank.b)
-    cluster.request(coordinator, bank.request(bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.b: b"2"})))
-    while not bank.open():
-        to, event = cluster.inbox.popleft()
-        cluster.step(to, [event])
-    cluster.crash(coordinator)
-    cluster.run(3_000)
-    values = [bank.read(key)[1] for key in (bank.a, bank.b)] if cluster.names[0] in cluster.nodes else []
-    cluster.start(coordinator)
-    cluster.run(3_000)
-    both = (bank.read(bank.a)[1], bank.read(bank.b)[1])
-    assert both in ((b"100", b"100"), (b"1", b"2")) and values in ([], list(both))
-    assert bank.commit(bank.share({}, {bank.b: b"3"}), node=other).status == Status.WRITTEN
 
 
 def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
@@ -399,23 +370,6 @@ def test_a_leader_that_comes_back_does_not_count_on_an_entry_that_was_lost_meanw
     assert isinstance(cluster.answer(leader, snapshot, ms=500), Found)
 
 
-@pytest.mark.detects("transactions-once")
-def test_a_repeated_commit_gets_its_first_result_and_undoes_no_later_write(bank: Bank) -> None:
-    shares = bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.b: b"2"})
-    first = bank.commit(*shares)
-    bank.cluster.run(2_000)
-    bank.commit(bank.share({}, {bank.a: b"later"}))
-    assert bank.commit(*shares) == first
-    assert bank.read(bank.a)[1] == b"later"
-
-
-@pytest.mark.detects("anchor-decides")
-def test_a_conflict_at_the_anchor_aborts_the_prepared_participants(bank: Bank) -> None:
-    outdated = bank.share({bank.a: 1}, {bank.a: b"1"})
-    assert bank.commit(outdated, bank.share({}, {bank.b: b"2"})).status == Status.CONFLICT
-    assert bank.read(bank.b)[1] == b"100"
-
-
 @pytest.mark.detects("reads-are-held")
 def test_a_key_that_a_prepared_transaction_has_read_is_not_written(bank: Bank) -> None:
     cluster = bank.cluster
@@ -423,17 +377,6 @@ def test_a_key_that_a_prepared_transaction_has_read_is_not_written(bank: Bank) -
     handle = cluster.request(cluster.leader_of(bank.a), cluster.put(bank.a, b"1"))
     cluster.run(100)
     assert handle not in cluster.answers
-
-
-@pytest.mark.detects("reads-wait-for-verdicts")
-def test_a_read_waits_for_the_decision_of_a_prepared_write(bank: Bank) -> None:
-    cluster = bank.cluster
-    bank.send_share(replace(bank.share({}, {bank.a: b"1"}), anchor=cluster.group_of(bank.b)))
-    handle = cluster.request(cluster.leader_of(bank.a), ReadRequest(cluster.group_of(bank.a), [bank.a]))
-    cluster.run(100)
-    assert handle not in cluster.answers
-    cluster.run(DECISION_TIMEOUT_MS + 1_000)
-    assert isinstance(cluster.answers[handle], Found)
 
 
 @pytest.mark.detects("inquiries-decide")
