@@ -71,7 +71,7 @@ class NodeView:
     files: int | None = None
     """The size of its files, of which `disk` bytes are in use."""
     is_cut_off: bool = False
-    """Whether it is DOWN for some peers, but the client or another peer hears it."""
+    """Whether it is DOWN for some peers, but answers the client or reaches another peer."""
     version: str | None = None
     archives: int | None = None
     """The part of `disk` with past writes that are kept beside the logs, for watches and backups."""
@@ -79,7 +79,7 @@ class NodeView:
 
 @dataclass(frozen=True, slots=True)
 class OutageView:
-    """A member that sent no report, and that no other node hears."""
+    """A member that sent no report, and that all other nodes consider down."""
 
     node: str
     down_ms: int | None
@@ -305,7 +305,7 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
     )
 
 
-def hears(report: Report, sender: str) -> bool:
+def gets_heartbeats(report: Report, sender: str) -> bool:
     """Return whether the reporting node gets the heartbeats of another one."""
     return bool(report.get("peers", {}).get(sender, {}).get("up"))
 
@@ -313,15 +313,15 @@ def hears(report: Report, sender: str) -> bool:
 def _with_named_links(reports: Sequence[Report]) -> list[Report]:
     """Correct the reports that call a running node down. One node alone cannot tell that from a cut link."""
     reporting = {report["node"] for report in reports if "groups" in report}
-    heard = {name for report in reports for name in report.get("peers", ()) if hears(report, name)}
-    misnamed = {f"{name} is down": name for name in reporting | heard}
+    connected = {name for report in reports for name in report.get("peers", ()) if gets_heartbeats(report, name)}
+    misnamed = {f"{name} is down": name for name in reporting | connected}
 
     def corrected(report: Report) -> Report:
-        unheard = [misnamed[problem] for problem in report["problems"] if problem in misnamed]
-        if not unheard:
+        peers = [misnamed[problem] for problem in report["problems"] if problem in misnamed]
+        if not peers:
             return report
-        verb = "runs" if len(unheard) == 1 else "run"
-        link = f"cannot hear {format_names(unheard)}, which {verb}; check the network between their peer addresses"
+        verb = "runs" if len(peers) == 1 else "run"
+        link = f"gets no messages from {format_names(peers)}, which {verb}; check the link between the peer addresses"
         return {**report, "problems": [link, *(each for each in report["problems"] if each not in misnamed)]}
 
     return [corrected(report) if "groups" in report else report for report in reports]
@@ -329,7 +329,7 @@ def _with_named_links(reports: Sequence[Report]) -> list[Report]:
 
 def _is_cut_off(stub: Report, reports: Iterable[Report]) -> bool:
     name = stub.get("node", "?")
-    opinions = {hears(report, name) for report in reports if name in report.get("peers", ())}
+    opinions = {gets_heartbeats(report, name) for report in reports if name in report.get("peers", ())}
     return bool(stub.get("cut_off")) or opinions == {True, False}
 
 
@@ -458,8 +458,8 @@ def _partition(members: Sequence[tuple[str, Mapping[str, Any]]], reports: Mappin
     others = [node for node, _ in members if node != name] if not leaders else []
     lags = [leading["commit"] - follower["match"] for follower in leading["followers"] if not follower["down"]]
 
-    # A leader whose report is missing still leads while a follower hears it.
-    followed = [group["leader"] for node, group in members if hears(reports[node], group["leader"])]
+    # A leader whose report is missing still leads while a follower gets its heartbeats.
+    followed = [group["leader"] for node, group in members if gets_heartbeats(reports[node], group["leader"])]
     unreported = [] if leaders else [leader for leader in followed if leader not in reports][:1]
     return PartitionView(
         keyspace=str(leading["keyspace"]) if leading["group"] != METADATA_GROUP else CLUSTER,

@@ -26,13 +26,13 @@ def test_one_cut_link_is_named_and_is_no_outage(one, other):
     reports = reports_after_cutting([(one, other), (other, one)])
     view = combine_reports(reports, False)
     assert (view.up, view.without_leader, view.outages) == (3, 0, ())
-    assert named_links(view) == {(one, f"cannot hear {other}"), (other, f"cannot hear {one}")}
+    assert named_links(view) == {(one, f"gets no messages from {other}"), (other, f"gets no messages from {one}")}
 
     # The web console has only the reports that its own node gets.
     for serving, hidden in ((one, other), (other, one)):
         stub = {"node": hidden, "problems": ["it does not answer"]}
         view = combine_reports([stub if each["node"] == hidden else each for each in reports], False)
-        assert (view.without_leader, named_links(view)) == (0, {(serving, f"cannot hear {hidden}")})
+        assert (view.without_leader, named_links(view)) == (0, {(serving, f"gets no messages from {hidden}")})
         assert not any(each.last_resort or "is down" in each.text for each in findings_of(view, ()))
 
 
@@ -41,7 +41,7 @@ def test_a_node_behind_a_closed_peer_port_is_not_down(node):
     others = [each for each in NODES if each != node]
     view = combine_reports(reports_after_cutting((each, node) for each in others), False)
     assert (view.up, view.without_leader, view.outages) == (3, 0, ())
-    assert named_links(view) == {(node, f"cannot hear {', '.join(others)}")}
+    assert named_links(view) == {(node, f"gets no messages from {', '.join(others)}")}
 
 
 @pytest.mark.parametrize("node", ["n1", "n3"])
