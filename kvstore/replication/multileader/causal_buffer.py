@@ -9,8 +9,8 @@ from typing import Final
 from kvstore.core.causality import Context
 from kvstore.replication.multileader.change_sets import Commit, is_ready
 
-COMMITS_PER_STEP: Final = 1_000
-"""Commits applied in one step. After a state transfer 100,000 may be waiting, which would take seconds."""
+BYTES_PER_STEP: Final = 64 << 10
+"""Commits applied in one step. Under overload or after a state transfer megabytes may wait, which take seconds."""
 
 _Arrived = tuple[Commit, bytes]
 """A commit and its encoded bytes."""
