@@ -93,6 +93,8 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """The sender's `raft.leader_zone`."""
     pause_ms: int = 0
     """How much later than usual the next heartbeat comes (`members/heartbeat_pauses.py`)."""
+    down: list[NodeId] = []
+    """The peers that are down for the sender; empty in an extra heartbeat."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from kvstore.faults import NetworkFaults, SlowDisk, Weather
+from kvstore.faults import NetworkFaults, Partition, SlowDisk, Weather
 from kvstore.node.snapshots.throttle import PART_BYTES_MIN, MoveThrottle, PartSize
 from kvstore.testing import SimCluster
 
@@ -209,6 +209,30 @@ def test_a_large_value_in_one_mode_delays_no_call_in_the_others():
         for mode in ("leader", "leaderless"):
             db.keyspace(mode).put("second", b"")
         assert cluster.now - began < 1
+
+
+@pytest.mark.parametrize("cut", [(), (("n1", "n3"),), (("n3", "n1"),)])
+def test_a_third_leader_forwards_a_write_to_a_distant_one_only_if_its_writer_cannot_deliver_it(cut):
+    with SimCluster(seed=1, mode="multileader", partitions=1) as cluster:
+        db = cluster.client()
+        db.route_to(node="n1")
+        (place,) = db.partitions()
+        cluster.set_distance(round_trip_ms=80)
+        cluster.inject(Weather(THIN, (("n1", "n3"),)))
+        cluster.inject(Partition("one-way", cut))
+        cluster.sleep(6)
+
+        db.put("large", bytes(400_000))
+        cluster.sleep(3)
+        third = cluster._machine("n2").node.replicas.by_id(place.group).replica
+        assert third.links["n3"].sent_commits == len(cut)
+
+
+def test_slow_bulk_writes_stay_at_their_coordinator():
+    with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
+        db = cluster.client(near="n1")
+        cluster.inject(Weather(THIN))
+        assert {db.write(f"{number}", bytes(100_000)).receipt.node for number in range(4)} == {"n1"}
 
 
 def test_a_write_does_not_become_a_hint_while_it_is_under_way_to_the_last_replica():
