@@ -6,9 +6,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
+from kvstore.node.causal import causal_writes
 from kvstore.node.members.outages import OutageTimer
 from kvstore.node.metadata import replacement
-from kvstore.node.requests import write_router
 from kvstore.node.requests.cluster_requests import Outage
 
 
@@ -78,6 +78,6 @@ RULES = (
     Rule(
         "replaceable-nodes-write-twice",
         "A node that may be replaced does not acknowledge a write alone at a client's request.",
-        replace_with(write_router, "_with_second_copy", lambda request, settings: request),
+        replace_with(causal_writes, "_with_second_copy", lambda request, settings: request),
     ),
 )

@@ -3,6 +3,7 @@
 A partition inside a node; start here:
 
     causal_partition.py  the base class of both modes
+    causal_writes.py     accepts the writes of clients
     event_driven.py      turns the node's calls into events of a protocol
     collected_writes.py  writes that wait to be replicated together
     reader_view.py       expiry and merge functions for readers

@@ -6,7 +6,7 @@ are the *witnesses*. Each times the outage itself (`members/outages.py`), and al
 
 No failure detector can tell a lost node from one that is cut off, or that returns while the command is committed. So
 safety does not depend on the node being gone. It is replaced only if every write that it has acknowledged, or still
-could, is also on a witness (`requests/write_router.py` sees to requests that ask for a single disk).
+could, is also on a witness (`causal/causal_writes.py` sees to requests that ask for a single disk).
 """
 
 from collections.abc import Collection, Mapping

@@ -1,6 +1,6 @@
 """Gives the puts of a request the default time to live (ttl) of their keyspace.
 
-`WriteRouter` does this on the node that accepts a write, before the write enters a log. So all replicas store the same
+`WriteIntake` does this on the node that accepts a write, before the write enters a log. So all replicas store the same
 expiry, even while the setting changes. A *share* is the part of a transaction for one partition.
 """
 

@@ -17,7 +17,7 @@ from kvstore.core.errors import (
     TransactionConflict,
 )
 from kvstore.core.versions import CausalVersion
-from kvstore.node.requests import write_router
+from kvstore.node.requests import write_intake
 from kvstore.node.requests.messages import Failure
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
@@ -212,11 +212,11 @@ def test_a_call_that_was_applied_in_part_is_repeated_with_its_operation_ids(monk
     async def work(db):
         await asyncio.gather(*(db.put(key, b"v", if_absent=True) for key in KEYS))
         await asyncio.sleep(2 * NO_SPANNING_S)
-        monkeypatch.setattr(write_router, "check_write", refuse_unless_spanning)
+        monkeypatch.setattr(write_intake, "check_write", refuse_unless_spanning)
         ends = await asyncio.gather(*(db.put(key, b"w") for key in KEYS), return_exceptions=True)
         assert not any(end.definite for end in ends), "the first attempt has written them"
 
-    def refuse_unless_spanning(request, place, check_room, check=write_router.check_write):
+    def refuse_unless_spanning(request, place, check_room, check=write_intake.check_write):
         if not request.spans:
             raise StorageFull()
         return check(request, place, check_room)

@@ -10,7 +10,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions.requests import Commits, LockBatch, LockedReads, TransactionEnd
 from kvstore.core.errors import KvError, OutcomeUnknown, RequestTooLarge, StorageFull, TransactionConflict, WrongType
 from kvstore.node.leader.txn.joint_commit import JointCommit
-from kvstore.node.requests import write_router
+from kvstore.node.requests import write_intake
 from kvstore.node.requests.messages import Failure
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
@@ -134,7 +134,7 @@ def test_a_batch_without_a_response_is_repeated_with_its_operation_ids(cluster, 
         if isinstance(batch, Commits):
             reply = pb.Reply(failure=failure)
             if is_disk_full:
-                monkeypatch.setattr(write_router, "check_write", refuse)
+                monkeypatch.setattr(write_intake, "check_write", refuse)
         on_response(self, batch, reply)
 
     def refuse(request, place, check_room):

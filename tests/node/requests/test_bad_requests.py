@@ -31,7 +31,7 @@ def use(db):
     ("mode", "function"),
     [
         ("leader", "node.requests.open_requests.check_client_batch"),
-        ("leader", "node.requests.write_router.check_write"),
+        ("leader", "node.requests.write_intake.check_write"),
         ("leader", "node.requests.read_router.check_read"),
         ("leader", "node.leader.serving.reads.build_answer"),
         ("leaderless", "replication.leaderless.writes.decide_batch"),

@@ -1,0 +1,93 @@
+"""Takes a write from `WriteRouter` to a partition in leader mode that this node leads."""
+
+from kvstore.core.request_failures import before_any_change
+from kvstore.core.staged_names import is_intents
+from kvstore.core.transaction_messages import (
+    AnyBatch,
+    CommitBatch,
+    CommitRequest,
+    Publication,
+    Release,
+)
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leaderless.intent_writes import IntentWrites
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.handles import is_client_handle
+from kvstore.node.requests.messages import WriteRequest
+from kvstore.node.requests.transaction_writes import TransactionWrites
+from kvstore.node.requests.write_intake import WriteIntake
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspace_table import Place
+
+
+class LeaderWrites:
+    """Queues batches for the log of their Raft group, which proposes them at the end of the step."""
+
+    def __init__(
+        self, *, replicas: Replicas, intake: WriteIntake, intents: IntentWrites, transactions: TransactionWrites
+    ) -> None:
+        self._replicas = replicas
+        self._intake = intake
+        self._intents = intents
+        self._transactions = transactions
+
+    def write(
+        self,
+        out: StepOutput,
+        handle: int,
+        request: WriteRequest,
+        place: Place,
+        partition: LeaderPartition,
+        forwarded: bool,
+    ) -> None:
+        """Accept a write. If that raises KvError, nothing was done."""
+        if is_intents(place.keyspace.settings.name):
+            self._write_intents(out, handle, request, place, partition, forwarded)
+            return
+
+        request, batch = self._intake.decode(request, place)
+        self._submit(out, handle, request, place, partition, batch)
+
+    def _submit(
+        self,
+        out: StepOutput,
+        handle: int,
+        request: WriteRequest,
+        place: Place,
+        partition: LeaderPartition,
+        batch: AnyBatch,
+        *,
+        is_own: bool = False,
+    ) -> None:
+        assert not isinstance(batch, Publication), "only leaderless keyspaces have intents"
+        if isinstance(batch, CommitRequest):
+            self._transactions.commit(out, handle, request, partition, batch)
+        elif isinstance(batch, CommitBatch):
+            self._transactions.commit_all(out, handle, request, partition, batch)
+        elif isinstance(batch, Release):
+            self._transactions.release(out, handle, partition, batch)
+        else:
+            self._intake.check_clock(out, place, batch)
+            partition.write(out, handle, request, batch)
+            self._replicas.touch(partition.carrier.group)
+            self._intake.count(request, place, batch, is_own=is_own)
+
+    def _write_intents(
+        self,
+        out: StepOutput,
+        handle: int,
+        request: WriteRequest,
+        place: Place,
+        partition: LeaderPartition,
+        forwarded: bool,
+    ) -> None:
+        """Accept a write to the hidden keyspace in which leaderless transactions commit."""
+        # The publisher takes a commit over, and submits it again. That second request is this node's own.
+        is_own = not (forwarded or is_client_handle(handle))
+        if not is_own and self._intents.commit(out, handle, request):
+            return
+
+        request, batch = self._intake.decode(request, place)
+        with before_any_change:
+            self._intents.check(request, batch, place, is_own=is_own)
+        self._submit(out, handle, request, place, partition, batch, is_own=is_own)
