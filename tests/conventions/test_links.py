@@ -1,5 +1,6 @@
-"""Links in README.md and docs/ have existing targets, and the table of contents has every page."""
+"""Links in README.md and docs/ have existing targets, also those to functions, and they lead to every page."""
 
+import ast
 import re
 from pathlib import Path
 
@@ -15,6 +16,7 @@ _FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 _HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 _PATH = re.compile(r"`((?:kvstore|tests|cluster|chaos|bench|proto|docs)/[\w/.-]*|\w[\w/]*/\w+\.py)`")
+_SOURCE_LINK = re.compile(r"\[`([\w.]+)`\]\(([^)\s]+\.py)\)")
 _PACKAGE = re.compile(r"`(kvstore(?:\.[a-z_]+)+)`")
 
 
@@ -55,9 +57,34 @@ def test_packages_exist() -> None:
         assert ROOT.joinpath(*package.split(".")).is_dir(), f"{package}: no such package"
 
 
-def test_the_contents_and_the_site_list_every_page() -> None:
+def defined_names(scope):
+    """Yield the functions and classes of a module, and their members as `Class.method`."""
+    for node in scope.body:
+        if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
+            yield node.name
+            yield from (f"{node.name}.{member}" for member in defined_names(node))
+
+
+def test_the_guide_to_the_source_links_each_function_to_the_file_that_defines_it() -> None:
+    guide = DOCS / "internals" / "architecture.md"
+    links = _SOURCE_LINK.findall(text_of(guide))
+    assert len(links) == text_of(guide).count(".py)") > 0, "the text of a link to a module names a function or class"
+    for name, path in links:
+        module = ast.parse((guide.parent / path).read_text(encoding="utf-8"))
+        assert name in defined_names(module), f"{path} does not define {name}"
+
+
+def test_links_lead_from_the_front_page_to_every_page() -> None:
+    """In the repository, the manual has no navigation bar."""
+    reached = [DOCS / "README.md"]
+    for page in reached:
+        targets = {(page.parent / link.partition("#")[0]).resolve() for link in _LINK.findall(text_of(page))}
+        reached += [each for each in PAGES if each.resolve() in targets and each not in reached]
+    assert set(reached) == set(PAGES)
+
+
+def test_the_site_lists_every_page() -> None:
     pages = {str(page.relative_to(DOCS)) for page in PAGES}
-    assert {"README.md", *_LINK.findall(text_of(DOCS / "README.md"))} == pages
     assert set(re.findall(r"\S+\.md", (ROOT / "mkdocs.yml").read_text(encoding="utf-8"))) == pages
 
 
