@@ -27,7 +27,7 @@ OMITTED_MIN = 4
 """With fewer actors to omit, a vector stays whole."""
 
 
-class CommonWrites(NamedTuple):
+class WritesOnAllReplicas(NamedTuple):
     """What the vectors of all replicas had in common at some time."""
 
     counters: Context
@@ -58,14 +58,14 @@ class CommonWrites(NamedTuple):
         return short | later_actors | {CHECKSUM_KEY: _checksum(_unnamed(vector, short))}
 
 
-NO_COMMON_WRITES: Final = CommonWrites({}, frozenset())
+NO_COMMON_WRITES: Final = WritesOnAllReplicas({}, frozenset())
 
 
-def find_common_writes(vectors: Sequence[Context], present_actors: Collection[int]) -> CommonWrites:
+def find_common_writes(vectors: Sequence[Context], present_actors: Collection[int]) -> WritesOnAllReplicas:
     """Compare the vectors on the disks of all replicas. Their present actors are never omitted."""
     equal = set.intersection(*(set(vector.items()) for vector in vectors))
     counters = {actor: counter for actor, counter in equal if actor not in present_actors}
-    return CommonWrites(counters, frozenset().union(*vectors))
+    return WritesOnAllReplicas(counters, frozenset().union(*vectors))
 
 
 def has_applied(vector: Context, seen: Context) -> bool:
