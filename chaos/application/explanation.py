@@ -211,7 +211,7 @@ def _notable_calls(trial: Trial) -> set[Call]:
     failed = [call for call in calls if _has_failed(call)]
     slow = [call for call in calls if call.outcome is Outcome.OK and _duration_of(call) >= SLOW_S]
     # A write that others have overtaken is the most suspicious. Locks and queues wait without any fault, too.
-    slow.sort(key=lambda call: (call.method in ("acquire", "take"), not _overtaking(call, calls), call.is_read))
+    slow.sort(key=lambda call: (call.method in ("acquire", "take"), not _overtaking(call, calls), -_duration_of(call)))
     ranks = zip_longest(in_doubt[:EXAMPLES], slow[: 1 if in_doubt else EXAMPLES], failed[:EXAMPLES])
     remarkable = [call for rank in ranks for call in rank if call is not None]
 
@@ -228,10 +228,11 @@ def _notable_calls(trial: Trial) -> set[Call]:
 
 
 def _with_neighbours(call: Call, calls: Sequence[Call]) -> list[Call]:
-    """Return a call with the previous and the next one of its caller."""
+    """Return a call with the previous and the next one of its caller; a failed release with the work under its lock."""
     own = [each for each in calls if each.caller == call.caller]
     place = own.index(call)
-    return own[max(0, place - 1) : place + 2]
+    before = EXAMPLES if call.method == "release" and _has_failed(call) else 1
+    return own[max(0, place - before) : place + 2]
 
 
 def _overtaking(call: Call, calls: Sequence[Call]) -> list[Call]:
