@@ -63,7 +63,7 @@ def removed_parts(resets: Leaf) -> list[Part]:
 
 def subtracted(content: Fields, histories: Leaf, removed: Iterable[Part]) -> Fields:
     """Return the content without the additions of these parts."""
-    continued = _continued_sums(histories)
+    continued = continued_sums(histories)
     oldest_first = sorted(each for each in removed if (each.actor, each.first) in continued)
     if not oldest_first:
         return content  # the usual case
@@ -71,7 +71,7 @@ def subtracted(content: Fields, histories: Leaf, removed: Iterable[Part]) -> Fie
     return _subtracted(content, histories, totals, ())
 
 
-def _continued_sums(histories: Leaf) -> set[Dot]:
+def continued_sums(histories: Leaf) -> set[Dot]:
     """Return the dot of the first addition of each part that has a history."""
     return {(actor, first) for (actor, _), (first, _) in histories.items()}
 
@@ -113,7 +113,7 @@ def with_reset(resets: Leaf, removed: list[Part], histories: Leaf, dot: Dot, sta
     if not removed:
         return resets
 
-    continued = _continued_sums(histories)
+    continued = continued_sums(histories)
     latest = {(each.path_hash, each.actor): each for each in sorted([*removed_parts(resets), *removed])}
     relevant = set(latest.values())
 

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from kvstore.core.causality import Context, descends, joined
 from kvstore.core.crdt import deltas
-from kvstore.core.crdt.counter_resets import Part
+from kvstore.core.crdt.counter_resets import Part, continued_sums
 from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf
 from kvstore.core.crdt.maps import Fields
 from kvstore.core.crdt.state import EMPTY_EXPIRES, State
@@ -60,6 +60,7 @@ class ExpiryTimes:
         """All of it, whether it has expired or not."""
         self._entries = state.fields.get(Type.EXPIRY, EMPTY_STORE)
         self._scopes = state.fields.get(Type.EXPIRY_SCOPE, EMPTY_STORE)
+        self._histories = state.fields.get(Type.SUM_HISTORY, EMPTY_STORE)
         self.newest = merged_entry(self._entries) if self._entries else None
 
         newest_first = sorted(self._entries, key=self._entries.__getitem__, reverse=True)
@@ -98,8 +99,12 @@ class ExpiryTimes:
         return max(self._all_times, default=EMPTY_EXPIRES)
 
     def next_after(self, wall: int) -> int:
-        """Return when more of the content expires."""
-        return min((time for time in self._all_times if time > wall), default=NEVER)
+        """Return when more of the content expires. That may be only the earlier additions within a sum."""
+        times = set(self._all_times)
+        if self.last > wall and (parts := self._seen_parts()):
+            continued = continued_sums(self._histories)
+            times.update(self.of(part.dot) for part in parts if (part.actor, part.first) in continued)
+        return min((time for time in times if time > wall), default=NEVER)
 
     def content_at(self, wall: int) -> Fields:
         """Return the content that has not expired."""
@@ -112,8 +117,10 @@ class ExpiryTimes:
 
     def expired_parts(self, wall: int) -> list[Part]:
         """Return the parts of counters that an expiry has seen, and has ended by this time."""
-        seen = (Part(*each) for _, parts in self._scopes.values() for each in parts)
-        return [part for part in seen if self.of(part.dot) <= wall]
+        return [part for part in self._seen_parts() if self.of(part.dot) <= wall]
+
+    def _seen_parts(self) -> list[Part]:
+        return [Part(*each) for _, parts in self._scopes.values() for each in parts]
 
     def repeated(self, dot: Dot, seen: Context) -> Fields:
         """Return the register and its scopes after an update that keeps the newest expiry."""

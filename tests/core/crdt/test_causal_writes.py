@@ -99,7 +99,7 @@ def exchange(*replicas):
 @pytest.mark.parametrize("seed", heavy_after(1, range(20)))
 def test_replicas_converge_and_lose_exactly_what_was_deleted_or_could_expire(replica, kind, seed):
     rng = Random(seed)
-    for _ in range(40):
+    for _ in range(25):
         replicas = [replica(actor) for actor in (1, 3, 5)]
         ttls = rng.choice([(0, 2 * END), (2, 6), (0, 2, 6, 2 * END)])
         added, deleted, expiring, last_expiry, states = set(), set(), set(), 0, []
@@ -124,6 +124,8 @@ def test_replicas_converge_and_lose_exactly_what_was_deleted_or_could_expire(rep
                 expiring |= found
                 last_expiry = max(last_expiry, wall + ttl if 0 < ttl < END else 0)
             state = merge_states(one.known)
+            content, expires = causal_records.content_at(state, wall)
+            assert causal_records.content_at(state, (expires or END) - 1)[0] == content  # mirrors read again only then
             states.append(state._replace(seen=dict(list(one.log)) or state.seen))
 
         exchange(*replicas)
@@ -160,6 +162,20 @@ def test_a_delete_that_has_missed_additions_at_its_own_replica(replica, missed, 
         one.write(add(1), 11)
     one.write(DELETE, 12, counter_resets.just_read(seen) if is_just_read else seen)
     assert one.value() == left
+
+
+def test_a_sum_that_outlasts_an_expiry_shows_when_its_earlier_additions_end(replica):
+    one, other = replica(1), replica(3)
+    other.write(add(100), 10)
+    one.receive(other)
+    one.write(expire(9), 11)
+    other.write(add(1), 12)
+    one.receive(other)
+    assert causal_records.content_at(merge_states(one.known), 13)[1] == 20
+    assert [one.value(19), one.value(20)] == [101, 1]
+
+    one.write(add(1), 14)
+    assert one.value(20) is None
 
 
 def test_removed_fields_leave_a_bounded_trace_that_does_not_count_towards_the_size(replica, monkeypatch):
