@@ -116,6 +116,7 @@ async def test_a_quiet_client_overtakes_a_flood_without_users(tmp_path):
         await quiet.send(calls=[get(1, group, b"k")])
         await quiet.answers(1)
         assert node.operations["read"] < count / 2
+        assert cluster.one.metrics.registry.get_sample_value("kvstore_fairness_delays_total") > 0
         assert not any(map(error_of, await flood.answers(*range(count))))
         assert list(flood.replies) == list(range(count)) and not cluster.one.gate.scheduler.busy
         flood.cancel()
