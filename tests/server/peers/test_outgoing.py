@@ -67,3 +67,13 @@ async def test_the_end_of_one_connection_ends_all_and_the_peer_is_dialled_again(
     receivers[2].transport.abort()
     await until(lambda: all(each.transport.is_closing() for each in receivers[:4]), "a connection is left")
     await until(lambda: len(receivers) == 5 and receivers[4].data and link.main.connected, "it is not dialled again")
+
+
+@pytest.mark.parametrize(("growth_bytes", "stalled_s"), [(-1_000, 0), (0, 2), (100, 2), (50_000, 0)])
+async def test_a_send_queue_that_shrinks_or_is_refilled_has_not_stalled(
+    connected, monkeypatch, growth_bytes, stalled_s
+):
+    link, _ = connected
+    sizes = (100_000 + number * growth_bytes for number in range(4))
+    monkeypatch.setattr(outgoing, "unacknowledged_bytes", lambda socket: next(sizes))
+    assert [link.main.stalled_s(now) for now in range(4)][-1] == stalled_s
