@@ -146,6 +146,9 @@ class CommitsCall(CausalCall[Commit]):
         receipt = Receipt.of(reply.receipt)
         self._finish([(part, receipt) for part in parts], reply.receipt)
 
+    def written_keys(self) -> Sequence[bytes]:
+        return [command.key for each in self._operations for command in each.commands]
+
     def error_at(self, position: int, error: KvError) -> KvError:
         first = self._operations[position].commands[0]
         operation = OperationId(self._runtime.operation_ids.client, first.sequence)

@@ -160,3 +160,19 @@ def test_direct_calls_to_real_nodes_follow_their_writes(patient_clients):
         cluster.partition([1], [2, 3])
         count(cluster, db, 10)
         assert db.get("total") == b"10"
+
+
+def test_a_delete_does_not_miss_the_own_causal_commit_at_a_crashed_leader(cluster):
+    client = cluster.client()
+    client.create_keyspace("claims", mode="multileader", partitions=1)
+    db = client.keyspace("claims")
+    first_leader = db.write("probe", b"v", if_absent=True, level="causal").receipt.node
+    cluster.partition([first_leader])
+    db.put("claim", b"ann", if_absent=True, level="causal")
+    cluster.kill(first_leader)
+    cluster.heal()
+    with pytest.raises(NotReady, match=f"when {first_leader} is back"):
+        db.delete("claim")
+
+    cluster.start(first_leader)
+    assert db.delete("claim")
