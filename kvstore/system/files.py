@@ -180,9 +180,10 @@ def is_private_folder(folder: Path) -> bool:
 def check_local_path(path: str) -> None:
     """Raise ValueError if a path begins like s3:/bucket or user@host:/folder, which name a place on another machine.
 
-    A drive letter is valid, and so is a time of day, as in backup-08:00.
+    A drive letter is valid, and so is a time of day, as in backup-08:00. An address with a port is not.
     """
     first_part = re.split(r"[/\\]", path)[0]
-    place, colon, _ = re.sub(r"\d\d(:\d\d)+", "", first_part).partition(":")
+    without_times = re.sub(r"(?<![\d.])\d\d(:\d\d)+(?!\d)", "", first_part)
+    place, colon, _ = without_times.partition(":")
     if colon and len(place) > 1:  # the message omits the rest, which may have a password
         raise ValueError(f"a path that begins with {place}: is on this machine; if you mean that, make it absolute")
