@@ -6,6 +6,7 @@ application's calls from those by which the client implements them.
 
 import asyncio
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -17,7 +18,7 @@ from threading import current_thread
 from types import FrameType
 from typing import Any, Final
 
-from pytest import MonkeyPatch
+from pytest import MonkeyPatch, fail
 
 from chaos.history import REFUSED, Operation, Outcome
 from chaos.reporting.formatting import shorten
@@ -25,7 +26,7 @@ from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.records import Record
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.sync.loop_thread import Handle
-from kvstore.core.errors import KvError, LockHeld, NotFound, PreconditionFailed, TransactionConflict
+from kvstore.core.errors import InvalidRequest, KvError, LockHeld, NotFound, PreconditionFailed, TransactionConflict
 from kvstore.core.versions import Version
 from kvstore.testing.sim_cluster import SimCluster
 from kvstore.testing.threads import SimThread
@@ -52,6 +53,7 @@ _READS: Final = frozenset(
 )
 _ANSWERS: Final = (NotFound, PreconditionFailed, TransactionConflict, LockHeld)
 _VALUE_WIDTH: Final = 32
+INVALID_REPEATS_MAX: Final = 100
 Method = Callable[..., Any]
 
 
@@ -73,6 +75,8 @@ class Call:
     is_cancelled: bool = False
     is_refused: bool = False
     """Whether its error is an answer, such as a condition that does not hold."""
+    invalid_because: str = ""
+    """The message of an error that no fault causes and no retry cures, such as a value of the wrong type."""
 
     @property
     def is_in_doubt(self) -> bool:
@@ -99,6 +103,7 @@ class CallRecorder:
         self._calls = calls
         self._on_call = on_call
         self._workers: dict[object, str] = {}
+        self._invalid_calls = Counter[str]()
 
     def install(self, patch: MonkeyPatch) -> None:
         for owner, attribute, name in _recorded_methods():
@@ -144,9 +149,18 @@ class CallRecorder:
             yield
         except BaseException as error:
             _raised(call, error)
+            if call.invalid_because:
+                self._count_invalid(call)
             raise
         finally:
             call.ended = self._cluster.now
+
+    def _count_invalid(self, call: Call) -> None:
+        """End a loop that would repeat an invalid call for ever. No `except Exception` catches pytest's failure."""
+        what = f"{call.text} at {call.source}"
+        self._invalid_calls[what] += 1
+        if self._invalid_calls[what] >= INVALID_REPEATS_MAX:
+            fail(f"{what} was tried {INVALID_REPEATS_MAX} times, but is invalid: {call.invalid_because}")
 
     def _describe(
         self, receiver: Any, name: str, arguments: tuple[Any, ...], options: Mapping[str, Any], source: str
@@ -223,6 +237,7 @@ def _raised(call: Call, error: BaseException) -> None:
     may_have_run = error.maybe_applied if isinstance(error, KvError) else call.is_cancelled
     name = "cancelled" if call.is_cancelled else type(error).__name__
     call.is_refused = isinstance(error, _ANSWERS)
+    call.invalid_because = str(error) if isinstance(error, InvalidRequest) and not may_have_run else ""
 
     if may_have_run and not call.is_read:
         call.result = f"IN DOUBT ({name})"

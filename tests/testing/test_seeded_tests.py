@@ -10,7 +10,8 @@ from kvstore.errors import InvalidRequest
 from tests.support.user_project import run_pytest
 
 PROJECT = """
-import asyncio, functools, itertools, random, time, uuid
+import asyncio, atexit, functools, itertools, random, socket, time, uuid
+from time import sleep
 import kvstore, pytest
 
 pytestmark = pytest.mark.kvstore(nodes=1, seeds=2)
@@ -77,6 +78,32 @@ def test_no_block(kv_sim): ...
 @pytest.mark.kvstore(nemesis="kil")
 def test_wrong_name(kv_sim): ...
 
+def test_imported_sleep(kv_sim):
+    import late
+    began = kv_sim.now
+    sleep(1)
+    late.sleep(1)
+    assert kv_sim.now == pytest.approx(began + 2, abs=0.01)
+
+def put_text():
+    try:
+        return db.put("a", "text")
+    except Exception:
+        return None
+
+def test_hidden_mistake(kv_sim):
+    put_text()
+
+def test_endless_retry(kv_sim):
+    kv_sim.concurrently(lambda: any(put_text() for _ in range(1000)))
+
+listener = socket.create_server(("127.0.0.1", 0))
+atexit.register(listener.close)
+production = kvstore.Client(f"kv://127.0.0.1:{listener.getsockname()[1]}")
+
+def test_forgotten_fixture():
+    production.get("a")
+
 def test_skipped(kv_sim):
     pytest.skip()
 
@@ -88,10 +115,11 @@ def test_expected(kv_sim):
 
 def test_each_kind_of_result(tmp_path):
     (tmp_path / "test_it.py").write_text(PROJECT, "utf-8")
+    (tmp_path / "late.py").write_text("from time import sleep", "utf-8")
     output = run_pytest(
         tmp_path, "-p", "asyncio", "--asyncio-mode=auto", "-o", "asyncio_default_fixture_loop_scope=function"
     )
-    assert "5 failed, 3 passed, 1 skipped, 1 xfailed, 1 error" in output, output
+    assert "7 failed, 5 passed, 1 skipped, 1 xfailed, 1 error" in output, output
     sections = re.findall(r"^_+ [\w ]*?(test_\w+) _+$(.*?)(?=^[_=]{3})", output, re.MULTILINE | re.DOTALL)
     of = {name: " ".join(text.split()) for name, text in sections}
 
@@ -103,6 +131,9 @@ def test_each_kind_of_result(tmp_path):
     assert "NOT REPEATABLE" in of["test_kept_state"] and "It uses" not in of["test_kept_state"]
     assert "No fault was injected" in of["test_no_block"]
     assert "there is no fault kil;" in of["test_wrong_name"]
+    assert re.search(r"test_hidden_mistake: .* is INVALID: a value must be bytes", output)
+    assert "was tried 100 times, but is invalid: a value must be bytes" in of["test_endless_retry"]
+    assert "nothing was sent. Let the test request kv_sim" in of["test_forgotten_fixture"]
 
     (report,) = tmp_path.rglob("test_race-*.html")
     assert "&lt;n&gt;" in report.read_text("utf-8") and "<n>" not in report.read_text("utf-8")
