@@ -53,7 +53,7 @@ _READS: Final = frozenset(
 )
 _ANSWERS: Final = (NotFound, PreconditionFailed, TransactionConflict, LockHeld)
 _VALUE_WIDTH: Final = 32
-INVALID_REPEATS_MAX: Final = 100
+FAILURES_MAX: Final = 100
 Method = Callable[..., Any]
 
 
@@ -103,7 +103,8 @@ class CallRecorder:
         self._calls = calls
         self._on_call = on_call
         self._workers: dict[object, str] = {}
-        self._invalid_calls = Counter[str]()
+        self._failures = Counter[tuple[str, str]]()
+        """By source and text of a call: its errors since its last success that are not retryable."""
 
     def install(self, patch: MonkeyPatch) -> None:
         for owner, attribute, name in _recorded_methods():
@@ -149,18 +150,20 @@ class CallRecorder:
             yield
         except BaseException as error:
             _raised(call, error)
-            if call.invalid_because:
-                self._count_invalid(call)
+            if isinstance(error, KvError) and not error.retryable and not call.is_refused:
+                self._count_failure(call, error)
             raise
+        else:
+            del self._failures[call.source, call.text]
         finally:
             call.ended = self._cluster.now
 
-    def _count_invalid(self, call: Call) -> None:
-        """End a loop that would repeat an invalid call for ever. No `except Exception` catches pytest's failure."""
-        what = f"{call.text} at {call.source}"
-        self._invalid_calls[what] += 1
-        if self._invalid_calls[what] >= INVALID_REPEATS_MAX:
-            fail(f"{what} was tried {INVALID_REPEATS_MAX} times, but is invalid: {call.invalid_because}")
+    def _count_failure(self, call: Call, error: KvError) -> None:
+        """End a loop that would repeat a call for ever. No `except Exception` catches pytest's failure."""
+        self._failures[call.source, call.text] += 1
+        if self._failures[call.source, call.text] >= FAILURES_MAX:
+            message = f"{call.text} has failed {FAILURES_MAX} times in a row, and a retry does not help: {error}"
+            raise fail.Exception(message) from None
 
     def _describe(
         self, receiver: Any, name: str, arguments: tuple[Any, ...], options: Mapping[str, Any], source: str

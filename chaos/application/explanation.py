@@ -36,6 +36,8 @@ from kvstore.faults import (
 from kvstore.faults.units import SECOND
 
 CALLS_SHOWN: Final = 18
+CALLS_LEFT_OUT_MIN: Final = 3
+"""A shorter gap saves little space, and often has the other half of a race."""
 CALLS_IN_REPORT: Final = 2_000
 EXAMPLES: Final = 3
 """How many calls of each remarkable kind are shown with their neighbours."""
@@ -182,16 +184,16 @@ def _events(trial: Trial) -> list[ScheduledFault]:
 
 def _timeline(trial: Trial, shown: set[Call]) -> Iterator[Row]:
     """Yield faults and calls in the order of time. A call stands where it has ended, because a slow one acts late."""
-    rows: list[tuple[float, Row | None]] = []
-    rows += [(_end_of(call), _call_row(call) if call in shown else None) for call in trial.calls]
-    rows += [(at, Row(f"{at:.3f} s", "", _in_words(fault), role="fault")) for at, fault in _events(trial)]
+    entries = [(_end_of(call), _call_row(call), call in shown) for call in trial.calls]
+    entries += [(at, Row(f"{at:.3f} s", "", _in_words(fault), role="fault"), True) for at, fault in _events(trial)]
+    entries.sort(key=lambda entry: entry[0])
 
-    in_order = (row for _, row in sorted(rows, key=lambda each: each[0]))
-    for is_left_out, some in groupby(in_order, key=lambda row: row is None):
-        if is_left_out:
-            yield Row("", "", f"({counted(len(list(some)), 'other call')})")
+    for is_shown, some in groupby(entries, key=lambda entry: entry[2]):
+        rows = [row for _, row, _ in some]
+        if is_shown or len(rows) < CALLS_LEFT_OUT_MIN:
+            yield from rows
         else:
-            yield from filter(None, some)
+            yield Row("", "", f"({counted(len(rows), 'other call')})")
 
 
 def _call_row(call: Call) -> Row:

@@ -4,8 +4,11 @@ import re
 
 import pytest
 
+from chaos.application.calls import Call
 from chaos.application.case import Case
-from chaos.application.trial import choices_of
+from chaos.application.explanation import as_text
+from chaos.application.trial import Trial, choices_of
+from chaos.history import Outcome
 from kvstore.errors import InvalidRequest
 from tests.support.user_project import run_pytest
 
@@ -132,12 +135,19 @@ def test_each_kind_of_result(tmp_path):
     assert "No fault was injected" in of["test_no_block"]
     assert "there is no fault kil;" in of["test_wrong_name"]
     assert re.search(r"test_hidden_mistake: .* is INVALID: a value must be bytes", output)
-    assert "was tried 100 times, but is invalid: a value must be bytes" in of["test_endless_retry"]
+    assert "100 times in a row, and a retry does not help: a value must be bytes" in of["test_endless_retry"]
     assert "nothing was sent. Let the test request kv_sim" in of["test_forgotten_fixture"]
 
     (report,) = tmp_path.rglob("test_race-*.html")
     assert "&lt;n&gt;" in report.read_text("utf-8") and "<n>" not in report.read_text("utf-8")
     assert "has failed before, and still fails" in run_pytest(tmp_path, "-k", "race")
+
+
+def test_the_timeline_leaves_out_only_longer_runs_of_calls():
+    calls = [Call(f"worker {at % 2}", "put", f"put({at})", "", "", at, at, Outcome.OK) for at in range(40)]
+    calls[20].outcome = Outcome.UNKNOWN
+    text = as_text(Trial(Case(0), "kill", calls), ["It fails."])
+    assert "(18 other calls)" in text and all(f"put({at})" in text for at in range(18, 23))
 
 
 @pytest.mark.parametrize("text", ["7", "-1:none", "7.2:1,8"])
