@@ -187,3 +187,5 @@ def check_local_path(path: str) -> None:
     place, colon, _ = without_times.partition(":")
     if colon and len(place) > 1:  # the message omits the rest, which may have a password
         raise ValueError(f"a path that begins with {place}: is on this machine; if you mean that, make it absolute")
+    if re.match(r"(s3|gs|gcs|az|abfs|sftp)//", path):
+        raise ValueError(f"{first_part}// lacks the colon of a URL; if you mean a local path, make it absolute")
