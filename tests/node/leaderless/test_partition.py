@@ -6,6 +6,7 @@ import pytest
 from kvstore.core.causality import EMPTY_VERSIONS, decode_context, encode_context
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, Status, decode_batch, decode_results, encode
 from kvstore.core.errors import UnknownKeyspace
+from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.effects import ClientRequest
 from kvstore.node.requests.messages import (
@@ -380,7 +381,7 @@ def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) 
     before = host.replica.last.index
     monkeypatch.setattr("kvstore.node.causal.collected_writes.BATCH_BYTES_MAX", 1)
     requested = [
-        ClientRequest(client, put_of(carts, client, b"k%d" % client), Millis(1 << 40))
+        ClientRequest(client, put_of(carts, client, b"k%d" % client), Millis(1 << 40), NEWEST_LEVEL)
         for client in (1_000, 1_001, 1_002)
     ]
     carts.step(N1, requested)
@@ -394,7 +395,7 @@ def test_collected_writes_of_a_dropped_keyspace_are_not_applied() -> None:
     host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
     assert host is not None
     out, request = StepOutput(carts.instant()), put_of(carts, 80, b"k")
-    host.write(out, 1_000, request, decode_batch(request.commands), Millis(1 << 40))
+    host.write(out, 1_000, request, decode_batch(request.commands), Millis(1 << 40), NEWEST_LEVEL)
     assert host.has_collected_writes and not host.finish(out, may_propose=False) and host.has_collected_writes
     host.fail_open_requests(out, UnknownKeyspace("the keyspace was dropped"))
     ((handle, answer),) = out.effects.replies
@@ -422,7 +423,7 @@ def test_a_collected_read_is_refused_if_its_partition_ends_in_the_same_step(end:
     host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
     assert host is not None
     out = StepOutput(carts.instant())
-    host.read(out, 1_000, ReadRequest(carts.group(), [b"k"]), Millis(1 << 40))
+    host.read(out, 1_000, ReadRequest(carts.group(), [b"k"]), Millis(1 << 40), NEWEST_LEVEL)
 
     if end == "dropped":
         host.fail_open_requests(out, UnknownKeyspace("the keyspace was dropped"))

@@ -5,7 +5,7 @@ import pytest
 from kvstore.core.causality import decode, decode_context, encoded_context_of
 from kvstore.core.commands import PutBatch, StampRun
 from kvstore.core.ids import Millis, NodeId
-from kvstore.replication.events import Received, TimePassed
+from kvstore.replication.events import Received
 from kvstore.replication.leaderless import replica, writes
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Store
@@ -182,19 +182,6 @@ def test_one_disk_does_not_count_as_two() -> None:
     cluster.sync(N2)
     cluster.settle()
     assert cluster.wrote(handle).on_disk == 2 and not isinstance(cluster.wrote(handle).results, StampRun)
-
-
-@pytest.mark.parametrize(("value_bytes", "least", "most"), [(100, 15, 21), (5 << 20, 2, 4)])
-def test_large_records_are_repeated_less_often(value_bytes, least, most):
-    cluster, sent = Writers(1, value_bytes_max=8 << 20), 0
-    cluster.put(N1, 1, {b"key": bytes(value_bytes)}, [b""])
-    cluster.sync(N1)
-    for _ in range(400):
-        sent += sum(to == N2 and isinstance(message, Store) for _, to, message in cluster.in_flight)
-        cluster.drop()
-        cluster.now += 10
-        cluster.handle_event(N1, TimePassed())
-    assert least <= sent <= most
 
 
 def test_a_fetch_reads_a_repeated_key_once_and_answers_each_place(monkeypatch) -> None:

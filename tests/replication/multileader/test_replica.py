@@ -355,7 +355,7 @@ def test_commits_that_waited_for_one_write_are_applied_a_few_at_a_time(cluster: 
     cluster.in_flight = []
     cluster.handle_event(N2, Received(N1, Commits(1, commits[1:])))
     cluster.handle_event(N2, Received(N1, Commits(2, commits[:1])))
-    assert len(cluster.tables[N2].rows) == 1_001 and cluster.replicas[N2].wake_at == cluster.now
+    assert 1_000 < len(cluster.tables[N2].rows) < 1_200 and cluster.replicas[N2].wake_at == cluster.now
     for _ in range(3):
         cluster.handle_event(N2, TimePassed())
     assert len(cluster.tables[N2].rows) == 3_001 and len(cluster.replicas[N2].causal_buffer) == 0

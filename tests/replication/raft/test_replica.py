@@ -105,6 +105,7 @@ def test_every_event_and_message_is_handled_in_every_role(kind: type) -> None:
         "commit": Index(0),
         "sent_at": Millis(1),
         "at": Millis(1),
+        "ms": Millis(1),
         "match": Index(0),
         "sent": Index(0),
         "context": 0,
