@@ -1,5 +1,7 @@
 """Liveness of peers and trust in the own disk: all cases of the founding, restarts, silence and clocks."""
 
+from msgspec.structs import replace
+
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
 from kvstore.node.effects import ClusterFormation, NodeHeartbeat
 from kvstore.node.members.identity import Identity
@@ -244,3 +246,28 @@ def test_peers_without_any_heartbeat_are_reported_down_once_after_a_timeout() ->
         assert node.is_down(N3) == (step * HEARTBEAT_MS > ELECTION_TIMEOUT_MS + HEARTBEAT_MS) or reported
         reported += node.check_timeouts(now)[1]
     assert reported == [N3] and node.is_down(N3) and not node.is_down(N2)
+
+
+# ── heartbeats on several channels ──
+
+
+def accepts_after(*arrivals):
+    """Return whether messages are accepted after each heartbeat, given as its time, its position and its kind."""
+    node = alive()
+    accepted = []
+    for sent_at, position, kind in arrivals:
+        sent = replace(heartbeat(22), monotonic=sent_at, position=position, starts=[(1, 1)], extra=kind == "extra")
+        node.on_heartbeat(N2, sent, at(1_000))
+        accepted.append(node.accepts(N2, 1))
+    return accepted
+
+
+def test_overtaken_heartbeats_do_not_make_a_disk_look_older() -> None:
+    late = [(200, 6, "regular"), (250, 7, "extra"), (300, 8, "regular"), (310, 8, "extra")]
+    assert all(accepts_after((100, 5, "regular"), (310, 9, "extra"), *late))
+
+
+def test_a_machine_that_is_restored_with_its_memory_has_an_older_disk() -> None:
+    before = [(200, 5, "regular"), (210, 9, "extra")]
+    assert accepts_after(*before, (100, 4, "regular")) == [True, True, False]
+    assert accepts_after(*before, (300, 5, "regular")) == [True, True, False]
