@@ -140,3 +140,9 @@ def test_the_busiest_keys_and_clients_of_all_nodes_are_added_up(kvstore: Command
         "10.0.0.9         web   1,900\n"
         "10.0.0.8         -        80\n"
     )
+
+
+def test_a_node_that_is_cut_off_is_not_shown_as_down(kvstore: CommandLine) -> None:
+    silent = {"node": "n3", "healthy": False, "problems": ["it reaches no peer"], "cut_off": True}
+    kvstore.client.store.reports = [report("n1"), report("n2"), silent]
+    assert "n3    cut off" in kvstore("top", "--once", "--interval", "1ms", "-o", "table").text
