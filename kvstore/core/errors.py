@@ -227,7 +227,15 @@ class TlsError(Unavailable, definite=True, exit_code=8):
 
 
 class DeadlineExceeded(KvError, TimeoutError, definite=False, retryable=True, exit_code=6):
-    """No answer within the deadline. A write may have happened; check with `outcome(operation)`."""
+    """No answer within the deadline. A write may have happened; check with `outcome(operation)`.
+
+    If the client has held the call back because of an overload, nothing was written, and `maybe_applied` is false.
+    """
+
+    def __init__(self, message: str = "", **facts: Any) -> None:
+        super().__init__(message, **facts)
+        if facts.get("unsent"):
+            vars(self)["definite"] = True
 
 
 class OutcomeUnknown(KvError, definite=False, retryable=True, exit_code=6):

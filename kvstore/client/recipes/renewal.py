@@ -11,7 +11,6 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from kvstore.client.rpc.request_batch import is_renewing
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import ClientClosed, InvalidRequest, KvError, LockLost
 
@@ -85,13 +84,10 @@ class Heartbeat:
         if self.is_stopped:
             return
 
-        is_renewing.set(True)
-        for window in self._runtime.dispatcher.windows.values():
-            window.seal()  # the renewal would otherwise join a batch that waits
-
         began = self._runtime.clock()
         try:
-            await self._renew(self._interval_s)
+            with self._runtime.dispatcher.lease_priority():
+                await self._renew(self._interval_s)
         except (LockLost, InvalidRequest, ClientClosed) as error:
             self._end(error)
         except KvError as error:
@@ -106,7 +102,6 @@ class Heartbeat:
         self._end(ClientClosed())
 
     def _end(self, error: KvError) -> None:
-        is_renewing.set(False)  # callbacks of the application inherit the context
         if not self.is_stopped:
             self.stop()
             self._on_end(error)

@@ -196,7 +196,8 @@ def waits_in_window(batch: RequestBatch) -> bool:
 
 def unsent_error() -> KvError:
     return DeadlineExceeded(
-        "not sent before the deadline: the cluster is overloaded; nothing was written: send less, or try again later"
+        "not sent before the deadline: the cluster is overloaded; nothing was written: send less, or try again later",
+        unsent=True,
     )
 
 

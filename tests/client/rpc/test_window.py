@@ -6,7 +6,9 @@ from contextlib import contextmanager
 import pytest
 
 import kvstore
-from kvstore.client.rpc.window import Window
+from kvstore.client.aio.view import combined_error
+from kvstore.client.rpc.retry_policy import as_unknown_outcome
+from kvstore.client.rpc.window import Window, unsent_error
 from kvstore.core.errors import DeadlineExceeded, Overloaded
 from kvstore.sim.cpu import Cpu
 from kvstore.testing import SimCluster
@@ -135,3 +137,41 @@ def test_a_call_whose_deadline_has_passed_in_the_socket_is_not_executed():
         cluster.resume("n1")
         cluster.sleep(1)
         assert db.get("key") == b"old"
+
+
+def test_an_unsent_call_does_not_hide_one_that_may_have_been_executed():
+    in_flight = DeadlineExceeded("no response before the deadline")
+    of_bulk_write = combined_error({b"a": unsent_error(), b"b": in_flight}, {})
+    of_lookup = as_unknown_outcome(unsent_error(), maybe_applied=True)
+
+    for error in (of_bulk_write, of_lookup):
+        assert error.maybe_applied and "nothing was written" not in str(error)
+
+
+def test_unsent_bulk_writes_are_known_to_have_no_effect():
+    async def main():
+        db = cluster.async_client(timeout=1)
+        return await offer(lambda number: db.put_many({f"{number}-{part}": bytes(500) for part in range(40)}), 150, 1.5)
+
+    with slow_cluster() as cluster:
+        unsent = [error for error in errors_of(cluster.run(main())) if "nothing was written" in str(error)]
+    assert unsent and not any(error.maybe_applied for error in unsent)
+
+
+def test_a_client_releases_its_locks_in_the_keyspace_that_it_floods():
+    async def main():
+        db = cluster.async_client(timeout=1)
+
+        async def hold(number):
+            async with db.lock(f"lock{number}", ttl=60):
+                await asyncio.sleep(2 + number / 7)
+
+        holders = asyncio.gather(*map(hold, range(8)))
+        await asyncio.sleep(1)
+        await offer(lambda number: db.put(f"key{number}", VALUE), 4 * CAPACITY, 3)
+        await holders
+        for number in range(8):
+            assert await cluster.async_client().lock(f"lock{number}").acquire(blocking=False)
+
+    with slow_cluster() as cluster:
+        cluster.run(main())
