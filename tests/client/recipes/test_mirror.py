@@ -175,3 +175,14 @@ def test_an_orderly_change_of_leader_is_no_cut():
             for _ in range(30):
                 cluster.sleep(0.1)
                 assert not mirror.is_cut_off
+
+
+@pytest.mark.parametrize("mode", ["leader", "multileader"])
+def test_a_rolling_restart_is_no_cut(mode):
+    with SimCluster(mode=mode, partitions=1, seed=3) as cluster, cluster.client().mirror() as mirror:
+        for node in (1, 2, 3, 1, 2):
+            cluster.stop(node)
+            cluster.start(node)
+            for _ in range(15):
+                cluster.sleep(0.1)
+                assert not mirror.is_cut_off
