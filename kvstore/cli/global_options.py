@@ -149,7 +149,7 @@ def convert(option: Option, text: str) -> Any:
             return number_from(text)
         case ArgumentType.CHOICE if text not in option.choices:
             raise ValueError(f"{text!r} is not one of {', '.join(option.choices)}")
-        case ArgumentType.FILE | ArgumentType.FOLDER if ":" in text and not os.path.exists(text):
+        case ArgumentType.FILE | ArgumentType.FOLDER if not os.path.exists(text):
             from kvstore.system.files import check_local_path
 
             check_local_path(text)
