@@ -43,7 +43,9 @@ def count_through_restarts(cluster, db, nodes):
 
 @pytest.mark.detects("sessions-are-dismissed")
 @pytest.mark.parametrize("mode", MODES)
-def test_a_rolling_restart_fails_no_addition(mode):
+def test_a_rolling_restart_fails_no_addition(mode, monkeypatch):
+    # A retry after the restart would hide that an addition was interrupted.
+    monkeypatch.setattr("kvstore.client.rpc.connection.retry_node_of", lambda *_: "")
     with counting_cluster(3, mode) as cluster:
         count_through_restarts(cluster, cluster.async_client(), cluster.nodes)
 

@@ -45,7 +45,10 @@ def test_no_call_fails_beside_planned_operations(mode: str, workload: str) -> No
     assert planned.NO_CALL_FAILS in [result.check for result in recording.check_results]
 
 
-def test_a_planned_run_fails_without_the_dismissal_of_sessions() -> None:
+def test_a_planned_run_fails_without_the_dismissal_of_sessions(monkeypatch) -> None:
+    # A retry after the restart would hide that an addition was interrupted.
+    monkeypatch.setattr("kvstore.client.rpc.connection.retry_node_of", lambda *_: "")
+
     def failed_checks(seed: int) -> list[str]:
         plan = RunPlan("sim", "leaderless", "counter", "planned", 1.0, seed, 3, broken="sessions-are-dismissed")
         return [each.check for each in run_simulated(plan)[0].check_results if each.verdict.answer is not Answer.VALID]

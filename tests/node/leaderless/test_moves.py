@@ -86,7 +86,7 @@ def test_a_retried_increment_counts_once_after_the_move():
         for _ in range(3):
             moving.db.counter("hits").add(1)
         moving.move(moving.spare[0])
-        moving.request(structs.replace(sent[0], expires_at=0))
+        moving.request(structs.replace(sent[0], expires_at=0, only_node=""))
         assert moving.db.counter("hits").value() == 3
 
 
