@@ -11,6 +11,12 @@ from kvstore.testing import SimCluster
 MODES = ["leaderless", "multileader"]
 
 
+@pytest.fixture(autouse=True)
+def without_retried_additions(monkeypatch):
+    """A retry after the restart would hide that an addition was interrupted."""
+    monkeypatch.setattr("kvstore.client.rpc.connection.retry_node_of", lambda *_: "")
+
+
 def counting_cluster(nodes, mode):
     return SimCluster(nodes, mode=mode, conflicts="crdt", partitions=1, replicas=3)
 
@@ -43,9 +49,7 @@ def count_through_restarts(cluster, db, nodes):
 
 @pytest.mark.detects("sessions-are-dismissed")
 @pytest.mark.parametrize("mode", MODES)
-def test_a_rolling_restart_fails_no_addition(mode, monkeypatch):
-    # A retry after the restart would hide that an addition was interrupted.
-    monkeypatch.setattr("kvstore.client.rpc.connection.retry_node_of", lambda *_: "")
+def test_a_rolling_restart_fails_no_addition(mode):
     with counting_cluster(3, mode) as cluster:
         count_through_restarts(cluster, cluster.async_client(), cluster.nodes)
 

@@ -10,8 +10,8 @@ from kvstore.errors import DeadlineExceeded, LockLost
 from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 
-ONE_WAY_S = 0.15
-"""A timeout in which a request arrives, but not its response."""
+ONE_WAY_S = 0.195
+"""A timeout in which a request arrives, but not its response. With much less time, the node would refuse it."""
 
 
 @pytest.fixture

@@ -43,7 +43,7 @@ async def test_status_blames_the_node_that_cannot_connect_to_its_peers(cluster, 
         raise ConnectionRefusedError(111, "Connection refused")
 
     for link in cluster.runtimes["n1"].peer_connections._links.values():
-        monkeypatch.setattr(link, "_dial", refuse)
+        monkeypatch.setattr(link.main, "_dial", refuse)
         link.abort()
     await until(lambda: "cannot connect to n2 at" in caplog.text, "nothing was logged")
     async with AsyncClient(f"kv://{cluster.members[0].client}", timeout=20) as db:

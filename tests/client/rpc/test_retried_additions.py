@@ -2,12 +2,13 @@
 
 import asyncio
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from kvstore.core.errors import KvError
 from kvstore.faults import Crash, SlowDisk
-from kvstore.testing import SimCluster
+from kvstore.testing import LocalCluster, SimCluster
 from tests.support.seeds import heavy_after
 
 MODES = ("leaderless", "multileader")
@@ -59,3 +60,18 @@ def test_no_addition_ends_in_doubt_if_its_replica_returns(mode, seed):
 def test_a_replica_that_has_lost_its_disk_does_not_add_again(mode, seed):
     acknowledged, in_doubt, total = add_during_crashes(mode, seed, loses_disk=True)
     assert acknowledged <= total <= acknowledged + in_doubt
+
+
+@pytest.mark.cluster
+def test_a_blocking_client_adds_through_the_crash_of_a_real_node():
+    with LocalCluster(1, mode="leaderless", conflicts="crdt", partitions=1) as cluster, ThreadPoolExecutor() as pool:
+        likes = cluster.client(timeout=90).counter("likes")
+        likes.add(1)
+        cluster.pause(1)
+        interrupted = pool.submit(likes.add, 1)
+        cluster.sleep(0.2)
+
+        cluster.kill(1)
+        cluster.start(1)
+        interrupted.result()
+        assert likes.value() == 2

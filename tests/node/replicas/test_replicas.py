@@ -131,7 +131,7 @@ def test_a_node_keeps_no_archive_header_of_a_dropped_group() -> None:
     cluster.run(10_000)
     for name, node in cluster.nodes.items():
         assert group_metadata.load_metadata(cluster.engines[name], group) is None
-        assert group not in node.replicas.factory._archives.headers
+        assert group not in node.replicas.factory.archives.headers
 
 
 @pytest.mark.usefixtures("late_keyspace_flush")
