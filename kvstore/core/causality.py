@@ -32,6 +32,7 @@ keeps the dot, too (`renewals.py`).
 
 from collections import deque
 from collections.abc import Iterable
+from math import inf
 from typing import NamedTuple
 
 import msgspec
@@ -114,6 +115,14 @@ class Versions(msgspec.Struct, frozen=True):
     def sibling_count(self) -> int:
         """The number in a receipt. Tombstones need no resolution, so they count only if nothing else is left."""
         return len(self.siblings) if len(self.siblings) <= 1 else len(self.values) or 1
+
+
+class PartlyExpiring(Versions, frozen=True):
+    """What a reader gets of a CRDT or a merged value whose parts expire at different times. It is never stored."""
+
+    first_expiry: int = 0
+    last_expiry: int = 0
+    """0: a part never expires."""
 
 
 EMPTY_VERSIONS = Versions({})
@@ -357,6 +366,17 @@ def encode(versions: Versions) -> bytes:
     return _ENCODER.encode((context, rows))
 
 
+def encode_merged(context: Context, one: Sibling, first_expiry: int, last_expiry: int) -> bytes:
+    """Encode a value for readers, with the times at which its first and its last part expire; 0: never.
+
+    The sibling has one of these times. The other is the third element of the record, which older clients ignore.
+    """
+    if first_expiry == last_expiry:
+        return encode(Versions(context, (one,)))
+    other = last_expiry if one.expires == first_expiry else first_expiry
+    return _ENCODER.encode((sorted(context.items()), [_row_of(one, 7)], other))
+
+
 def _row_of(sibling: Sibling, fields_min: int) -> tuple[object, ...]:
     """Leave out unused fields, so that versions which do not know them compute the same bytes and digests."""
     row = msgspec.structs.astuple(sibling)
@@ -381,10 +401,13 @@ def encode_single(one: Sibling) -> bytes:
 
 
 def decode(data: bytes) -> Versions:
-    """Decode the result of `encode`. Raises Corruption."""
+    """Decode the result of `encode` or `encode_merged`. Raises Corruption."""
     try:
         if may_expire(data):
-            context, siblings, _ = _EXPIRING.decode(data)
+            context, siblings, expiry = _EXPIRING.decode(data)
+            if len(siblings) == 1 and siblings[0].expires != expiry:
+                first, last = sorted((siblings[0].expires, expiry), key=lambda time: time or inf)
+                return PartlyExpiring(dict(context), siblings, first, last)
         else:
             context, siblings = _VERSIONS.decode(data)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:

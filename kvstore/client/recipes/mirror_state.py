@@ -3,6 +3,7 @@
 import logging
 from collections import deque
 from dataclasses import dataclass
+from datetime import datetime
 from heapq import heapify, heappop, heappush
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -30,6 +31,13 @@ class Change(Generic[V]):
     """The new value; None if the key is gone."""
     previous: V | None
     """The value before; None if the key is new."""
+
+
+@dataclass(frozen=True, slots=True)
+class PartlyExpiringSibling(Sibling[bytes]):
+    """A CRDT or merged value that loses a part before it `expires`. Only a read can show what is left then."""
+
+    first_expiry: datetime | None = None
 
 
 class _UnreadChange(NamedTuple):
@@ -140,7 +148,10 @@ class MirrorState(Generic[V]):
             self._schedule_expiry(due)
 
     def expire(self, due: Record[bytes], read: Record[bytes] | None, wall: float) -> None:
-        """Replace a due record by what the cluster has returned for it. Without such an answer, the clock decides."""
+        """Replace a due record by what the cluster has returned for it. Without such an answer, the clock decides.
+
+        A value of which only a part has expired then stays due, so it is read again.
+        """
         if self.records.get(due.key) is not due:
             return
 
@@ -175,8 +186,9 @@ def _outlives(sibling: Sibling[bytes], wall: float) -> bool:
 
 
 def _first_expiry(record: Record[bytes]) -> float:
-    """Return when the first value of a key expires, in seconds since 1970; 0: never."""
-    return min((each.expires.timestamp() for each in record.siblings if each.expires), default=0.0)
+    """Return when the first value of a key or a part of it expires, in seconds since 1970; 0: never."""
+    times = (each.first_expiry if isinstance(each, PartlyExpiringSibling) else each.expires for each in record.siblings)
+    return min((time.timestamp() for time in times if time), default=0.0)
 
 
 def _is_older(version: Version | None, other: Version | None) -> bool:

@@ -27,16 +27,21 @@ def visible_at(record: bytes, wall: Millis) -> bytes:
         return record
     known = causality.decode(record)
     state = merge_states(known)
-    content, expires = content_at(state, wall)
+    times = ExpiryTimes(state)
+    content, expires = _content_at(state, times, wall)
+    last_expiry = times.last if expires and times.last != NEVER else 0
 
     value = encode(State(state.seen, content)) if content else None
     sibling = replace(max(known.siblings, key=write_order), value=value, expires=expires)
-    return causality.encode(Versions(known.context, (sibling,)))
+    return causality.encode_merged(known.context, sibling, expires, last_expiry)
 
 
 def content_at(state: State, wall: int) -> tuple[Fields, int]:
     """Return what readers find at this time, and when that or a part of it expires; 0: never."""
-    times = ExpiryTimes(state)
+    return _content_at(state, ExpiryTimes(state), wall)
+
+
+def _content_at(state: State, times: ExpiryTimes, wall: int) -> tuple[Fields, int]:
     content = times.content_at(wall)
 
     if histories := state.fields.get(Type.SUM_HISTORY):

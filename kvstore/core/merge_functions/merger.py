@@ -21,7 +21,16 @@ from typing import Any, Final
 
 import msgspec
 
-from kvstore.core.causality import Context, Dot, Sibling, Versions, after_write, decode, encode, have_single_sibling
+from kvstore.core.causality import (
+    Context,
+    Dot,
+    Sibling,
+    Versions,
+    after_write,
+    decode,
+    encode_merged,
+    have_single_sibling,
+)
 from kvstore.core.errors import KvError, MergeFunctionMissing, UnknownMergeFunction
 from kvstore.core.ids import Millis
 from kvstore.core.merge_functions.functions import BUILT_IN, Merge, MergeFunction
@@ -62,7 +71,11 @@ class Merger:
         if len(known.values) <= 1:
             return record
         one = self._merge_siblings(known.writes, wall)
-        return record if one is None else encode(Versions(known.context, (one,)))
+        if one is None:
+            return record
+
+        expiries = [each.expires for each in known.writes if each.expires and each.value is not None]
+        return encode_merged(known.context, one, min(expiries, default=0), one.expires)
 
     def merge_surplus(self, after: Versions, written: Dot, wall: Millis) -> Versions:
         """Return the state after the write `written`, with surplus siblings merged; `after` itself if there are

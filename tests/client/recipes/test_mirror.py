@@ -4,6 +4,7 @@ import pytest
 
 from kvstore import codecs
 from kvstore.client.deadlines import clocks
+from kvstore.client.recipes.mirror import AsyncMirror
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, UnknownKeyspace
 from kvstore.testing import SimCluster
@@ -186,3 +187,52 @@ def test_a_rolling_restart_is_no_cut(mode):
             for _ in range(15):
                 cluster.sleep(0.1)
                 assert not mirror.is_cut_off
+
+
+def sides_of(cluster):
+    """Cut n3 off, and return a client on each side."""
+    sides = [cluster.client(near=node).with_options(read="one", write="one") for node in ("n1", "n3")]
+    cluster.sleep(1)
+    cluster.partition(["n3"])
+    return sides
+
+
+@pytest.mark.parametrize("mode", ["multileader", "leaderless"])
+@pytest.mark.parametrize("last_ttl", [None, 600])
+def test_a_merged_value_loses_the_sibling_that_expires_first(mode, last_ttl):
+    with SimCluster(seed=1, mode=mode, conflicts="merge:lines@1", partitions=1) as cluster:
+        db = cluster.client()
+        with db.mirror() as early:
+            one, other = sides_of(cluster)
+            one.put("list", b"jam\n", ttl=last_ttl)
+            last_expiry = one.read("list").expires
+            other.put("list", b"tea\n", ttl=12)
+            cluster.heal()
+            cluster.sleep(10)
+
+            with db.mirror() as late:
+                assert early["list"] == late["list"] == b"jam\ntea\n"
+                assert db.read("list").expires == last_expiry
+                cluster.sleep(3)
+                assert early["list"] == late["list"] == db.get("list") == b"jam\n"
+
+
+@pytest.mark.parametrize("mode", ["multileader", "leaderless"])
+def test_a_stale_read_does_not_remove_a_counter_of_which_a_part_has_expired(mode, monkeypatch):
+    with SimCluster(seed=1, mode=mode, conflicts="crdt", partitions=1) as cluster:
+        one, other = sides_of(cluster)
+        stale = one.read("hits")
+        other.increment("hits", 4)
+        one.increment("hits", 16, ttl=12)
+        cluster.heal()
+        cluster.sleep(10)
+
+        async def read_at_lagging_replica(mirror, due):
+            return {b"hits": stale}
+
+        with one.mirror() as mirror:
+            assert mirror["hits"] == b"20"
+            with monkeypatch.context() as patch:
+                patch.setattr(AsyncMirror, "_read_due", read_at_lagging_replica)
+                cluster.sleep(3)
+            assert unread(mirror) == [("put", b"hits", b"20", b"4")]
