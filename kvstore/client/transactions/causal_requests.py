@@ -11,9 +11,10 @@ from kvstore.client.records import Receipt
 from kvstore.client.rpc.request_batch import READ_BYTES_MAX, RequestBatch, copy_error
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.transactions.requests import SharedCall
 from kvstore.core.causal_commits import CausalCommit, CausalCommits
-from kvstore.core.commands import Command, decode_results, encode
+from kvstore.core.commands import Command, Kind, decode_results, encode
 from kvstore.core.errors import Corruption, KvError, MalformedFrame, NoLeader, NotConnected, OutcomeUnknown, StorageFull
 from kvstore.core.ids import GroupId, OperationId
 from kvstore.v1 import kv_pb2 as pb
@@ -140,6 +141,18 @@ class CommitsCall(CausalCall[Commit]):
         call.write.acks = self.mode.acks  # type: ignore[assignment]  # the number of an enum
         call.write.write_quorum = self.mode.quorum
         self._address(call.write)
+        if not call.write.after:
+            self._require_own_writes([each.key for each in commands if each.kind == Kind.DELETE], call.write)
+
+    def _require_own_writes(self, deleted: list[bytes], body: pb.Write) -> None:
+        """Let the leader wait for this client's writes of these keys, if their position was given up meanwhile."""
+        positions = self._runtime.seen_positions
+        unconfirmed = [write for key in deleted if (write := positions.unconfirmed_write(self.route, key))]
+        if unconfirmed:
+            session = SessionTracker()
+            for position, _ in unconfirmed:
+                session.state.record_position(self.group, position)
+            session.add_requirements(self, body)
 
     def settle(self, reply: pb.Reply) -> None:
         parts = _divide(decode_results(reply.results), [len(each.commands) for each in self._operations])

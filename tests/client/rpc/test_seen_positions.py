@@ -97,6 +97,16 @@ def delete_in_batch(db, key):
         batch.delete(key)
 
 
+def delete_as_range(db, key):
+    assert db.delete_range("absent") == 0
+    assert db.delete_range(key) == 1
+
+
+def delete_in_transaction(db, key):
+    with db.transaction(level="causal") as tx:
+        tx.delete(key)
+
+
 def strand_a_write(cluster, conflicts="lww"):
     """Return a client whose write of "key" is only at n1, which is down. All replicas have its write of "old"."""
     client = client_of(cluster, 1)
@@ -112,7 +122,7 @@ def strand_a_write(cluster, conflicts="lww"):
 
 @pytest.mark.detects("deletes-wait-for-own-writes")
 @pytest.mark.parametrize("conflicts", ["lww", "siblings"])
-@pytest.mark.parametrize("delete", [lambda db, key: db.delete(key), delete_in_batch])
+@pytest.mark.parametrize("delete", [lambda db, key: db.delete(key), delete_in_batch, delete_as_range])
 def test_a_delete_does_not_miss_the_own_write_at_a_crashed_leader(cluster, conflicts, delete):
     db = strand_a_write(cluster, conflicts)
     for _ in range(2):
@@ -176,3 +186,39 @@ def test_a_delete_does_not_miss_the_own_causal_commit_at_a_crashed_leader(cluste
 
     cluster.start(first_leader)
     assert db.delete("claim")
+
+
+def test_a_causal_transaction_does_not_miss_the_own_write_at_a_crashed_leader(cluster):
+    db = strand_a_write(cluster, "siblings")
+    cluster.sleep(3)
+    with pytest.raises(NotReady):  # only the commit finds that the leader is gone
+        delete_in_transaction(db, "key")
+    with pytest.raises(NotReady, match="when n1 is back"):
+        delete_in_transaction(db, "key")
+    delete_in_transaction(db, "old")
+
+    cluster.start(1)
+    delete_in_transaction(db, "key")
+    cluster.sleep(3)
+    assert not list(db.scan())
+
+
+def test_a_causal_transaction_does_not_miss_the_own_member_of_a_set(cluster):
+    client = client_of(cluster, 1)
+    client.create_keyspace("sets", mode="multileader", conflicts="crdt", partitions=1)
+    db = client.keyspace("sets")
+    assert db.get("admins") is None
+    cluster.partition([1], [2, 3])
+    db.set("admins").add("ann")
+    cluster.kill(1)
+    cluster.heal()
+
+    def remove(tx):
+        tx.set("admins").remove("ann")
+
+    with pytest.raises(NotReady, match="when n1 is back"):
+        db.run_transaction(remove, level="causal")
+    cluster.start(1)
+    db.run_transaction(remove, level="causal")
+    cluster.sleep(3)
+    assert not list(db.scan())
