@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from chaos.simulation.checks.leaderless_disk_state import DiskView
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.split_invariants import SplitHistory
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, merged
+from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, descends, merged
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.leaderless.log import LoggedStep, read_step
@@ -37,7 +37,12 @@ class TombstoneInvariants:
         """Check what a step logs. It is not on disk yet, so the disk still has the removed tombstones."""
         for key in step.removed:
             tombstone = self._disk_of(machine.name, group).versions_of(key)
-            self._removed[group, key] = merged(self._removed_from(group, key), tombstone)
+            earlier = self._removed_from(group, key)
+
+            # A read may restore an expired value, which is then removed again. The view of the disk has only its
+            # context by then, as if a write had replaced the value.
+            if not descends(earlier.context, tombstone.context):
+                self._removed[group, key] = merged(earlier, tombstone)
             self._check_replicas(group, key)
         for key, record in step.records:
             if self._removed_from(group, key) is not EMPTY_VERSIONS:
