@@ -1,5 +1,7 @@
 """The simulated transport: faults of messages, and how the client handles them."""
 
+import asyncio
+
 import pytest
 
 from kvstore.core.errors import DeadlineExceeded, KvError, NotConnected
@@ -35,13 +37,19 @@ def test_a_crashed_node_refuses_and_an_isolated_one_times_out() -> None:
 def test_messages_sent_during_a_short_partition_arrive_after_it() -> None:
     with SimCluster(nodes=1) as cluster:
         db = cluster.client()
+        patient = cluster.async_client()
         db.put("a", b"1")
+        cluster.run(patient.get("a"))
         cluster.pause("n1")
         with pytest.raises(DeadlineExceeded) as late:
             db.put("a", b"2", timeout=0.5)
-        cluster.resume("n1")
-        cluster.sleep(1)
-        assert late.value.maybe_applied and db.get("a") == b"2"
+
+        async def put_across_the_pause():
+            asyncio.get_running_loop().call_later(0.5, cluster.resume, "n1")
+            return await patient.write("b", b"2")
+
+        assert not cluster.run(put_across_the_pause()).receipt.repeated
+        assert late.value.maybe_applied and db.get("a") == b"1", "a node begins no call after its deadline"
 
 
 def test_a_long_cut_breaks_connections() -> None:
