@@ -171,7 +171,6 @@ async def test_the_overview_explains_a_lost_node_and_a_lost_majority(api, monkey
     assert [row["is_available"] for row in (await api.get("/page/keyspaces")).json["keyspaces"]] == [False] * 3
 
 
-@pytest.mark.detects("copies-need-the-read-right")
 async def test_only_administrators_see_the_busiest_keys_and_clients(tmp_path, monkeypatch):
     monkeypatch.setattr(request_sample, "SAMPLED_SHARE", 1)
     monkeypatch.setattr(request_sample, "WINDOW_S", 600)
@@ -199,6 +198,7 @@ async def test_only_administrators_see_the_busiest_keys_and_clients(tmp_path, mo
             assert {(user, host) for user, host, _ in busiest["clients"]} >= {("", "127.0.0.1"), ("sam", "127.0.0.1")}
 
 
+@pytest.mark.detects("copies-need-the-read-right")
 async def test_a_user_sees_and_counts_only_what_the_rights_allow(tmp_path):
     async with running_cluster(tmp_path, 1) as cluster, api_of(cluster) as api:
         access = api.db.access
