@@ -7,8 +7,6 @@ from typing import Final
 from chaos.checkers.verdict import Checked, Verdict, verdict_of
 
 GOODPUT_MIN: Final = 0.7
-LIVE_GOODPUT_MIN: Final = 0.5
-"""Real nodes share their cores with the clients, which take more of them in a flood than at the capacity."""
 RECOVERY_S_MAX: Final = 3.0
 
 
@@ -27,20 +25,19 @@ class Progress:
     """Seconds from the end of the load until all new calls succeeded again."""
 
 
-def check_progress(*loads: Progress, is_live: bool = False) -> Verdict:
-    goodput_min = LIVE_GOODPUT_MIN if is_live else GOODPUT_MIN
-    findings = tuple(f"{each.load}: {finding}" for each in loads for finding in _findings(each, goodput_min))
+def check_progress(*loads: Progress) -> Verdict:
+    findings = tuple(f"{each.load}: {finding}" for each in loads for finding in _findings(each))
     return verdict_of(findings, checked=Checked(len(loads), "load"))
 
 
-def _findings(progress: Progress, goodput_min: float) -> Iterator[str]:
+def _findings(progress: Progress) -> Iterator[str]:
     if progress.elections:
         yield f"{progress.elections} elections without a fault"
     if progress.lost_leases:
         yield f"{progress.lost_leases} leases were lost"
     if progress.failed_quiet_calls:
         yield f"{progress.failed_quiet_calls} calls to a quiet keyspace failed"
-    if progress.goodput is not None and progress.goodput < goodput_min:
+    if progress.goodput is not None and progress.goodput < GOODPUT_MIN:
         yield f"goodput fell to {progress.goodput:.0%} of the capacity"
     if progress.recovery_s is not None and progress.recovery_s > RECOVERY_S_MAX:
         yield f"calls still failed {progress.recovery_s:.1f} s after its end"
