@@ -54,6 +54,7 @@ export function table(name, columns, rows) {
   );
   return h(
     "div.table",
+    { tabindex: 0 }, // a wide table scrolls, also by keyboard
     h(
       "table",
       { "aria-label": name },
