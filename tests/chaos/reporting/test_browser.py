@@ -29,13 +29,15 @@ def test_a_failed_run_explains_itself(mode, workload, rule, explanation):
     with chromium() as browser:  # it runs an event loop, beside which the simulator cannot
         page = browser.new_page(viewport=DESKTOP)
         page.set_content(report_page(recording))
-        check_page(page, failed, explanation)
+        check_page(page, failed, explanation, breaks_invariant=recording.check_results[-1] in failed)
 
 
-def check_page(page, failed, explanation):
+def check_page(page, failed, explanation, breaks_invariant):
     violations = page.locator(".violation").all()
     assert len(violations) == len(failed) > 0
     assert explanation in page.locator("main").inner_text()
+    if breaks_invariant:
+        violations.pop()  # it is about a step of a node, so it has no calls of clients
     for violation in violations:
         assert violation.locator("tr.blamed").first.is_visible()
         assert 2 <= violation.locator(".example tbody tr:not(.fault)").count() <= OPERATIONS_MAX
