@@ -436,10 +436,13 @@ class Invariants:
             if expected is None and self._has_dropped_state(NodeId(receipt.node), request.group):
                 return
             if expected is None or expected != (result.status, result.stamp):
+                logged = "no result" if expected is None else Status(expected[0]).name
+                if expected is not None and expected[0] == result.status:
+                    logged += " at another time"
                 raise Violation(
                     "responses match the log",
-                    f"group {request.group}: {machine.name} returns {result} for operation "
-                    f"{batch.client}-{sequence}, the log has {expected}",
+                    f"group {request.group}: {machine.name} returns {Status(result.status).name} for operation "
+                    f"{batch.client:x}-{sequence:x}, but the log has {logged}",
                 )
 
         self._check_durable(machine, request, receipt, asked_at)
