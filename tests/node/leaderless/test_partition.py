@@ -423,7 +423,7 @@ def test_a_collected_read_is_refused_if_its_partition_ends_in_the_same_step(end:
     host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
     assert host is not None
     out = StepOutput(carts.instant())
-    host.read(out, 1_000, ReadRequest(carts.group(), [b"k"]), Millis(1 << 40), NEWEST_LEVEL)
+    host.read(out, 1_000, ReadRequest(carts.group(), [b"k"]), Millis(1 << 40))
 
     if end == "dropped":
         host.fail_open_requests(out, UnknownKeyspace("the keyspace was dropped"))
