@@ -3,36 +3,18 @@
 import subprocess
 import sys
 from importlib import import_module
+from pathlib import Path
 
 import pytest
 
 import kvstore
 
-RELEASED = {
-    "AsyncClient": "kvstore.client.async_client",
-    "AsyncLock": "kvstore.client.async_lock",
-    "AsyncSession": "kvstore.client.async_session",
-    "AsyncSpace": "kvstore.client.async_space",
-    "AsyncTransaction": "kvstore.client.transactions.async_transaction",
-    "Client": "kvstore.client.client",
-    "Consistency": "kvstore.client.options",
-    "Event": "kvstore.client.results",
-    "Lock": "kvstore.client.lock",
-    "LostValue": "kvstore.client.lost_values",
-    "OperationId": "kvstore.core.ids",
-    "Record": "kvstore.client.records",
-    "Session": "kvstore.client.session",
-    "Space": "kvstore.client.space",
-    "Transaction": "kvstore.client.transactions.transaction",
-    "Version": "kvstore.core.versions",
-    "connect": "kvstore.client.client",
-    "discover": "kvstore.client.discovery",
-    "merge_function": "kvstore.core.merge_functions.functions",
-    "timeout": "kvstore.client.deadlines",
-}
+PINNED = Path(__file__).parent / "upgrade" / "data" / "import_paths.pinned"
+RELEASED = [line.split() for line in PINNED.read_text("utf-8").splitlines()]
+"""Each public name of `kvstore`, after each module that has defined it in a release."""
 
 
-@pytest.mark.parametrize(("name", "module"), RELEASED.items())
+@pytest.mark.parametrize(("module", "name"), RELEASED)
 def test_a_released_path_gives_the_same_object(name: str, module: str) -> None:
     assert getattr(import_module(module), name) is getattr(kvstore, name)
 
