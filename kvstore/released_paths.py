@@ -17,6 +17,7 @@ MOVED: Final = {
     "kvstore.client.async_session": "kvstore.client.aio.session",
     "kvstore.client.async_space": "kvstore.client.aio.space",
     "kvstore.client.client": "kvstore.client.sync.client",
+    "kvstore.client.events": "kvstore.client.results",
     "kvstore.client.lock": "kvstore.client.sync.lock",
     "kvstore.client.lost_values": "kvstore.client.results",
     "kvstore.client.session": "kvstore.client.sync.session",
