@@ -108,7 +108,12 @@ class Simulator:
         self.trace = trace or Trace()
         self.scheduler = Scheduler(self.trace)
         self.network = Network(
-            self.scheduler, self.streams.stream("network"), settings.network, self._deliver, codec=settings.codec
+            self.scheduler,
+            self.streams.stream("network"),
+            settings.network,
+            self._deliver,
+            codec=settings.codec,
+            has_channels=self._has_channels,
         )
         self.client_network = ClientNetwork(self.scheduler, self.streams.stream("client network"))
         self.injected: Counter[str] = Counter()
@@ -180,6 +185,13 @@ class Simulator:
     def run_for(self, duration: Micros, until: Callable[[], bool] | None = None) -> bool:
         """Advance virtual time, or stop early when `until()` holds; return whether it did."""
         return self.scheduler.run_until(self.now + duration, until)
+
+    def _has_channels(self, sender: NodeId, to: NodeId) -> bool:
+        machine = self.machines.get(sender)  # an offline leader has one connection
+        if machine is None or machine.node is None:
+            return False
+        peer = machine.node.liveness.peers.get(to)
+        return getattr(peer, "has_channels", False)  # the node of an earlier release lacks the attribute
 
     def _deliver(self, to: NodeId, what: FrameArrived | LinkLost) -> None:
         if to not in self.machines and to not in self.offline_leaders:
