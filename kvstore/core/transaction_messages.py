@@ -379,6 +379,16 @@ def partitions_of_commit(data: bytes) -> list[int]:
     return []
 
 
+def frees_locks(data: bytes) -> bool:
+    """Return whether locks stay until this batch is executed, and it waits for none itself. Raises MalformedFrame."""
+    if data[:1] not in _SHORT_ARRAYS or data[1:2] in _CLIENT_TAGS:
+        return False  # without decoding, so that most refusals stay cheap
+    batch = decode_any(data)
+    if isinstance(batch, PrepareRequest):
+        return not batch.is_single_partition
+    return isinstance(batch, Release | Decision | DecisionQuery)
+
+
 def check_client_batch(data: bytes) -> None:
     """Check that a client's batch contains nothing that only nodes may send: decisions, or the name of the
     coordinator. Raises MalformedFrame or InvalidRequest.

@@ -28,7 +28,8 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.requests.cluster_requests import StopNotice
-from kvstore.node.requests.messages import Answer, Failure, FeedRequest, Request, WriteRequest
+from kvstore.node.requests.handles import is_client_handle
+from kvstore.node.requests.messages import Answer, DataRequest, Failure, FeedRequest, Request, WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
 
@@ -45,6 +46,8 @@ FEED_ANSWER_MS_MAX = FEED_WAIT_MS_MAX + 3_000
 """How long a peer may hold a forwarded long poll, and when it counts as lost. Frames can be dropped without notice, as
 around a restart, and a watch would get no events until its deadline.
 """
+FULL_WAIT_MS_MAX = 2_000
+"""How long a node that refuses requests for lack of room waits for the answer of a peer."""
 REPLICA_ERRORS = frozenset(
     error.__name__
     for error in (ClockTooFarAhead, Corruption, MergeFunctionMissing, QuorumNotMet, QuorumUnreachable, StorageFull)
@@ -222,8 +225,8 @@ class Forwards:
         out.reply(forwarded.handle, Failure.of(error))
 
     def expire(self, out: StepOutput) -> None:
-        """Drop requests that have been answered in another way, as by their deadline. Fail lost long polls, and
-        the expired writes at silent peers.
+        """Drop requests that have been answered in another way, as by their deadline. Fail lost long polls,
+        the expired writes at silent peers, and the requests that keep others out.
         """
         while self.held and self.held[0].arrived_at < out.now.monotonic - HELD_MS_MAX:
             self.held.popleft()
@@ -237,9 +240,22 @@ class Forwards:
             elif forwarded.sent_at <= lost_before and isinstance(forwarded.request, FeedRequest):
                 del self._open[number]
                 out.reply(forwarded.handle, Failure.of(NoLeader(f"{forwarded.to} has not answered a long poll")))
+            elif self._must_make_room(out.now.monotonic, forwarded):
+                del self._open[number]
+                error = OutcomeUnknown(f"{forwarded.to} has not answered yet, and too many requests are waiting")
+                out.reply(forwarded.handle, Failure.of(error))
 
         self._polls = {poll: first for poll, first in self._polls.items() if first in self._open}
         self._sharing = {first: rest for first, rest in self._sharing.items() if any(map(self._open.get, rest))}
+
+    def _must_make_room(self, now: Millis, forwarded: Forwarded) -> bool:
+        """Return whether to give up on a request. It or its answer may be lost, and its deadline a minute away."""
+        if self._open_requests.full_at < forwarded.sent_at + FULL_WAIT_MS_MAX:
+            return False
+
+        # Clients retry these requests. A write that expires must not be retried before then.
+        takes_room = is_client_handle(forwarded.handle) and not isinstance(forwarded.request, FeedRequest)
+        return takes_room and isinstance(forwarded.request, DataRequest) and forwarded.expires_at <= now
 
     def new_handle(self) -> int:
         """Return a handle for an internal request. It is negative, and differs from those for requests of peers."""

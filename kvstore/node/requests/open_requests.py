@@ -3,6 +3,10 @@
 A request is known by its *handle*, a number. `RequestRouter` admits it, and `Answers` closes it with the first answer;
 later answers to the same handle are dropped. So any component may give up on a request, as `expire` does at every
 heartbeat, without telling the one that works on it.
+
+Requests that wait must not keep out those that would end their wait. So only half of the limits is for requests that
+wait for locks, the messages that free locks may exceed the limits, and a full node gives up on requests that its peers
+do not answer (`forwards.py`).
 """
 
 import msgspec
@@ -10,13 +14,15 @@ import msgspec
 from kvstore.core.commands import check_client
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NotReady, Overloaded, RequestTooLarge
 from kvstore.core.ids import CLIENT_ID_MAX, Millis
-from kvstore.core.transaction_messages import check_client_batch
+from kvstore.core.transaction_messages import check_client_batch, frees_locks
 from kvstore.node.config import LimitsConfig
 from kvstore.node.requests.messages import Failure, FeedRequest, OutcomeRequest, ReadRequest, Request, WriteRequest
 from kvstore.node.step_output import StepOutput
 
 SMALL_REQUEST_BYTES = 64
 """The size that is counted for a request without commands or keys."""
+RESERVE_FACTOR = 2
+"""Messages that free locks are admitted up to this many times the limits."""
 FEEDS_MAX = 100_000
 """Change feed requests that may wait at once. Each costs only some hundred bytes."""
 FEEDS_CHECK_INTERVAL_MS = 5_000
@@ -45,12 +51,24 @@ class OpenRequests:
         """
         self._feeds_checked_at = Millis(0)
         self.bytes_open = 0
+        self.full_at = Millis(0)
+        """When a request was last refused for lack of room."""
         self.stopping = False
         """Whether the process is about to end, so that no request is admitted."""
 
     @property
     def requests_open(self) -> int:
         return len(self._open)
+
+    @property
+    def is_over_half_full(self) -> bool:
+        count = self._counted()
+        return 2 * count > self._limits.queue_requests_max or 2 * self.bytes_open > self._limits.queue_bytes_max
+
+    def check_room_to_wait(self) -> None:
+        """Raise Overloaded if an open request must not begin to wait for a lock, because the holder needs room."""
+        if self.is_over_half_full:
+            raise Overloaded("the key is locked, and too many requests wait; nothing was done", retry_after_ms=50)
 
     def admit(self, handle: int, request: Request, deadline: Millis, now: Millis, *, forwarded: bool = False) -> None:
         """Accept a request, or raise why not: NotReady, Overloaded, DeadlineExceeded, RequestTooLarge, MalformedFrame
@@ -81,12 +99,11 @@ class OpenRequests:
             allowed = f"at most {self._limits.request_bytes_max} are allowed (limits.request_bytes_max of the node)"
             raise RequestTooLarge(f"the request has {size} bytes, {allowed}")
 
-        # Internal requests do not count, because they may wait for as long as a replica is down. An idle node takes any
-        # request, so that one which is larger than the whole queue can succeed.
-        count = len(self._open) - len(self._internal)
-        limits = self._limits
-        if count and (count >= limits.queue_requests_max or self.bytes_open + size > limits.queue_bytes_max):
-            raise Overloaded(f"{count} requests are waiting", retry_after_ms=50)
+        if self._is_full(size):
+            may_use_reserve = isinstance(request, WriteRequest) and frees_locks(request.commands)
+            if not may_use_reserve or self._is_full(size, RESERVE_FACTOR):
+                self.full_at = now
+                raise Overloaded(f"{self._counted()} requests are waiting", retry_after_ms=50)
 
         if not forwarded and isinstance(request, WriteRequest):
             check_client_batch(request.commands)
@@ -95,6 +112,19 @@ class OpenRequests:
 
         self._open[handle] = _OpenRequest(deadline, size)
         self.bytes_open += size
+
+    def _is_full(self, size: int, factor: int = 1) -> bool:
+        """Return whether a request of this size would exceed a multiple of the limits."""
+        count = self._counted()
+        if not count:
+            return False  # so that a request which is larger than the whole queue can succeed
+
+        limits = self._limits
+        return count >= factor * limits.queue_requests_max or self.bytes_open + size > factor * limits.queue_bytes_max
+
+    def _counted(self) -> int:
+        """Return the number of requests that the limit applies to."""
+        return len(self._open) - len(self._internal)
 
     def admit_internal(self, handle: int, deadline: Millis) -> None:
         """Accept an internal request of this node. It is never refused, because other requests wait for it."""

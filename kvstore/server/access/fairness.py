@@ -60,12 +60,8 @@ class Scheduler:
 
     @property
     def has_spare_queue(self) -> bool:
-        """Whether the queue of the node is less than half full."""
-        requests = self.runtime.node.open_requests
-        limits = self.runtime.config.limits
-        return (
-            2 * requests.requests_open < limits.queue_requests_max and 2 * requests.bytes_open < limits.queue_bytes_max
-        )
+        """Whether the queue of the node is at most half full."""
+        return not self.runtime.node.open_requests.is_over_half_full
 
 
 class Share:

@@ -113,8 +113,10 @@ class LeaderPartition(LeaderPartitionReads):
         place: Place,
         clock: HybridClock,
         forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
+        check_room_to_wait: Callable[[], None],
     ) -> None:
         super().__init__(partition, carrier, me=me, place=place, clock=clock, forward=forward)
+        self._check_room_to_wait = check_room_to_wait
         self.settings = partition_settings(place.keyspace)
         self.history = History(self.settings.history_versions, self.settings.history_seconds)
         self.follow_settings(place)
@@ -134,7 +136,7 @@ class LeaderPartition(LeaderPartitionReads):
     def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: LogBatch) -> None:
         """Queue a checked write for the next log entry of the group.
 
-        Raises ClockTooFarAhead, OperationExpired, TransactionConflict or WrongPartition.
+        Raises ClockTooFarAhead, OperationExpired, Overloaded, TransactionConflict or WrongPartition.
         """
         data = encode(batch)  # the bytes of the client may have further fields, which were not checked
         acks = request.acks or self._default_acks
@@ -186,6 +188,7 @@ class LeaderPartition(LeaderPartitionReads):
             if not all(are_locked):
                 raise refusal_of_locked(are_locked)
             write = write._replace(is_divisible=len(set(batch.keys)) > 1)
+        self._check_room_to_wait()
         self.block(write)
         self._blocked_writes.replace_earlier_copy(out, write)
 
@@ -322,6 +325,7 @@ class LeaderPartition(LeaderPartitionReads):
         self.carrier.queues.add_blocked(self)
 
     def _wait_for_lock(self, handle: int, lock: LockRequest, request: ReadRequest) -> None:
+        self._check_room_to_wait()
         self._lock_queue.add(handle, lock, request.keys, request)
         self.carrier.queues.add_blocked(self)
 
