@@ -51,6 +51,8 @@ class Lock(Handle):
         Raises LockHeld if another holder has it until the timeout, and WrongMode outside leader mode. If the
         call is cancelled, or fails with an error after which the lock may have been acquired (`maybe_applied`), the
         client releases it in the background. If that fails, too, the lock expires after its ttl.
+
+        Raises LockLost if writes take longer than the ttl until the timeout.
         """
         return acquire_lock(self._inner, self._thread, blocking, timeout)
 
