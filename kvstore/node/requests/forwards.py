@@ -125,7 +125,8 @@ class Forwards:
             out.reply(handle, Failure.of(NotReady("the node is leaving the cluster; nothing was written")))
             return
         if isinstance(request, WriteRequest) and request.only_node:
-            out.reply(handle, Failure.of(NotReady(f"{request.only_node} cannot write now; nothing was written")))
+            refusal = NotReady(f"{request.only_node} cannot write now; nothing was written", must_forward=True)
+            out.reply(handle, Failure.of(refusal))
             return
         if to not in self._liveness.peers:
             out.reply(handle, Failure.of(NoLeader(f"{to} is not a node of this cluster")))

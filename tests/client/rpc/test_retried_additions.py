@@ -6,8 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from kvstore.core.errors import KvError
+from kvstore.core.errors import KvError, Overloaded
 from kvstore.faults import Crash, SlowDisk
+from kvstore.node.causal.causal_writes import CausalWrites
 from kvstore.testing import LocalCluster, SimCluster
 from tests.support.seeds import heavy_after
 
@@ -60,6 +61,32 @@ def test_no_addition_ends_in_doubt_if_its_replica_returns(mode, seed):
 def test_a_replica_that_has_lost_its_disk_does_not_add_again(mode, seed):
     acknowledged, in_doubt, total = add_during_crashes(mode, seed, loses_disk=True)
     assert acknowledged <= total <= acknowledged + in_doubt
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_an_addition_is_retried_after_many_refusals_and_a_crash(mode, monkeypatch):
+    refusals = [Overloaded("nothing was done") for _ in range(4)]
+    accepted = asyncio.Event()
+    write = CausalWrites.write
+
+    def refuse_at_first(*args):
+        if refusals:
+            raise refusals.pop()
+        if accepted.is_set():  # the first attempt that is accepted gets no answer
+            write(*args)
+        accepted.set()
+
+    async def main(likes):
+        adding = asyncio.create_task(likes.add(1))
+        await accepted.wait()
+        cluster.inject(Crash(("n1",), torn=False))
+        cluster.start(1, wait=False)
+        await adding
+        assert await likes.value() == 1
+
+    with SimCluster(mode=mode, conflicts="crdt", partitions=1) as cluster:
+        monkeypatch.setattr(CausalWrites, "write", refuse_at_first)
+        cluster.run(main(cluster.async_client(zone=cluster.zone_of(1), timeout=20).counter("likes")))
 
 
 @pytest.mark.cluster

@@ -1,10 +1,9 @@
 """A multileader client without a session stays with the replicas that have what it has seen."""
 
-from contextlib import suppress
-
 import pytest
 
 from kvstore.core.errors import NotReady
+from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.testing import LocalCluster, SimCluster
 
 
@@ -141,9 +140,28 @@ def test_a_write_that_was_lost_with_its_disk_does_not_block_deletes_for_good(clu
     assert db.get("key") is None
     cluster.wipe(1)
     cluster.start(1)
-    with suppress(NotReady):
-        db.delete("key")
     assert not db.delete("key")
+
+
+def test_a_leader_that_is_back_but_refuses_reads_has_not_lost_the_write(cluster, monkeypatch):
+    def read_unless_at_n1(partition, *args):
+        if partition.replica.me == "n1":
+            raise NotReady("n1 is starting")
+        read(partition, *args)
+
+    db = strand_a_write(cluster)
+    assert db.get("key") is None
+    read = MultileaderPartition.read
+    monkeypatch.setattr(MultileaderPartition, "read", read_unless_at_n1)
+    cluster.partition([1], [2, 3])
+    cluster.start(1, wait=False)
+    for _ in range(3):
+        with pytest.raises(NotReady, match="when n1 is back"):
+            db.delete("key")
+
+    monkeypatch.undo()
+    cluster.heal()
+    assert db.delete("key")
 
 
 def test_a_short_silence_does_not_move_a_client_to_a_leader_without_its_write(cluster):
