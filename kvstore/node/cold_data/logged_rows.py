@@ -24,7 +24,7 @@ from kvstore.node.feeds.log_reader import MANY_PARTITIONS, STRETCH_BYTES
 from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.feeds.watchers import EXPIRY_WAIT_MS_MAX
 from kvstore.node.leader.group.partition_group import PartitionGroup
-from kvstore.node.leader.rows.expiry import key_of_row
+from kvstore.node.leader.rows.expiry import expiry_span
 from kvstore.node.leader.rows.mvcc_store import NEWER_VERSIONS_MAX
 from kvstore.node.leader.serving.read_results import PAGE_BYTES_MAX
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -103,9 +103,8 @@ def expired_rows(group: PartitionGroup, partition: GroupId, position: Context) -
     if (data_id := group.data_of(partition)) is None or group.state is None:
         return
     now = group.state.log_time
-    prefix = value_prefix(data_id)
     expired = expiry_key(data_id, *ExpiryMark.of(position, now)), expiry_key(data_id, now + EXPIRY_WAIT_MS_MAX)
-    yield Span(*expired, EXAMINED_MAX // EXPIRY_COST, PAGE_BYTES_MAX, lambda row, _: [prefix + key_of_row(row)])
+    yield expiry_span(data_id, *expired, EXAMINED_MAX // EXPIRY_COST, PAGE_BYTES_MAX)
 
 
 def _entries(group: GroupId, after: int, upto: int) -> tuple[bytes, bytes]:

@@ -19,7 +19,7 @@ from kvstore.core.causality import decode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import Entry, batches_of
-from kvstore.core.transaction_messages import LogBatch, PrepareRequest, decode_logged
+from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.replicas.kinds import AnyReplica, DataReplica
@@ -172,13 +172,13 @@ def _may_use_reserve(entry: Entry) -> bool:
     if not entry.payload:
         return True
     try:
-        return all(_frees_space(decode_logged(batch)) for batch in batches_of(entry.payload))
+        return not any(_adds_data(decode_logged(batch)) for batch in batches_of(entry.payload))
     except KvError:
         return True  # metadata of the cluster, which is small and necessary
 
 
-def _frees_space(batch: LogBatch) -> bool:
-    # An entry does not name its keyspace. A plain value that looks like an intent has passed the leader's admission.
-    if isinstance(batch, PrepareRequest) and batch.deletes_intents:
-        return True
-    return getattr(batch, "frees_space", True)
+def _adds_data(batch: LogBatch) -> bool:
+    if isinstance(batch, PrepareRequest):
+        # An entry does not name its keyspace. A value that only looks like an intent has passed the leader's admission.
+        return not (batch.frees_space or batch.deletes_intents)
+    return isinstance(batch, PLAIN_BATCHES) and not batch.frees_space

@@ -10,6 +10,10 @@ mark, too, and may be restored after that start has written more.
 So the mark names *witnesses*, the other replicas that were up. The actor continues when a quorum of them has recorded
 the present start (`rollback.py`). Two starts from one mark have a witness in common, which takes the second for an
 older disk and never records it. A replica that was already down is no witness, and may stay down.
+
+So a crash, a lost disk or a start without a quorum can add an actor. So can any change of `manifest.json`, even by
+`chmod`. An actor costs 11 bytes in a leaderless key, or 26 in a counter. In multi-leader mode it costs 10 bytes in each
+log entry and call, and 12 characters for each partition in tokens and cursors, until all replicas have its writes.
 """
 
 from collections.abc import Collection

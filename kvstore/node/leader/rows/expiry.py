@@ -14,7 +14,8 @@ from typing import Final
 
 from kvstore.core.ids import GroupId, Millis
 from kvstore.storage.engine import Engine
-from kvstore.storage.keys import EXPIRY, expiry_key, table_range
+from kvstore.storage.keys import EXPIRY, expiry_key, table_range, value_prefix
+from kvstore.storage.prefetch import UNLIMITED, Span
 
 NEVER: Final = Millis(1 << 62)
 
@@ -84,6 +85,12 @@ def expiry_of_row(row_key: bytes) -> Millis:
 def key_of_row(row_key: bytes) -> bytes:
     """Return the key of the value that expires, from the key of a row of table `e`."""
     return row_key[13:]
+
+
+def expiry_span(data_id: int, start: bytes, end: bytes, rows_max: int, bytes_max: int = UNLIMITED) -> Span:
+    """Return a range of table `e` for the prefetcher, which also loads the values that its rows name."""
+    prefix = value_prefix(data_id)
+    return Span(start, end, rows_max, bytes_max, lambda row, _: [prefix + key_of_row(row)])
 
 
 class ExpiryQueue:

@@ -19,7 +19,7 @@ from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, stamp_at, wall_of
 from kvstore.core.ids import Millis
-from kvstore.node.leader.rows.expiry import expiry_of_row, key_of_row
+from kvstore.node.leader.rows.expiry import expiry_of_row, expiry_span, key_of_row
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.rows.row_format import (
     BY_VALUE,
@@ -70,7 +70,7 @@ class Reclaimer:
         yield Span(first, horizon, rows_max, self._collected_bytes_max, self._tombstone_of)
         if self._rows.is_expiring:
             end = self._expired_end(everything=False)
-            yield Span(self._expired_from, end, rows_max, refers_to=lambda row, _: [self._prefix + key_of_row(row)])
+            yield expiry_span(self._data_id, self._expired_from, end, rows_max)
 
     def is_loaded(self) -> bool:
         """Return whether the rows of a periodic clean-up are in memory. If not, they are loaded in the background."""
