@@ -9,6 +9,8 @@ theme:
 
 plugins: [search]
 
+extra_javascript: [source-links.js]
+
 markdown_extensions:
   - tables
   - toc: {permalink: true}

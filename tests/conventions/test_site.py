@@ -1,5 +1,6 @@
 """The manual builds as a site with search, and the build refuses a broken link."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -21,6 +22,11 @@ def test_the_manual_builds(tmp_path):
     built = build(tmp_path)
     assert built.returncode == 0, built.stdout
     assert "SiblingsExceeded" in (tmp_path / "site" / "search.json").read_text(encoding="utf-8")
+
+    # A script replaces the links that leave the site. It knows these two folders.
+    guide = (tmp_path / "site" / "internals" / "architecture" / "index.html").read_text(encoding="utf-8")
+    assert set(re.findall(r'href="(?:\.\./){3}(\w+)', guide)) == {"kvstore", "tests"}
+    assert "source-links.js" in guide and (tmp_path / "site" / "source-links.js").exists()
 
 
 @pytest.mark.parametrize("target", ["missing.md", "README.md#missing"])
