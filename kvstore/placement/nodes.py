@@ -93,7 +93,7 @@ def is_address(text: str) -> bool:
 
 OFFLINE_LEADERS_MAX = 256
 """Limit of offline leaders per keyspace: every replica has a connection for each, and keeps its log for the slowest."""
-REJOIN = "open it with rejoin=True to continue under a new name: what it has written is not lost"
+REJOIN = "open it with rejoin=True and join=URL to continue under a new name: what it has written is not lost"
 JOIN_FROM_EMPTY_FOLDER = (
     "where the last writer wins, what it wrote long ago could undo newer deletes. Join from an empty folder, and put "
     "there what only this one has"

@@ -334,13 +334,13 @@ class AsyncWatch(ViewHolder[V]):
     async def _on_compacted(self, polls: LongPolls, cursor: Cursor, error: FeedCompacted) -> None:
         unchanged = cursor.positions.items() & self._inherited_positions.items()
         if any(group == error.facts["group"] for (group, _), _ in unchanged):
-            error = FeedCompacted(
-                f"keyspace {self._view.keyspace!r} was split, and its new partitions do not have all changes since "
-                "this cursor: watch again with a snapshot",
-                **error.facts,
-            )
+            problem = "was split, and its new partitions do not have all changes since this cursor"
+        else:
+            problem = f"no longer keeps all changes that this watch needs ({error})"
+        message = f"keyspace {self._view.keyspace!r} {problem}: watch again with a snapshot"
+
         try:
-            await self._restart(polls, error)
+            await self._restart(polls, FeedCompacted(message, **error.facts))
         except WrongPartition:
             if not polls.was_split:  # otherwise the new partitions report the gap again
                 raise
