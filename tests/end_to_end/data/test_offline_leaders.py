@@ -12,6 +12,7 @@ import kvstore
 from kvstore.client.cluster_view import combine_reports
 from kvstore.client.config import parse_url
 from kvstore.client.sync.client import Client
+from kvstore.core.causality import decode_context
 from kvstore.core.errors import (
     ClonedLeader,
     DeadlineExceeded,
@@ -21,6 +22,7 @@ from kvstore.core.errors import (
     OutsidePrefix,
     WrongTimeline,
 )
+from kvstore.core.short_vectors import OMITTED_MIN, TOTAL_KEY
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
@@ -289,3 +291,29 @@ def test_another_cluster_at_one_address_does_not_end_the_sync(cluster, notes, tm
             laptop.sync(timeout=TIMEOUT_S)
             assert laptop.sync_status().error is None
     assert wait_until(lambda: notes.get("key") == b"value", TIMEOUT_S)
+
+
+def test_forgotten_leaders_leave_the_positions_while_tokens_and_cursors_stay_valid(cluster, notes, tmp_path):
+    names = [f"device{number}" for number in range(OMITTED_MIN)]
+    for name in names:
+        with kvstore.open(tmp_path / name, join=cluster.url, keyspace="notes", name=name) as device:
+            device.sync(timeout=TIMEOUT_S)
+            device.put("key", name.encode(), context=device.read("key").version)
+            device.sync(timeout=TIMEOUT_S)
+        notes.forget_leader(name)
+        if name == names[0]:
+            old_session = notes.session()
+            old_session.get("key")
+
+    assert wait_until(lambda: decode_context(notes.read("key").receipt.position).keys() == {TOTAL_KEY}, TIMEOUT_S)
+    with notes.watch("key") as events:
+        cursor = events.cursor
+    new_session = notes.session()
+    new_session.with_options(write="all").delete("key")
+
+    for node in cluster.nodes:
+        notes.route_to(node=node)
+        assert notes.session(old_session.token).get("key") is None
+        assert notes.session(new_session.token).get("key") is None
+        with notes.watch("key", since=cursor) as events:
+            assert next(event.kind for event in events if event.key) == "delete"
