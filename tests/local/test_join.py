@@ -45,6 +45,7 @@ def url(cluster: InProcessCluster) -> str:
 async def test_keyspaces_that_cannot_be_joined(cluster: InProcessCluster, tmp_path: Path) -> None:
     cases: list[tuple[str, str, type[KvError], str]] = [
         (url(cluster), "never", UnknownKeyspace, "no keyspace 'never'"),
+        (url(cluster), "default", KeyspaceExists, "name another keyspace"),
         (url(cluster), "carts", WrongMode, "in leader mode: only multileader keyspaces can be joined"),
         ("kv://127.0.0.1:1", "notes", NotConnected, "must reach the cluster once"),
         ("http://127.0.0.1:1", "notes", InvalidRequest, "scheme"),
