@@ -37,6 +37,8 @@ LIFE_S: Final = 2.0
 """This long after the last sign of a busy node, a window opens quickly, and ends when no call waits."""
 STUCK_S_MIN: Final = 0.25
 """A call leaves the window after this time beyond twice the usual one. It may wait for a lock or a stopped node."""
+PAUSE_S_MAX: Final = 0.8
+"""The pause after a refusal doubles up to this time, until a call is answered. Refusals cost a node time, too."""
 CHECK_S: Final = 0.025
 QUEUE_ALLOWANCE_S_MAX: Final = 0.6
 """A call needs at most this much of its time for the node's queue. Longer waits are those of a burst, and pass."""
@@ -63,6 +65,7 @@ class Window:
         self._shrunk_at = self._grows_at = self._paused_until = self._ends_at = -inf
         self._queued_s = self._service_s = 0.0
         """How long recent calls have waited at their nodes, and how long they took besides."""
+        self._pause_s = 0.0
 
         self._is_release_due = False
         self._timer: Handle = self._loop.call_later(LIFE_S, self._release)
@@ -98,6 +101,7 @@ class Window:
         service_s = max(0.0, self._clock() - batch.last_sent - queued_s)
         self._service_s += (service_s - self._service_s) / 4
         self._queued_s = max(queued_s, self._queued_s * 0.9)
+        self._pause_s = 0.0
 
         if queued_s:
             self._shrink(batch)
@@ -110,7 +114,9 @@ class Window:
     def on_refused(self, batch: RequestBatch, pause_s: float) -> None:
         """Send nothing for a while. With many clients, even one call of each is too much."""
         now = self._clock()
-        self._paused_until = now + pause_s
+        if batch.last_sent >= self._paused_until:  # earlier calls say nothing about the last pause
+            self._pause_s = max(pause_s, min(2 * self._pause_s, PAUSE_S_MAX))
+        self._paused_until = now + max(pause_s, self._pause_s)
         self._queued_s = max(self._queued_s, now - batch.last_sent)
         self._shrink(batch)
 

@@ -41,3 +41,23 @@ def test_clients_spill_over_within_their_zone_and_return(mode, monkeypatch):
 
         cluster.sleep(4)
         assert cluster.run(coordinators(clients)) == {common}
+
+
+def test_bulk_writers_stay_with_a_busy_coordinator(monkeypatch):
+    monkeypatch.setattr(request_queue, "CALL_UNITS", 1_000)
+    pairs = {f"key{number}": b"" for number in range(50)}
+
+    async def write_in_bulk(clients):
+        await asyncio.gather(*(db.put_many(pairs) for db in clients))
+
+    with SimCluster(mode="leaderless", conflicts="lww", partitions=1) as cluster:
+        clients = [cluster.async_client() for _ in range(16)]
+        cluster.sleep(1)
+        (common,) = cluster.run(coordinators(clients))
+
+        machine = cluster._cluster.machines[common]
+        machine.cpu = Cpu(request_us=3_000)
+        cluster.run(write_in_bulk(clients))
+        machine.cpu = None
+        assert any(db._runtime.dispatcher.windows for db in clients), "the node has said that it is busy"
+        assert cluster.run(coordinators(clients)) == {common}
