@@ -32,6 +32,10 @@ class LiveTestbed:
     def nodes(self) -> Sequence[NodeId]:
         return [NodeId(node.id) for node in self._cluster.record.nodes if not node.is_removed]
 
+    @property
+    def pids(self) -> list[int]:
+        return [process.pid for process in self._cluster.record.alive]
+
     def is_running(self, node: NodeId) -> bool:
         return self._cluster.state(node) in ("up", "paused")
 
