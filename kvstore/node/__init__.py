@@ -3,15 +3,16 @@
 The events are frames of peers, requests of clients, completed disk writes, and time. `Node` builds the components and
 calls them in order. A component gets the others that it uses in its constructor, and none imports `node.py`.
 
-    effects.py         the events, the messages between nodes, and the effects of a step
-    node.py            the step
-    step_output.py     collects the effects during a step
-    peer_frames.py     handles what arrives from other nodes
-    heartbeat_work.py  the periodic work
-    disk_writes.py     submits the writes of a step, and reports their completion to the replicas
-    pending_writes.py  holds a message back until the write that it depends on is on disk
-    environment.py     the interface through which the server and the simulator carry out effects
-    failpoints.py      the moments at which a test can stop a node
+    effects.py              the events, the messages between nodes, and the effects of a step
+    node.py                 the step
+    step_output.py          collects the effects during a step
+    peer_frames.py          handles what arrives from other nodes
+    replication_backlog.py  limits the writes of other nodes in one step
+    heartbeat_work.py       the periodic work
+    disk_writes.py          submits the writes of a step, and reports their completion to the replicas
+    pending_writes.py       holds a message back until the write that it depends on is on disk
+    environment.py          the interface through which the server and the simulator carry out effects
+    failpoints.py           the moments at which a test can stop a node
 
     config/       the configuration and its checks
     requests/     admits, checks, routes and answers requests

@@ -95,6 +95,8 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """How much later than usual the next heartbeat comes (`members/heartbeat_pauses.py`)."""
     down: list[NodeId] = []
     """The peers that are down for the sender; empty in an extra heartbeat."""
+    busy_groups: list[GroupId] = []
+    """The sender's replicas at which the receiver's writes wait for the CPU; empty in an extra heartbeat."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

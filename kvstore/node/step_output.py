@@ -56,8 +56,8 @@ class StepOutput(msgspec.Struct, eq=False):
     replies_after_fsync: list[tuple[int, Answer]] = []
     read_effort: int = 0
     """What the reads of this step have cost, in bytes (`leader/serving/reads.py`)."""
-    commit_bytes: int = 0
-    """The size of the commits of other leaders that this step has handled (`multileader/commit_backlog.py`)."""
+    replicated_bytes: int = 0
+    """The size of the writes of other nodes that this step has handled (`replication_backlog.py`)."""
     has_merged: bool = False
     """Whether a multileader partition has continued the merge of a fetched state in this step."""
     extension_ms: int = 0

@@ -8,7 +8,6 @@
     home_clock.py       the cluster's time in such a database
     why_not_gc.py       why a tombstone is kept
     state.py            replay of the log, the tree for state transfers
-    commit_backlog.py   limits the writes of other leaders in one step
     delayed_answers.py  slows bulk writers down while another leader catches up
     replica_change.py   progress of a move to other nodes
     late_joiners.py     requests about the time before a replica was added

@@ -8,8 +8,8 @@ import pytest
 
 from kvstore.core.commands import Command, Condition, Kind, batch_of, encode
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.node import replication_backlog
 from kvstore.node.config import MultileaderConfig, StorageConfig
-from kvstore.node.multileader import commit_backlog
 from kvstore.node.requests.messages import (
     Acks,
     AdminResult,
@@ -57,7 +57,7 @@ def notes() -> tuple[SteppedCluster, GroupId]:
 
 
 def test_commits_that_arrive_together_are_applied_in_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(commit_backlog, "STEP_BYTES_MAX", 1)
+    monkeypatch.setattr(replication_backlog, "STEP_BYTES_MAX", 1)
     cluster, group = made()
     frames = []
     for number in range(6):

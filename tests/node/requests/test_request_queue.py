@@ -23,7 +23,11 @@ class Stepped:
         self.gathering = SimpleNamespace(holds_writes=False)
         self.closed = set()
         self.queue = RequestQueue(
-            SimpleNamespace(is_open=lambda it: it not in self.closed), self.gathering, int, TimeoutExtension(900)
+            SimpleNamespace(is_open=lambda it: it not in self.closed),
+            self.gathering,
+            int,
+            TimeoutExtension(900),
+            SimpleNamespace(by_peer={}),
         )
         self.now = 0
         self.refusals = {}

@@ -1,0 +1,96 @@
+"""Replicas with less CPU than their leader or coordinator. A slow one stores about 50 puts of VALUE a second."""
+
+import asyncio
+from contextlib import contextmanager
+
+import pytest
+
+from kvstore.core.ids import Instant
+from kvstore.node import replication_backlog
+from kvstore.node.effects import Channel
+from kvstore.node.replication_backlog import STEP_BYTES_MAX, ReplicationBacklog
+from kvstore.node.step_output import StepOutput
+from kvstore.replication.leaderless.messages import Store
+from kvstore.sim.cpu import Cpu
+from kvstore.testing import SimCluster
+
+VALUE = bytes(19_000)
+SLOW_CAPACITY = 50
+RATE = 150
+SECONDS = 4
+
+
+@contextmanager
+def with_slow_replicas(mode, count):
+    """Yield a cluster, and the machines of the replicas that are slow."""
+    with SimCluster(3, seed=1, mode=mode, partitions=1) as cluster:
+        client = cluster.client()
+        cluster.sleep(1)
+        coordinator = client.write("warm", b"").receipt.node
+        slow = [machine for machine in cluster._cluster.up() if machine.name != coordinator][:count]
+        for machine in slow:
+            machine.cpu = Cpu()
+        yield cluster, slow
+
+
+async def flood(cluster, watched):
+    """Return the number of puts that succeeded, and the seconds of the longest step of a machine."""
+    client = cluster.async_client(timeout=2)
+    puts = []
+    longest_us = 0
+    for number in range(RATE * SECONDS):
+        puts.append(asyncio.ensure_future(client.put(f"key{number}", VALUE)))
+        await asyncio.sleep(1 / RATE)
+        longest_us = max(longest_us, watched.busy_until - watched.stepped_at)
+
+    results = await asyncio.gather(*puts, return_exceptions=True)
+    return sum(not isinstance(result, Exception) for result in results), longest_us / 1e6
+
+
+@pytest.mark.detects("replication-has-a-budget")
+@pytest.mark.parametrize("mode", ["leader", "leaderless"])
+def test_one_slow_replica_keeps_its_steps_short_and_holds_up_no_write(mode):
+    with with_slow_replicas(mode, 1) as (cluster, (slow,)):
+        served, longest_step_s = cluster.run(flood(cluster, slow))
+    assert served == RATE * SECONDS
+    assert longest_step_s < 0.4
+
+
+@pytest.mark.detects("writes-wait-for-busy-replicas")
+@pytest.mark.parametrize("mode", ["leader", "leaderless"])
+def test_writes_are_served_at_the_rate_of_a_slow_majority(mode):
+    with with_slow_replicas(mode, 2) as (cluster, slow):
+        served, _ = cluster.run(flood(cluster, slow[0]))
+    assert served > SLOW_CAPACITY * SECONDS
+
+
+def step_at(ms):
+    return StepOutput(Instant(ms, ms))
+
+
+def store(number):
+    return Store(number, [(b"key", bytes(STEP_BYTES_MAX))])
+
+
+def test_senders_take_turns_and_each_keeps_its_order():
+    backlog = ReplicationBacklog()
+    out = step_at(0)
+    deferred = [backlog.defers(out, 7, sender, store(number)) for number, sender in enumerate(["n2", "n2", "n2", "n3"])]
+    assert deferred == [False, True, True, True]
+    assert backlog.has_messages_of("n2", Channel.LEADERLESS) and not backlog.has_messages_of("n2", Channel.MAIN)
+
+    assert [message.id for *_, message in backlog.resume(step_at(1), request_bytes=0)] == [1]
+    assert [message.id for *_, message in backlog.resume(step_at(2), request_bytes=STEP_BYTES_MAX)] == [3, 2]
+    assert not backlog.waiting_bytes
+
+
+def test_the_backlog_is_limited_and_ends_with_its_sender(monkeypatch):
+    monkeypatch.setattr(replication_backlog, "WAITING_BYTES_MAX", 3 * STEP_BYTES_MAX)
+    backlog = ReplicationBacklog()
+    out = step_at(0)
+    for number in range(10):
+        backlog.defers(out, 7, "n2", store(number))
+    assert len(backlog.deferred[7, "n2"]) == 3
+
+    backlog.on_peer_restarted("n2")
+    assert not backlog.deferred and not backlog.waiting_bytes
