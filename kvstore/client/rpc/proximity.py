@@ -5,7 +5,8 @@ them, and the other replicas only if one of those is distant. In one data centre
 than it uses. The result is a *rank* for each node. `routing.py` chooses among the nodes of the best rank.
 
 The distance of a node is the shortest round trip since its connection was opened. Load cannot raise that minimum, so
-clients do not move back and forth between busy nodes.
+clients do not move back and forth between busy nodes. But a busy node would seem distant to a client that has
+connected during the load, so surveys wait until no node says that it is busy.
 """
 
 from asyncio import gather
@@ -22,6 +23,7 @@ FARTHER_FACTOR: Final = 1.2
 SLOW_ANSWERS_MIN: Final = 4
 SURVEY_INTERVAL_S: Final = 30.0
 """A survey needs this many slow answers, and this many seconds since the last one."""
+AFTER_BUSY_S: Final = 3.0
 PINGS_MAX: Final = 4
 """Pings of a distant node in each round of a survey."""
 
@@ -54,6 +56,7 @@ class Proximity:
         self._clock = clock
         self.is_due = False
         self._next_survey_at = -inf
+        self._busy_until = -inf
         self._slow_answers = 0
         self._slow_nodes: set[str] = set()
         self._replicas: set[str] = set()
@@ -63,7 +66,7 @@ class Proximity:
     def on_slow_answer(self, now: float, node: str, group: int) -> None:
         """Handle an answer that any replica could have given and that took longer than `NEAR_S`, on any thread."""
         cluster_map = self._cluster_map
-        if cluster_map.only_node or cluster_map.is_in_own_zone(node):
+        if cluster_map.only_node or cluster_map.is_in_own_zone(node) or now < self._busy_until:
             return
         self._slow_answers += 1
         self._slow_nodes.add(node)
@@ -72,19 +75,25 @@ class Proximity:
             self._next_survey_at = inf
             self.is_due = True
 
+    def on_busy(self, now: float) -> None:
+        self._busy_until = now + AFTER_BUSY_S
+
     def on_hedged(self, node: str) -> None:
         """Include a node in the next survey. If a nearer one always answers first, it has no slow answers itself."""
         self._slow_nodes.add(node)
 
     async def survey(self, ping: Ping) -> None:
         """Measure round trips, and give the ranks to the cluster map."""
+        earlier_round_trips_s = dict(self._round_trips_s)
         slow_nodes = sorted(self._slow_nodes)
         self._slow_nodes.clear()
         await self._measure(slow_nodes, ping)
         if self._cluster_map.ranks or any(self._round_trips_s.get(node, 0.0) > NEAR_S for node in slow_nodes):
             await self._measure(sorted(self._replicas), ping)
             ranks = ranks_of(self._round_trips_s)
-            if ranks != self._cluster_map.ranks:
+            if self._clock() < self._busy_until:
+                self._round_trips_s = earlier_round_trips_s
+            elif ranks != self._cluster_map.ranks:
                 self._cluster_map.set_ranks(ranks)
         self._slow_answers = 0
         self._next_survey_at = self._clock() + SURVEY_INTERVAL_S

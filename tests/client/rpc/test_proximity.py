@@ -2,11 +2,12 @@
 
 from collections import Counter
 from itertools import groupby
+from unittest.mock import Mock
 
 import pytest
 
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.client.rpc.proximity import SURVEY_INTERVAL_S
+from kvstore.client.rpc.proximity import SURVEY_INTERVAL_S, Proximity
 from kvstore.faults import NetworkFaults, SlowDisk, Weather
 from kvstore.testing import SimCluster
 
@@ -106,3 +107,19 @@ def test_a_client_leaves_a_distant_coordinator_whose_reads_a_near_one_always_ans
                 began = cluster.now
                 db.get("key")
             assert 1_000 * (cluster.now - began) < round_trip_ms + 20
+
+
+@pytest.mark.parametrize(("is_busy", "ranks"), [(False, {"n2": 0, "n1": 1}), (True, {})])
+async def test_a_survey_is_discarded_if_a_node_says_that_it_is_busy(is_busy, ranks):
+    cluster_map = Mock(only_node="", ranks={}, is_in_own_zone=lambda _: False, replicas_of=lambda _: ["n1", "n2"])
+    cluster_map.set_ranks = cluster_map.ranks.update
+    proximity = Proximity(cluster_map, lambda: 0.0)
+    proximity.on_slow_answer(0.0, "n1", 1)
+
+    async def ping(node):
+        if is_busy:
+            proximity.on_busy(0.0)
+        return {"n1": 0.05, "n2": 0.001}[node]
+
+    await proximity.survey(ping)
+    assert cluster_map.ranks == ranks
