@@ -20,8 +20,6 @@ from kvstore.replication.raft.messages import AppendRequest
 
 STEP_BYTES_MAX = 64 << 10
 """Small writes of this size take up to 25 ms. The last message of a step may exceed it."""
-BYTES_PER_REQUEST_BYTE: Final = 4
-"""A step replicates at least this many times what it begins for clients, so that five busy replicas keep up."""
 WAITING_BYTES_MAX = 128 << 20
 MESSAGE_BYTES: Final = 64
 """What a message counts besides its writes, so that empty ones are limited too."""
@@ -63,9 +61,8 @@ class ReplicationBacklog:
             self.waiting_bytes += size_bytes
         return True
 
-    def resume(self, out: StepOutput, request_bytes: int) -> Iterator[tuple[GroupId, NodeId, ReplicatedWrites]]:
-        """Yield one message, and more while the step has room. It has begun `request_bytes` for its clients."""
-        step_bytes_max = max(STEP_BYTES_MAX, BYTES_PER_REQUEST_BYTE * request_bytes)
+    def resume(self, out: StepOutput) -> Iterator[tuple[GroupId, NodeId, ReplicatedWrites]]:
+        """Yield one message, and more while the step has room."""
         while self.deferred:
             source = next(iter(self.deferred))
             waiting = self.deferred.pop(source)
@@ -76,7 +73,7 @@ class ReplicationBacklog:
             self.waiting_bytes -= size_bytes
             out.replicated_bytes += size_bytes
             yield source.group, source.sender, message
-            if out.replicated_bytes >= step_bytes_max:
+            if out.replicated_bytes >= STEP_BYTES_MAX:
                 return
 
     def busy_groups(self) -> dict[NodeId, list[GroupId]]:

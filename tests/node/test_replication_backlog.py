@@ -79,8 +79,8 @@ def test_senders_take_turns_and_each_keeps_its_order():
     assert deferred == [False, True, True, True]
     assert backlog.has_messages_of("n2", Channel.LEADERLESS) and not backlog.has_messages_of("n2", Channel.MAIN)
 
-    assert [message.id for *_, message in backlog.resume(step_at(1), request_bytes=0)] == [1]
-    assert [message.id for *_, message in backlog.resume(step_at(2), request_bytes=STEP_BYTES_MAX)] == [3, 2]
+    assert [message.id for *_, message in backlog.resume(step_at(1))] == [1]
+    assert [message.id for ms in (2, 3) for *_, message in backlog.resume(step_at(ms))] == [3, 2]
     assert not backlog.waiting_bytes
 
 
