@@ -44,7 +44,8 @@ replicas may still have what it sent before that, so it writes as a new actor af
     replica.py         dispatches events                          record_store.py   table of records, merging, step log
     writes.py          client writes                              write_acks.py     acknowledgements of replicas
     crdt_updates.py    updates of CRDTs                           operation_copy.py outcomes of writes for a new replica
-    reads.py           reads by key, read repair                  hedging.py        when to query one more replica
+    reads.py           reads by key                               hedging.py        when to query one more replica
+    read_repair.py     repairs what a read found stale            read_state.py     the state of one read
     range_reads.py     reads by range                             staleness.py      stale replicas, many siblings
     rebuild.py         rebuild of a lost disk
     tombstone_gc.py    removal of tombstones, by vote             configuration.py  replicas and quorums in a change
