@@ -124,7 +124,7 @@ def _lag(cluster: ProcessCluster) -> int:
     status = status_of(second.http, TIMEOUT_S)
     if status is None:
         raise StoreFailed(f"{second.id} does not answer")
-    return sum(group["lag"].get(first.id, 0) for group in status["groups"] if group["keyspace"] == KEYSPACE)
+    return sum(entry["lag"].get(first.id, 0) for entry in status["groups"] if entry["keyspace"] == KEYSPACE)
 
 
 def topology_table(spreads: list[TopologyResult]) -> tuple[list[str], list[list[str]]]:

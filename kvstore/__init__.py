@@ -35,7 +35,7 @@ The server executes the effects with asyncio, gRPC, TCP and LMDB. The simulator 
 time, determined by a seed.
 
 Terms: a *node* is one server process. A *keyspace* holds data and is divided by the hash of the keys into *partitions*.
-Each partition is stored by a *group* of *replicas* on several nodes; the *ring* maps partitions to nodes. The *hard
+Each partition is stored as *replicas* on several nodes; the *ring* maps partitions to nodes. The *hard
 state* of a replica is its term and vote. A *version* identifies the write that produced a value. A *receipt* describes
 how a request was served. An *operation id* identifies a write permanently, so that a retry is not applied twice. A
 *fault* is a failure injected by a test, a *history* records what its clients observed, and a *checker* validates the

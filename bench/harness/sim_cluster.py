@@ -2,7 +2,7 @@
 
 import click
 
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.faults.units import SECOND, Micros
 from kvstore.node.requests.messages import AdminResult, Answer, CreateKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
@@ -16,8 +16,8 @@ class SimulationFailed(click.ClickException):
     """The simulated cluster did not start or did not create the keyspace, so that nothing was measured."""
 
 
-def start_cluster(settings: SimSettings, keyspace: Settings) -> tuple[Simulator, GroupId]:
-    """Create a cluster; return it and the group of the keyspace's first partition. Raises SimulationFailed."""
+def start_cluster(settings: SimSettings, keyspace: Settings) -> tuple[Simulator, PartitionId]:
+    """Create a cluster; return it and the id of the keyspace's first partition. Raises SimulationFailed."""
     cluster = Simulator(settings)
     cluster.start()
     if not cluster.run_for(
@@ -32,4 +32,4 @@ def start_cluster(settings: SimSettings, keyspace: Settings) -> tuple[Simulator,
     ring = cluster.ring
     if not answers or not isinstance(answers[0], AdminResult) or ring is None:
         raise SimulationFailed(f"the keyspace was not created: {answers}")
-    return cluster, GroupId(ring.partition_of(keyspace.name, b"").group)
+    return cluster, PartitionId(ring.partition_of(keyspace.name, b"").id)

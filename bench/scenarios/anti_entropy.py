@@ -19,7 +19,7 @@ import click
 from bench.harness.report import OUTPUTS, facts_line, machine_facts, print_table
 from bench.load import store_folder
 from kvstore.core.causality import Sibling, Versions, after_write, decode, encode, merged
-from kvstore.core.ids import GroupId, Index, Instant, Millis, NodeId, Term
+from kvstore.core.ids import Index, Instant, Millis, NodeId, PartitionId, Term
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.causal.state import CausalState
@@ -37,7 +37,7 @@ VALUE_BYTES = 100
 SLICE_ROWS = 1_000
 CHANGES = 100_000
 ONE, OTHER = NodeId("n1"), NodeId("n2")
-GROUP = GroupId(1)
+PARTITION_ID = PartitionId(1)
 
 CHANGE_US_WANTED = 2.0
 EQUAL_MS_WANTED, EQUAL_BYTES_WANTED = 100.0, 10_000
@@ -199,7 +199,7 @@ class ReplicaPair:
                 raise click.ClickException(f"the exchange failed: {outcome.failed}")
             self._finished.append(outcome)
         for peer, message in out.send:
-            frame = encode_frame([(GROUP, message)])
+            frame = encode_frame([(PARTITION_ID, message)])
             self.bytes += len(frame)
             self.messages += 1
             self._wire.append((name, peer, frame))

@@ -16,7 +16,7 @@ from bench.harness.report import OUTPUTS, facts_line, machine_facts, print_table
 from bench.harness.sim_cluster import REQUEST_TIMEOUT_MS, SimulationFailed, start_cluster
 from bench.load import store_folder
 from kvstore.benchmark.latencies import Latencies
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived
@@ -69,8 +69,8 @@ class Delays:
 class Readers:
     """Clients that send reads and measure their latencies."""
 
-    def __init__(self, cluster: Simulator, group: GroupId) -> None:
-        self._cluster, self._group = cluster, group
+    def __init__(self, cluster: Simulator, partition_id: PartitionId) -> None:
+        self._cluster, self._partition_id = cluster, partition_id
         self.latencies = Latencies()
         self.failed: list[Answer | None] = []
 
@@ -83,7 +83,7 @@ class Readers:
             else:
                 self.failed.append(answer)
 
-        request = ReadRequest(self._group, [b"key"])
+        request = ReadRequest(self._partition_id, [b"key"])
         self._cluster.machines[name].request(self._cluster.new_handle(), request, REQUEST_TIMEOUT_MS, done)
 
 
@@ -92,10 +92,10 @@ def measure(scenario: str, budget: int, *, reads: int, seed: int) -> HedgingResu
     settings = SimSettings(
         seed=f"hedging {scenario} {seed}", leaderless=LeaderlessConfig(hedged_reads_percent=budget), step_us=(10, 50)
     )
-    cluster, group = start_cluster(settings, Settings("hedged", "leaderless", 3, 1))
+    cluster, partition_id = start_cluster(settings, Settings("hedged", "leaderless", 3, 1))
     *well, slow = cluster.names
     cluster.network.delay_of = Delays(scenario, slow, cluster.streams.stream("delays"))
-    readers, rng, at = Readers(cluster, group), cluster.streams.stream("readers"), cluster.now
+    readers, rng, at = Readers(cluster, partition_id), cluster.streams.stream("readers"), cluster.now
     started_at = at
     for _ in range(reads):
         at += round(rng.expovariate(1 / READ_INTERVAL)) + 1

@@ -98,7 +98,7 @@ class SimulatedStore:
             step_us=(0, 0),
         )
         keyspace = Settings("wars", "leaderless", REPLICAS, 1, read_quorum=read, write_quorum=write)
-        self._cluster, self._group = start_cluster(settings, keyspace)
+        self._cluster, self._partition_id = start_cluster(settings, keyspace)
         for machine in self._cluster.up():
             assert machine.node is not None, "the machine is up"
             # Frames overtake each other here. A late heartbeat would look like an older disk, which is ignored.
@@ -140,7 +140,7 @@ class SimulatedStore:
         handle = cluster.new_handle()
         batch = CommandBatch(handle, 0, False, [Command(1, Kind.PUT.value, key, b"v")])
         cluster.machines[self._random_node()].request(
-            handle, WriteRequest(self._group, encode(batch)), REQUEST_TIMEOUT_MS, done
+            handle, WriteRequest(self._partition_id, encode(batch)), REQUEST_TIMEOUT_MS, done
         )
 
     def _get(self, key: bytes, after_ms: float) -> None:
@@ -151,7 +151,7 @@ class SimulatedStore:
             else:
                 self._failure = self._failure or f"a read ended with {answer}"
 
-        request = ReadRequest(self._group, [key])
+        request = ReadRequest(self._partition_id, [key])
         self._cluster.machines[self._random_node()].request(
             self._cluster.new_handle(), request, REQUEST_TIMEOUT_MS, done
         )

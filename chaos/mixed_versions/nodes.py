@@ -84,7 +84,7 @@ class OtherNode:
         theirs = self._node.ring
         if theirs is not self._ring[0]:
             with self._package.active():
-                data = self._package.encode_ring(theirs, lambda group: None).SerializeToString()
+                data = self._package.encode_ring(theirs, lambda replica_set_id: None).SerializeToString()
             self._ring = theirs, decode_ring(ring_pb2.Ring.FromString(data))
         return self._ring[1]
 

@@ -30,9 +30,14 @@ FORMER_NAMES: Final = {
     "OfflineLeaderMessages": "OutsideHeard",
     "by_id": "host",
     "encode_ring": "ring_to",
+    "id": "group",
+    "partition_ids_on": "groups_on",
     "raft_group": "raft_host",
+    "replica_set_id": "group",
     "replicas": "groups",
     "rollback_proof": "behind",
+    "shared_group": "carrier",
+    "shared_group_of": "carrier_of",
 }
 """What a release calls the classes, functions and attributes that the simulator uses, by today's name."""
 
@@ -53,6 +58,8 @@ class Package:
             self.effects: Any = import_module("kvstore.node.effects")
             self.frames: Any = import_module("kvstore.wire.frames")
             self.encode_ring: Any = self.find("kvstore.wire.rings.encode_ring")
+        for module in self._modules.values():
+            _add_present_names(module)
 
     @contextmanager
     def active(self) -> Iterator[None]:
@@ -124,6 +131,17 @@ def package_of(revision: str) -> Iterator[Package]:
     """Check out a revision and yield its package. Raise ConfigError if git does not have it."""
     with checkout(revision) as tree:
         yield Package(tree)
+
+
+def _add_present_names(module: ModuleType) -> None:
+    """Give today's attribute names to the classes of a module, because the simulator reads rings without `convert`."""
+    classes = [each for each in vars(module).values() if isinstance(each, type) and each.__module__ == module.__name__]
+    for kind in classes:
+        if kind.__dictoffset__:  # its instances may use any name for something else
+            continue
+        for name, former in FORMER_NAMES.items():
+            if former in vars(kind) and not hasattr(kind, name):
+                setattr(kind, name, vars(kind)[former])
 
 
 def _find_definition(module: str, name: str) -> Any:

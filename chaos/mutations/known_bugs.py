@@ -8,7 +8,7 @@ from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.core.causality import Context
 from kvstore.core.errors import Corruption, FeedCompacted
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId, ReplicaSetId
 from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG
 from kvstore.node.feeds import leader_feed
@@ -20,7 +20,7 @@ Function = Callable[..., Any]
 
 
 def _skip_the_last_compacted_entry(writes_after: Function) -> Function:
-    def broken(group: Any, partition: GroupId, position: int) -> Iterator[Any]:
+    def broken(group: Any, partition: PartitionId, position: int) -> Iterator[Any]:
         try:
             yield from writes_after(group, partition, position)
         except FeedCompacted:
@@ -43,11 +43,11 @@ async def _renew_unconditionally(self: AsyncLock, caller: object, timeout: float
 
 def _end_the_log_at_damage(load: Function) -> Function:
     def broken(
-        reader: Reader, group: GroupId, after: Index, count: int | None = None, bytes_max: float = 0
+        reader: Reader, replica_set_id: ReplicaSetId, after: Index, count: int | None = None, bytes_max: float = 0
     ) -> list[Entry]:
         entries: list[Entry] = []
         with suppress(Corruption):
-            while len(entries) != count and (found := load(reader, group, after + len(entries), 1)):
+            while len(entries) != count and (found := load(reader, replica_set_id, after + len(entries), 1)):
                 entries += found
         return entries
 

@@ -9,7 +9,7 @@ from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.checks.oracle import Violation
 from kvstore.core.errors import NotReady, UnknownKeyspace
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId, ReplicaSetId
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.serving.reads import LeaderPartitionReads
@@ -22,25 +22,25 @@ from kvstore.replication.raft import commitment
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
-from kvstore.storage.group_metadata import load_all_metadata
+from kvstore.storage.replica_metadata import load_all_metadata
 
 Function = Callable[..., Any]
 
 
-def _call_new_groups_dropped(place_of: Function) -> Function:
-    def broken(self: Replicas, group: GroupId) -> Any:
+def _call_new_partitions_dropped(place_of: Function) -> Function:
+    def broken(self: Replicas, replica_set_id: ReplicaSetId) -> Any:
         try:
-            return place_of(self, group)
+            return place_of(self, replica_set_id)
         except NotReady as error:
             if self.ring is None:
                 raise
-            raise UnknownKeyspace(str(error), group=group) from None
+            raise UnknownKeyspace(str(error), group=replica_set_id) from None
 
     return broken
 
 
 def _write_only_rows(write: Function) -> Function:
-    return lambda self, rows, groups: write(self, rows, groups) if rows else None
+    return lambda self, rows, replicas: write(self, rows, replicas) if rows else None
 
 
 def _skip_later_entries(self: RaftGroup, out: StepOutput) -> None:
@@ -85,11 +85,11 @@ def _read_damaged_places(have_all: Function) -> Function:
 
 
 def _read_damaged_rows(check: Function) -> Function:
-    def broken(machine: Machine, group: GroupId, key: bytes, *others: Any) -> None:
-        host = machine.node.replicas.leaderless_partition(group) if machine.node is not None else None
+    def broken(machine: Machine, partition_id: PartitionId, key: bytes, *others: Any) -> None:
+        host = machine.node.replicas.leaderless_partition(partition_id) if machine.node is not None else None
         if host is not None:
             host.state.known(key)
-        check(machine, group, key, *others)
+        check(machine, partition_id, key, *others)
 
     return staticmethod(broken)
 
@@ -118,7 +118,7 @@ RULES: Final = (
     Rule(
         "new-groups-are-not-dropped",
         "A node that does not know a new keyspace yet does not report it as dropped.",
-        wrap_with(Replicas, "place_of", _call_new_groups_dropped),
+        wrap_with(Replicas, "place_of", _call_new_partitions_dropped),
     ),
     Rule(
         "empty-slices-end",

@@ -61,9 +61,9 @@ def describe(fault: Fault) -> str:
         case Mend():
             return "the network is healed"
 
-        case LeaderTransfer(group=group, to=to):
+        case LeaderTransfer(group=replica_set_id, to=to):
             successor = f" to {to}" if to else ""
-            return f"the leader of group {group} transfers its leadership{successor}"
+            return f"the leader of group {replica_set_id} transfers its leadership{successor}"
         case SplitKeyspace(keyspace=keyspace, partitions=partitions, hash_tags=hash_tags):
             option = " --hash-tags" if hash_tags else ""
             return f"keyspace alter {keyspace} --partitions {partitions}{option}"
@@ -81,8 +81,12 @@ def describe(fault: Fault) -> str:
 
 def _describe_member_fault(fault: MemberFault) -> str:
     match fault:
-        case MoveReplicas(group=group, replicas=replicas):
-            return f"cluster move {group} {' '.join(replicas)}" if replicas else f"the move of {group} is cancelled"
+        case MoveReplicas(group=replica_set_id, replicas=replicas):
+            return (
+                f"cluster move {replica_set_id} {' '.join(replicas)}"
+                if replicas
+                else f"the move of {replica_set_id} is cancelled"
+            )
         case AddNode(node=node):
             return f"{node} joins"
         case RemoveNode(node=node):

@@ -1,26 +1,26 @@
 """Fault limits: allow damage to disks only as far as the replicas can cover it. More damage loses data without a bug.
 
-A node that lost its disk does not count as a copy until it is a voter of all its groups again; until then no other disk
-may be lost. In leaderless and multileader keyspaces a write may be on one disk alone; that disk may be damaged only
-when the other replicas, together, have everything that is on it. Bits flip on one machine only, and then only that
-machine's disk may be lost: one copy may be bad, not two.
+A node that lost its disk does not count as a copy until it is a voter of all its replica sets again; until then no
+other disk may be lost. In leaderless and multileader keyspaces a write may be on one disk alone; that disk may be
+damaged only when the other replicas, together, have everything that is on it. Bits flip on one machine only, and then
+only that machine's disk may be lost: one copy may be bad, not two.
 
-While replicas move, a node counts as a holder of a group from the beginning of a change to its end. Runs that damage
-disks never leave a group fewer than three replicas (`chaos/simulation/config/membership_config.py`). A machine that is
-lost for good counts as a lost disk until its node is removed.
+While replicas move, a node counts as a holder of a replica set from the beginning of a change to its end. Runs that
+damage disks never leave a replica set fewer than three replicas (`chaos/simulation/config/membership_config.py`). A
+machine that is lost for good counts as a lost disk until its node is removed.
 """
 
 from chaos.nemesis.members import Members
 from chaos.simulation.checks.leaderless_disk_state import others_have_all
 from chaos.simulation.checks.multileader_disk_state import others_have_applied_all
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId, ReplicaSetId
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.ring import Ring
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
-from kvstore.storage import group_metadata
+from kvstore.storage import replica_metadata
 from kvstore.storage.disk_history import DiskHistory
 
 
@@ -97,7 +97,7 @@ def members_of(cluster: Simulator, ring: Ring) -> Members:
 
 
 def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
-    """Return whether the machine's disk holds a voter of every group that the newest ring assigns to it."""
+    """Return whether the machine's disk holds a voter of every replica set that the newest ring assigns to it."""
     ring = cluster.ring
     if ring is not None and machine.name in ring.nodes and ring.nodes[machine.name].standing is MembershipState.GONE:
         return True
@@ -105,34 +105,34 @@ def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
         return False
 
     # The machine's own metadata may be behind, so that of the most advanced node counts.
-    groups = machine.node.replicas
+    replicas = machine.node.replicas
     known = (other.node.replicas.metadata for other in cluster.machines.values() if other.node is not None)
     newest = max(known, key=lambda metadata: metadata.epoch)
-    here = [group.id for group in newest.groups if machine.name in group.replicas]
-    here += [change.group for change in newest.changes if machine.name in change.before + change.after]
+    here: list[ReplicaSetId] = [group.id for group in newest.groups if machine.name in group.replicas]
+    here += [change.replica_set_id for change in newest.changes if machine.name in change.before + change.after]
 
     # A sealed partition is safe on this disk only after its new group has adopted it here.
     if newest.hand_over is not None and newest.hand_over.seal is not None and machine.name in newest.hand_over.replicas:
-        adopter = groups.by_id(newest.hand_over.target)
+        adopter = replicas.by_id(newest.hand_over.target)
         if not isinstance(adopter, SharedGroup) or not adopter.has_row(newest.hand_over.partition):
             return False
 
-    for group in (METADATA_GROUP, *ring.groups_on(machine.name), *here):
-        causal = groups.causal_partition(group)
+    for replica_set_id in (METADATA_GROUP, *ring.partition_ids_on(machine.name), *here):
+        causal = replicas.causal_partition(PartitionId(replica_set_id))
         if causal is not None:
             if causal.replica.is_recovering:
                 return False
             continue
-        host = groups.raft_group(group)
-        if host is None or host.raft.recovery is not None or not _is_voter(machine, host.group):
+        host = replicas.raft_group(replica_set_id)
+        if host is None or host.raft.recovery is not None or not _is_voter(machine, host.id):
             return False
     return True
 
 
-def _is_voter(machine: Machine, group: GroupId) -> bool:
-    """Return whether the group's replica is a voter according to the disk."""
+def _is_voter(machine: Machine, replica_set_id: ReplicaSetId) -> bool:
+    """Return whether the replica is a voter according to the disk."""
     try:
-        stored = group_metadata.load_metadata(machine.disk.engine, group)
+        stored = replica_metadata.load_metadata(machine.disk.engine, replica_set_id)
     except Corruption:
         return False
     return stored is not None and not stored.voter_status

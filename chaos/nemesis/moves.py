@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 from kvstore.faults import MoveReplicas
 
 SHAPES: Final[dict[str, tuple[str, ...]]] = {
@@ -19,20 +19,20 @@ as groups of mode leader do.
 CANCELLED_SHARE: Final = 0.2
 """Share of the changes that are cancelled after a moment, if they still can be."""
 TOLERANT_REPLICAS: Final = 3
-"""The fewest replicas of a group that may lose a disk."""
+"""The fewest members of a replica set that may lose a disk."""
 REPLICAS_MAX: Final = 5
 
 
 def draw_move(
     rng: Random,
     mode: str,
-    group: GroupId,
+    replica_set_id: ReplicaSetId,
     replicas: Sequence[NodeId],
     nodes: Sequence[NodeId],
     replicas_min: int = TOLERANT_REPLICAS,
     replicas_max: int = REPLICAS_MAX,
 ) -> MoveReplicas | None:
-    """Return a change of a group that has these replicas; None if the mode has none that is possible."""
+    """Return a change of a replica set that has these replicas; None if the mode has none that is possible."""
     spare = [node for node in nodes if node not in replicas]
     spare = rng.sample(spare, len(spare))
 
@@ -58,4 +58,4 @@ def draw_move(
             after.insert(rng.randint(0, len(after)), spare.pop())
         case _:
             del after[rng.randrange(len(after))]
-    return MoveReplicas(group, tuple(after))
+    return MoveReplicas(replica_set_id, tuple(after))

@@ -19,11 +19,11 @@ from typing import Any, Final, Protocol
 from chaos.runner.cluster import Testbed
 from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import KvError, NotConnected, NotReady
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 from kvstore.faults import ClientWeather, Fault, NetworkFaults, Partition, WipeDisk
 from kvstore.faults.catalog import FAULTS, Choice, ClusterState
 
-Leaders = Callable[[], Awaitable[Mapping[GroupId, NodeId]]]
+Leaders = Callable[[], Awaitable[Mapping[ReplicaSetId, NodeId]]]
 PauseClients = Callable[[], AbstractAsyncContextManager[bool]]
 """Pauses the clients; yields whether all replicas have everything meanwhile."""
 Undo = Callable[[], Awaitable[None]]

@@ -12,7 +12,7 @@ from chaos.nemesis.limits import FaultLimits
 from chaos.simulation.step_events import EventBus
 from chaos.simulation.traffic import Traffic
 from kvstore.core.commands import Command, Kind, batch_of, encode
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_PARTITION, NodeId, PartitionId
 from kvstore.faults import BitRot, CancelSplit, Fault, LeaderTransfer, LoseNode, RestoreDisk, Stop, WipeDisk
 from kvstore.faults.units import Micros
 from kvstore.node.requests.messages import Acks, ReadLevel, ReadRequest, Request, WriteRequest
@@ -32,7 +32,7 @@ class ScenarioRequest:
     """
     node: NodeId = NO_NODE
     key: str = ""
-    group: GroupId = METADATA_GROUP
+    group: PartitionId = METADATA_PARTITION
     client: int = 0
     number: int = 0
     """Number of the write, or how many replicas are read."""

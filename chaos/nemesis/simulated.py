@@ -25,7 +25,7 @@ from chaos.simulation.config.run_config import SIMULATED_FAULTS, RunConfig, cloc
 from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import Traffic, tolerates_repeats
 from kvstore.core.format_levels import Feature
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId, ReplicaSetId
 from kvstore.faults import (
     BitRot,
     CopyDisk,
@@ -162,11 +162,16 @@ class SimNemesis(Nemesis):
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def _find_leaders(self) -> dict[GroupId, NodeId]:
+    async def _find_leaders(self) -> dict[ReplicaSetId, NodeId]:
         ring = self._cluster.ring
-        groups = [partition.group for keyspace in ring.keyspaces for partition in keyspace.partitions] if ring else []
-        found = {group: self._cluster.leader_of(group) for group in (METADATA_GROUP, *groups)}
-        return {group: leader for group, leader in found.items() if leader is not None}
+        partition_ids = (
+            [partition.id for keyspace in ring.keyspaces for partition in keyspace.partitions] if ring else []
+        )
+        found = {
+            replica_set_id: self._cluster.leader_of(replica_set_id)
+            for replica_set_id in (METADATA_GROUP, *partition_ids)
+        }
+        return {replica_set_id: leader for replica_set_id, leader in found.items() if leader is not None}
 
     def _usual_conditions(self) -> Conditions:
         settings = self._config.cluster
@@ -298,7 +303,7 @@ class SimNemesis(Nemesis):
     # --- moves --------------------------------------------------------------------------------------------------------
 
     async def _move_replicas(self) -> None:
-        """Change the replicas of any group, mostly one that the clients use, whatever other faults are active."""
+        """Change the members of any replica set, mostly one that the clients use, whatever other faults are active."""
         rng = self._cluster.streams.stream("moves")
         pause_s = self._config.move_pause_ms / 1000
         while True:
@@ -313,15 +318,15 @@ class SimNemesis(Nemesis):
 
     def _draw_move(self, rng: Random) -> MoveReplicas | None:
         ring = self._cluster.ring
-        others = [each.group for keyspace in ring.keyspaces for each in keyspace.partitions] if ring else []
-        if ring is None or not self._traffic.groups or not others:
+        others = [each.id for keyspace in ring.keyspaces for each in keyspace.partitions] if ring else []
+        if ring is None or not self._traffic.partition_ids or not others:
             return None
 
         # Most moves concern the partitions that the clients use.
-        number = rng.choice(rng.choices((self._traffic.groups, others, [METADATA_GROUP]), (7, 1, 2))[0])
+        number = rng.choice(rng.choices((self._traffic.partition_ids, others, [METADATA_GROUP]), (7, 1, 2))[0])
         place = ring.place_of(number)
-        group = ring.keyspaces.carrier_of(number) or number
-        replicas = ring.replica_set(group)
+        replica_set_id = ring.keyspaces.shared_group_of(PartitionId(number)) or number
+        replicas = ring.replica_set(replica_set_id)
         if replicas is None:
             return None
 
@@ -330,11 +335,11 @@ class SimNemesis(Nemesis):
         nodes = [node.id for node in ring.nodes.values() if node.may_hold_replicas]
         if mode == "multileader":  # clients may ask for as many disks as the keyspace was created with
             limits = (config.keyspace.replicas, config.keyspace.replicas + config.extra_leaders)
-            return draw_move(rng, mode, group, replicas.replicas, nodes, *limits)
+            return draw_move(rng, mode, replica_set_id, replicas.replicas, nodes, *limits)
         if place is not None and mode == "leaderless":  # clients count with the replicas in the settings
             limits = (config.replicas_min, place.keyspace.settings.replicas)
-            return draw_move(rng, mode, group, replicas.replicas, nodes, *limits)
-        return draw_move(rng, mode, group, replicas.replicas, nodes, config.replicas_min)
+            return draw_move(rng, mode, replica_set_id, replicas.replicas, nodes, *limits)
+        return draw_move(rng, mode, replica_set_id, replicas.replicas, nodes, config.replicas_min)
 
     async def _change_members(self) -> None:
         """Let nodes join, leave, be lost and replaced, and be drained, whatever other faults are active."""

@@ -104,7 +104,7 @@ class SplitNemesis:
     async def _begin(self) -> None:
         """Ask for a split until the cluster begins one."""
         config = self._traffic.config
-        partitions = min(config.partitions_max, len(self._traffic.groups) * self._rng.choice((2, 2, 2, 4)))
+        partitions = min(config.partitions_max, len(self._traffic.partition_ids) * self._rng.choice((2, 2, 2, 4)))
         split = SplitKeyspace(KEYSPACE, partitions, hash_tags=config.load.tags > 0)
         is_lossy = self._rng.random() < LOSSY_SHARE
         begun = self._splits.counts["begun"]

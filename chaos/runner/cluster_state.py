@@ -8,7 +8,7 @@ from chaos.checkers.verdict import Answer, Checked, Verdict
 from chaos.workloads.workload import LEADER, LEADERLESS
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError, Unavailable
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 
 CONVERGENCE_TIMEOUT_S: Final = 90.0
 """Seconds after healing within which all replicas must be equal."""
@@ -16,20 +16,20 @@ STATUS_TIMEOUT_S: Final = 30.0
 POLL_INTERVAL_S: Final = 0.25
 
 
-async def leaders(client: AsyncClient, keyspace: str) -> Mapping[GroupId, NodeId]:
+async def leaders(client: AsyncClient, keyspace: str) -> Mapping[ReplicaSetId, NodeId]:
     """Return the leader of each partition of a keyspace. If two nodes claim to lead, the one with the later term
     counts.
     """
-    found: dict[GroupId, tuple[int, NodeId]] = {}
+    found: dict[ReplicaSetId, tuple[int, NodeId]] = {}
     try:
         documents = (await client.status()).nodes
     except Unavailable:
         return {}
-    for node, group in _groups(documents, keyspace):
-        if group["role"] == "leader":
-            number = GroupId(group["group"])
-            found[number] = max(found.get(number, (-1, node)), (int(group["term"]), node))
-    return {number: node for number, (_, node) in found.items()}
+    for node, entry in _replica_entries(documents, keyspace):
+        if entry["role"] == "leader":
+            replica_set_id = ReplicaSetId(entry["group"])
+            found[replica_set_id] = max(found.get(replica_set_id, (-1, node)), (int(entry["term"]), node))
+    return {replica_set_id: node for replica_set_id, (_, node) in found.items()}
 
 
 async def terms(client: AsyncClient) -> dict[int, int]:
@@ -37,14 +37,14 @@ async def terms(client: AsyncClient) -> dict[int, int]:
     found: dict[int, int] = {}
     for node in (await client.status(timeout=STATUS_TIMEOUT_S)).nodes:
         for replica in node.get("groups", ()):
-            group = replica.get("raft_group") or replica["group"]
-            found[group] = max(found.get(group, 0), replica["term"])
+            replica_set_id = replica.get("raft_group") or replica["group"]
+            found[replica_set_id] = max(found.get(replica_set_id, 0), replica["term"])
     return found
 
 
 async def elections_since(client: AsyncClient, before: Mapping[int, int]) -> int:
     """Return by how much the terms have risen since an earlier call of `terms`."""
-    return sum(term - before.get(group, term) for group, term in (await terms(client)).items())
+    return sum(term - before.get(replica_set_id, term) for replica_set_id, term in (await terms(client)).items())
 
 
 async def wait_converged(
@@ -59,7 +59,7 @@ async def wait_converged(
         except KvError as error:
             missing = [f"{type(error).__name__}: {error}"]
         if not missing:
-            return Verdict(Answer.VALID, checked=Checked(len(list(_groups(status, keyspace))), "replica"))
+            return Verdict(Answer.VALID, checked=Checked(len(list(_replica_entries(status, keyspace))), "replica"))
         if now() > until:
             return Verdict(Answer.INVALID, tuple(f"after {within_s:.0f} s: {each}" for each in missing))
         await asyncio.sleep(POLL_INTERVAL_S)
@@ -77,9 +77,9 @@ def _problems(status: tuple[dict[str, Any], ...], keyspace: str) -> Iterator[str
     for document in status:
         if not document.get("healthy"):
             yield f"{document['node']} is not healthy: {'; '.join(document.get('problems', ['no reason given']))}"
-    for node, group in _groups(status, keyspace):
-        if group["standing"] != "voter":
-            yield f"partition {group['partition']} on {node} is {group['standing']}"
+    for node, entry in _replica_entries(status, keyspace):
+        if entry["standing"] != "voter":
+            yield f"partition {entry['partition']} on {node} is {entry['standing']}"
 
 
 async def _missing(
@@ -88,9 +88,9 @@ async def _missing(
     """Yield what replicas are still missing."""
     for problem in _problems(status, keyspace):
         yield problem
-    for node, group in _groups(status, keyspace):
-        where = f"partition {group['partition']} on {node}"
-        for other, writes in (group["lag"] | group["hints"]).items():
+    for node, entry in _replica_entries(status, keyspace):
+        where = f"partition {entry['partition']} on {node}"
+        for other, writes in (entry["lag"] | entry["hints"]).items():
             if writes:
                 yield f"{where} has {writes} writes that {other} lacks"
     if mode == LEADERLESS:
@@ -99,16 +99,16 @@ async def _missing(
                 yield str(pair)
     if mode == LEADER:
         applied: dict[int, set[int]] = {}
-        for _, group in _groups(status, keyspace):
-            applied.setdefault(group["partition"], set()).add(group["applied"])
+        for _, entry in _replica_entries(status, keyspace):
+            applied.setdefault(entry["partition"], set()).add(entry["applied"])
         for partition, indexes in applied.items():
             if len(indexes) > 1:
                 yield f"partition {partition} is applied up to {sorted(indexes)}"
 
 
-def _groups(documents: tuple[dict[str, Any], ...], keyspace: str) -> Iterator[tuple[NodeId, dict[str, Any]]]:
+def _replica_entries(documents: tuple[dict[str, Any], ...], keyspace: str) -> Iterator[tuple[NodeId, dict[str, Any]]]:
     """Yield each replica of a keyspace, with its node, that the status documents contain."""
     for document in documents:
-        for group in document.get("groups", ()):
-            if group["keyspace"] == keyspace:
-                yield NodeId(document["node"]), group
+        for entry in document.get("groups", ()):
+            if entry["keyspace"] == keyspace:
+                yield NodeId(document["node"]), entry

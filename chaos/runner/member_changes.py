@@ -12,7 +12,7 @@ from chaos.nemesis.moves import CANCELLED_SHARE, TOLERANT_REPLICAS, draw_move
 from chaos.workloads.workload import LEADER
 from kvstore.client.aio.cluster_admin import obstacles
 from kvstore.core.errors import KvError, NotYetAvailable
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
 from kvstore.faults import LoseNode, MemberFault, MoveReplicas, SplitFault
 from kvstore.placement.cluster_plan import ClusterPlan
 from kvstore.placement.nodes import MembershipState
@@ -33,7 +33,7 @@ class MemberChanges:
 
     def __init__(self, run: "Run") -> None:
         self._run = run
-        self._replicas: dict[GroupId, tuple[NodeId, ...]] = {}
+        self._replicas: dict[ReplicaSetId, tuple[NodeId, ...]] = {}
         self.ended: Counter[str] = Counter()
         """What was seen to have changed."""
 
@@ -72,17 +72,17 @@ class MemberChanges:
         run = self._run
         members = (await run.observer.cluster.plan()).members
         partitions = await run.observer.keyspace(run.workload.keyspace).partitions()
-        present = {GroupId(each.group): tuple(map(NodeId, each.replicas)) for each in partitions}
+        present = {ReplicaSetId(each.group): tuple(map(NodeId, each.replicas)) for each in partitions}
         present[METADATA_GROUP] = tuple(member.node for member in members if member.is_voter)
         self.ended["partitions moved"] += sum(self._replicas.get(each, now) != now for each, now in present.items())
         self._replicas = present
-        group = rng.choice(list(present))
-        mode = LEADER if group == METADATA_GROUP else run.workload.config.mode
+        replica_set_id = rng.choice(list(present))
+        mode = LEADER if replica_set_id == METADATA_GROUP else run.workload.config.mode
         nodes = [member.node for member in members if member.state is MembershipState.UP]
-        if (move := draw_move(rng, mode, group, present[group], nodes)) is not None:
+        if (move := draw_move(rng, mode, replica_set_id, present[replica_set_id], nodes)) is not None:
             await run.injector.inject(move)
             if rng.random() < CANCELLED_SHARE:
-                await run.injector.inject(MoveReplicas(group))
+                await run.injector.inject(MoveReplicas(replica_set_id))
 
     async def _change(self, rng: Random, nodes_min: int) -> None:
         run = self._run

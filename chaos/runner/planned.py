@@ -18,7 +18,7 @@ from chaos.recording import CheckResult
 from chaos.runner.splits import count_partitions
 from chaos.workloads.workload import LEADER, LEADERLESS
 from kvstore.core.errors import KvError, LockLost, NotFound, PreconditionFailed, TransactionConflict
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.faults import AddNode, Drain, Fault, RemoveNode, Restart, SplitKeyspace, Stop, Undrain
 from kvstore.placement.cluster_plan import ClusterPlan
 from kvstore.placement.nodes import MembershipState
@@ -169,7 +169,9 @@ class PlannedOperations:
         partition = self._rng.choice(await self._run.observer.keyspace(self._keyspace).partitions())
         replicas = tuple(map(NodeId, partition.replicas))
         nodes = self._run.cluster.nodes
-        move = draw_move(self._rng, self._mode, GroupId(partition.group), replicas, nodes, len(replicas), len(replicas))
+        move = draw_move(
+            self._rng, self._mode, PartitionId(partition.group), replicas, nodes, len(replicas), len(replicas)
+        )
         if move is None:
             return False
         await self._inject(move)

@@ -8,7 +8,7 @@ from chaos.nemesis.limits import FaultLimits
 from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.simulation.config.run_config import RunConfig
 from chaos.simulation.step_events import StepEvent
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_PARTITION, NodeId, PartitionId
 from kvstore.faults import (
     ClientWeather,
     Crash,
@@ -56,37 +56,39 @@ class ScenarioContext:
         self.round_trip_max: Micros = 2 * config.cluster.network.delay_us_max
         self.election_timeout_max: Micros = raft.election_timeout_ms_max * MILLI
         self.undo: list[Callable[[], None]] = []
-        self.set_group(self._some_group())
+        self.set_partition(self._some_partition())
         self._client = rng.getrandbits(62)
         self._writes = 0
         self._client_network = config.load.behavior.network
         self._fsync_us = config.cluster.fsync_us
         self._suspends = config.suspends
 
-    def _some_group(self) -> GroupId:
+    def _some_partition(self) -> PartitionId:
         ring = self.cluster.ring
-        groups = [partition.group for keyspace in ring.keyspaces for partition in keyspace.partitions] if ring else []
-        if not groups or self.rng.random() < 0.1:
-            return METADATA_GROUP
-        return self.rng.choice(groups)
+        partition_ids = (
+            [partition.id for keyspace in ring.keyspaces for partition in keyspace.partitions] if ring else []
+        )
+        if not partition_ids or self.rng.random() < 0.1:
+            return METADATA_PARTITION
+        return self.rng.choice(partition_ids)
 
-    def set_group(self, group: GroupId) -> None:
-        """Run the scenario on this group."""
-        place = self.cluster.ring.place_of(group) if self.cluster.ring is not None else None
-        self.group = group
+    def set_partition(self, partition_id: PartitionId) -> None:
+        """Run the scenario on this partition."""
+        place = self.cluster.ring.place_of(partition_id) if self.cluster.ring is not None else None
+        self.partition_id = partition_id
         self._place = place
         self.voters = list(place.partition.replicas) if place is not None else self.cluster.names
 
     @property
     def leader(self) -> NodeId | None:
-        """The leader of the scenario's group."""
-        return self.cluster.leader_of(self.group)
+        """The leader of the scenario's partition."""
+        return self.cluster.leader_of(self.partition_id)
 
-    def concerns_group(self, event: StepEvent) -> bool:
-        """Return whether the event is one of the scenario's group, or of the Raft group that carries this partition."""
+    def concerns_partition(self, event: StepEvent) -> bool:
+        """Return whether the event is one of the scenario's partition, or of the Raft group that has it."""
         node = self.cluster.machines[event.node].node
-        host = node.replicas.raft_group(self.group) if node is not None else None
-        return event.group == (self.group if host is None else host.group)
+        host = node.replicas.raft_group(self.partition_id) if node is not None else None
+        return event.replica_set_id == (self.partition_id if host is None else host.id)
 
     def others(self, *nodes: NodeId) -> list[NodeId]:
         """Return all other voters, in random order."""
@@ -100,12 +102,12 @@ class ScenarioContext:
         return Trigger(int(self.rng.uniform(low, high) * self.election_timeout_max))
 
     def when(self, what: str, timeout: float, *, by: NodeId | None = None, not_by: NodeId | None = None) -> Trigger:
-        """Return a trigger for an event of the group, by one node or by any but one. The timeout is in election
+        """Return a trigger for an event of the partition, by one node or by any but one. The timeout is in election
         timeouts.
         """
 
         def fits(event: StepEvent) -> bool:
-            if event.name != what or event.node == not_by or not self.concerns_group(event):
+            if event.name != what or event.node == not_by or not self.concerns_partition(event):
                 return False
             return by is None or event.node == by
 
@@ -192,12 +194,12 @@ class ScenarioContext:
         self._request("write", node, self._client, self._writes)
 
     def _request(self, what: str, node: NodeId, client: int = 0, number: int = 0) -> None:
-        """Send a request for a key of the group, without waiting for a response. The metadata group has no keys."""
+        """Send a request for a key of the partition, without waiting for a response. The metadata group has no keys."""
         if self._place is None:
             return
         keyspace, partition, _ = self._place
         key = next(key for key in _KEYS if keyspace.partition_of(key.encode()) == partition)
-        self._recorder.apply(ScenarioRequest(what, node, key, self.group, client, number))
+        self._recorder.apply(ScenarioRequest(what, node, key, self.partition_id, client, number))
 
 
 _KEYS = [f"bystander{number}" for number in range(200)]

@@ -39,8 +39,10 @@ class KeyScenarioContext(ScenarioContext):
         super().__init__(cluster, config, limits, rng, recorder)
         self._round = min(config.cluster.leaderless.exchange_interval_ms * MILLI, ROUND_MAX)
         self.key = rng.choice((*QUIET_KEYS, *QUIET_KEYS, *traffic.keys))
-        self.set_group(traffic.group_of(self.key))
-        self.neighbours = [key for key in QUIET_KEYS if key != self.key and traffic.group_of(key) == self.group]
+        self.set_partition(traffic.partition_id_of(self.key))
+        self.neighbours = [
+            key for key in QUIET_KEYS if key != self.key and traffic.partition_id_of(key) == self.partition_id
+        ]
         """Further keys of the partition."""
         self.nodes_without_replica = [name for name in cluster.names if name not in self.voters]
         """Nodes without a replica of the key, which may keep hints."""
@@ -69,7 +71,7 @@ class KeyScenarioContext(ScenarioContext):
     def _has_collected(self, name: NodeId) -> bool:
         """Return whether the replica has no record of the key. Scenarios write the key before they delete it."""
         node = self.cluster.machines[name].node
-        host = node.replicas.leaderless_partition(self.group) if node is not None else None
+        host = node.replicas.leaderless_partition(self.partition_id) if node is not None else None
         try:
             return host is not None and not host.replica.is_recovering and not host.state.record(self.key.encode())
         except Corruption:
@@ -161,7 +163,9 @@ def late_repair(context: KeyScenarioContext) -> ScenarioSteps:
     yield Trigger(3 * SECOND // 2)  # until the coordinator stops sending them
     recover()
 
-    repair = yield Trigger(REPAIR_TIMEOUT, lambda event: event.name == "repair sent" and event.group == context.group)
+    repair = yield Trigger(
+        REPAIR_TIMEOUT, lambda event: event.name == "repair sent" and event.replica_set_id == context.partition_id
+    )
     if repair is None:
         return
     is_delayed = rng.random() < 0.5

@@ -16,7 +16,7 @@ from chaos.scenarios.transactions import TRANSACTION_SCENARIOS
 from chaos.simulation.config.run_config import RunConfig
 from chaos.simulation.step_events import EventBus, StepEvent
 from chaos.simulation.traffic import Traffic
-from kvstore.core.ids import METADATA_GROUP, NodeId
+from kvstore.core.ids import METADATA_PARTITION, NodeId
 from kvstore.faults import LeaderTransfer, Partition, Restart, between
 from kvstore.faults.units import MILLI, Micros
 from kvstore.sim.cluster import Simulator
@@ -72,7 +72,7 @@ def short_terms(context: ScenarioContext) -> ScenarioSteps:
         what = rng.choice(("leader elected", "entry appended", "entry committed"))
 
         def is_of_the_leader(event: StepEvent, what: str = what) -> bool:
-            return event.name == what and event.node == context.leader and context.concerns_group(event)
+            return event.name == what and event.node == context.leader and context.concerns_partition(event)
 
         if what == "entry appended" and context.leader is not None:
             context.write(context.leader)
@@ -139,7 +139,7 @@ def confirmation_across_transfer(context: ScenarioContext, leader: NodeId) -> Sc
     They confirm the reads that began the round, but not those that arrived since.
     """
     successor, *others = context.others(leader)
-    context.inject(LeaderTransfer(context.group, successor))
+    context.inject(LeaderTransfer(context.partition_id, successor))
     yield context.when("TimeoutNow sent", 1, by=leader)
     context.one_way([(successor, leader)], holds=False)
     deliver = context.one_way([(node, leader) for node in others], holds=True)
@@ -184,7 +184,7 @@ def interrupted_transfer(context: ScenarioContext) -> ScenarioSteps:
         return
     context.read(leader)  # a quiescent group wakes up, and its leader gets a lease
     yield Trigger(2 * context.round_trip_max)
-    context.inject(LeaderTransfer(context.group, context.rng.choice(("", *context.others(leader)))))
+    context.inject(LeaderTransfer(context.partition_id, context.rng.choice(("", *context.others(leader)))))
     yield context.when("election started", 1, not_by=leader)
     context.isolate(leader)
     yield from context.write_new_read_old(leader, context.rng.uniform(0.5, 1))
@@ -198,7 +198,7 @@ def isolated_leader(context: ScenarioContext) -> ScenarioSteps:
     """
     late = min(context.voters, key=lambda name: context.cluster.machines[name].clock.rate)
     if context.leader not in (None, late) and context.rng.random() < 0.6:
-        context.inject(LeaderTransfer(context.group, late))
+        context.inject(LeaderTransfer(context.partition_id, late))
         yield context.when("leader elected", 1, by=late)
         yield context.after(0.2, 0.5)
     leader = context.leader
@@ -210,7 +210,7 @@ def isolated_leader(context: ScenarioContext) -> ScenarioSteps:
 
 def disk_lost_after_commit(context: ScenarioContext) -> ScenarioSteps:
     """A minority misses a committed entry; of the nodes that have it, one loses its disk and the others fail."""
-    context.set_group(METADATA_GROUP)  # the only group that a node with an empty disk knows
+    context.set_partition(METADATA_PARTITION)  # the only group that a node with an empty disk knows
     rng = context.rng
     leader = context.leader
     if leader is None or len(context.voters) < 3:
@@ -229,7 +229,7 @@ def disk_lost_after_commit(context: ScenarioContext) -> ScenarioSteps:
     behind = others[: (len(context.voters) - 1) // 2]
     recover_all = [context.isolate(node) for node in behind]
     yield context.after(0, 0.2)
-    context.inject(LeaderTransfer(context.group, lost))
+    context.inject(LeaderTransfer(context.partition_id, lost))
     yield context.when("entry committed", 2)
     yield Trigger(context.round_trip_max + rng.randint(0, 10) * MILLI)
 
@@ -257,7 +257,7 @@ def recovery_without_entries(context: ScenarioContext, leader: NodeId) -> Scenar
     context.cut(Partition("halves", between(behind, current)))
     reconnect = context.cut(Partition("halves", between(behind, [lost])))
     for successor in (lost, leader):  # each new leader commits an entry
-        context.inject(LeaderTransfer(context.group, successor))
+        context.inject(LeaderTransfer(context.partition_id, successor))
         yield context.when("leader elected", 1, by=successor)
         yield context.when("entry committed", 1)
 
@@ -285,7 +285,7 @@ def readmitted_voter(context: ScenarioContext, leader: NodeId) -> ScenarioSteps:
 
     # The first candidate gets one vote, and is paused before it has counted it.
     deliver = context.one_way([(first, node) for node in (leader, second, other)], holds=True)
-    context.inject(LeaderTransfer(context.group, first))
+    context.inject(LeaderTransfer(context.partition_id, first))
     yield context.when("election started", 1, by=first)
     context.one_way([(node, first) for node in (leader, second)], holds=False)
     yield context.when("vote granted", 1, by=lost)
@@ -300,7 +300,7 @@ def readmitted_voter(context: ScenarioContext, leader: NodeId) -> ScenarioSteps:
 
     # The second candidate stands in the same term. Afterwards the first one continues its election.
     context.one_way([(second, other)], holds=False)
-    context.inject(LeaderTransfer(context.group, second))
+    context.inject(LeaderTransfer(context.partition_id, second))
     yield context.when("leader elected", 1.5, by=second)
     deliver()
     yield Trigger(context.round_trip_max + 20 * MILLI)

@@ -1,29 +1,29 @@
 """Scenarios for transactions: nodes fail between the first prepare and the end, or the leader's clock is behind.
 
-Until the anchor group has decided, a transaction exists only in the logs of its participants and in the memory of its
-coordinator, which is the leader of the anchor group. Each scenario waits for a prepare and injects its fault then or
-shortly afterwards. Over many runs every step of a commit is interrupted.
+Until the anchor partition has decided, a transaction exists only in the logs of its participants and in the memory of
+its coordinator, which is the leader of the anchor partition. Each scenario waits for a prepare and injects its fault
+then or shortly afterwards. Over many runs every step of a commit is interrupted.
 """
 
 from collections.abc import Callable
 
 from chaos.scenarios.context import ScenarioContext, ScenarioSteps, Trigger
 from chaos.simulation.step_events import StepEvent
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.faults import LeaderTransfer
 
 
-def anchor_of(context: ScenarioContext, event: StepEvent) -> GroupId | None:
-    """Return the anchor group of the transaction that was just prepared; None if the transaction is over."""
+def anchor_of(context: ScenarioContext, event: StepEvent) -> PartitionId | None:
+    """Return the anchor partition of the transaction that was just prepared; None if the transaction is over."""
     node = context.cluster.machines[event.node].node
     partitions = node.replicas.leader_partitions() if node is not None else ()
-    states = [partition.state for partition in partitions if partition.carrier.group == event.group]
+    states = [partition.state for partition in partitions if partition.raft_group.id == event.replica_set_id]
     prepared = [share for state in states if state is not None for share in state.open.locks.prepared.values()]
-    return GroupId(prepared[-1].anchor) if prepared else None
+    return prepared[-1].anchor if prepared else None
 
 
 def until_prepared(context: ScenarioContext) -> Trigger:
-    """Return a trigger for a prepare in any group."""
+    """Return a trigger for a prepare in any partition."""
     return Trigger(5 * context.election_timeout_max, lambda event: event.name == "transaction prepared")
 
 
@@ -33,7 +33,7 @@ def after_some_messages(context: ScenarioContext) -> Trigger:
 
 
 def failed_coordinators(context: ScenarioContext) -> ScenarioSteps:
-    """The coordinator fails, or all nodes do; it sometimes returns when another node leads the anchor group."""
+    """The coordinator fails, or all nodes do; it sometimes returns when another node leads the anchor partition."""
     rng = context.rng
     for _ in range(rng.randint(1, 4)):
         event = yield until_prepared(context)
@@ -49,7 +49,7 @@ def failed_coordinators(context: ScenarioContext) -> ScenarioSteps:
 
 
 def leader_changes(context: ScenarioContext) -> ScenarioSteps:
-    """The anchor group, a participant's group or both change their leaders during the commit."""
+    """The anchor partition, a participant or both change their leaders during the commit."""
     rng = context.rng
     for _ in range(rng.randint(1, 6)):
         event = yield until_prepared(context)
@@ -57,8 +57,8 @@ def leader_changes(context: ScenarioContext) -> ScenarioSteps:
         if event is None or anchor is None:
             continue
         yield after_some_messages(context)
-        for group in rng.choice(((anchor,), (event.group,), (anchor, event.group))):
-            context.inject(LeaderTransfer(group, ""))
+        for replica_set_id in rng.choice(((anchor,), (event.replica_set_id,), (anchor, event.replica_set_id))):
+            context.inject(LeaderTransfer(replica_set_id, ""))
         yield context.after(0, 1)
 
 
@@ -70,13 +70,13 @@ def next_clock_behind(context: ScenarioContext) -> ScenarioSteps:
 
     first, *_, last = sorted(context.voters, key=wall, reverse=True)
     for _ in range(context.rng.randint(1, 4)):
-        context.inject(LeaderTransfer(context.group, first))
+        context.inject(LeaderTransfer(context.partition_id, first))
         yield context.when("leader elected", 1, by=first)
         for _ in range(3):  # the first read makes the leader request a closed timestamp
             yield context.after(0.1, 0.3)
             context.read_snapshot(first)
         yield Trigger(context.round_trip_max)
-        context.inject(LeaderTransfer(context.group, last))
+        context.inject(LeaderTransfer(context.partition_id, last))
         yield context.when("leader elected", 1, by=last)
         for _ in range(3):
             context.write(last)

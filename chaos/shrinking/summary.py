@@ -36,11 +36,11 @@ def summarize(case: Case) -> Iterator[str]:
         yield from (f"  {operation}"[:WIDTH] for operation in seen)
     yield ""
     yield "last events:"
-    yield from (f"  {line}" for line in _about_the_group(run.report.message, last)[-LINES:])
+    yield from (f"  {line}" for line in _about_the_replica_set(run.report.message, last)[-LINES:])
 
 
-def _about_the_group(message: str, lines: Iterable[str]) -> list[str]:
-    """Remove messages of groups other than the one that the message names, if it names one."""
+def _about_the_replica_set(message: str, lines: Iterable[str]) -> list[str]:
+    """Remove messages of replica sets other than the one that the message names, if it names one."""
     group = re.search(r"\bgroup (\d+)", message)
     if group is None:
         return list(lines)
@@ -69,12 +69,12 @@ def _format_end(band: FaultInterval, began: float) -> str:
 
 
 def _relevant_operations(run: SimulationRun) -> list[Operation]:
-    """Return the last operations on the keys that the message names, or else on those of its group."""
+    """Return the last operations on the keys that the message names, or else on those of its partition."""
     message = run.report.message
     operations = run.traffic.operations
     keys = {operation.key for operation in operations if re.search(rf"\b{re.escape(str(operation.key))}\b", message)}
     group = re.search(r"group (\d+)", message)
     if not keys and group is not None:
         names = {str(operation.key) for operation in operations if operation.key is not None}
-        keys = {name for name in names if run.traffic.group_of(name) == int(group[1])}
+        keys = {name for name in names if run.traffic.partition_id_of(name) == int(group[1])}
     return [operation for operation in operations if operation.key in keys][-OPERATIONS:]

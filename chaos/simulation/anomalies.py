@@ -281,7 +281,7 @@ class AnomalyRunner(Traffic):
 
     def crash_leader_soon(self, key: str) -> None:
         """Cut the power of the leader of a key at one of its next steps, and restart it a little later."""
-        leader = self.cluster.leader_of(self.group_of(key))
+        leader = self.cluster.leader_of(self.partition_id_of(key))
         left = self._rng.randint(1, 12)
 
         def fits(event: StepEvent) -> bool:

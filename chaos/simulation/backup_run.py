@@ -280,13 +280,13 @@ class BackupSimulation:
                     cluster.add_node()
             elif kind == "move":
                 with suppress(KvError):
-                    group = rng.choice(await db.keyspace(rng.choice((*BANKS, *CHAINS))).partitions()).group
-                    await db.cluster.move(group, rng.sample(cluster.nodes, 3), timeout=3)
+                    partition_id = rng.choice(await db.keyspace(rng.choice((*BANKS, *CHAINS))).partitions()).group
+                    await db.cluster.move(partition_id, rng.sample(cluster.nodes, 3), timeout=3)
             else:
                 with suppress(KvError):
-                    group = rng.choice(await db.keyspace(rng.choice((*BANKS, "leader"))).partitions()).group
+                    partition_id = rng.choice(await db.keyspace(rng.choice((*BANKS, "leader"))).partitions()).group
                     change_leader = db.transfer_leader if kind == "leader" else db.hand_over
-                    await change_leader(group, node, timeout=3)
+                    await change_leader(partition_id, node, timeout=3)
 
     def check(self, info: BackupInfo, instant_ms: int, state: State) -> None:
         """Check the state of a backup as of an instant."""

@@ -80,8 +80,8 @@ async def fill_leaders_disk(testbed: SimTestbed) -> None:
     cluster = testbed.cluster
     db = testbed.client().keyspace(KEYSPACE)
     written = await _retry("progress", lambda: db.write(KEY, b"before", acks="majority"))
-    group = _partition(testbed).group
-    keys = (key for number in count() if _partition(testbed, key=(key := f"{KEY}{number}")).group == group)
+    partition_id = _partition(testbed).id
+    keys = (key for number in count() if _partition(testbed, key=(key := f"{KEY}{number}")).id == partition_id)
     for _ in range(2):  # the first leader may have been about to hand over to the preferred one anyway
         leader = NodeId(written.receipt.node)
         cluster.inject(FullDisk(leader))
@@ -99,7 +99,7 @@ async def drop_silent_anchor(testbed: SimTestbed) -> None:
     await _retry("progress", lambda: client.create_keyspace(KEY, replicas=1, partitions=8, if_absent=True))
     keys = [f"{KEY}{number}" for number in range(20)]
     anchors = {key: _partition(testbed, KEY, key).replicas[0] for key in keys}
-    key = max(keys, key=lambda key: anchors[key] != cluster.leader_of(_partition(testbed, KEYSPACE, key).group))
+    key = max(keys, key=lambda key: anchors[key] != cluster.leader_of(_partition(testbed, KEYSPACE, key).id))
     others = [node for node in testbed.nodes if node != anchors[key]]
     cluster.inject(Weather(NEAR_LINK, between([anchors[key]], others)))
     await _retry("progress", lambda: commit_to_both(client, KEY, KEYSPACE, key))

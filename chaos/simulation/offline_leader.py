@@ -12,7 +12,7 @@ from chaos.simulation.checks.multileader_invariants import MultileaderInvariants
 from chaos.simulation.config.run_config import KEYSPACE
 from chaos.simulation.driver import Driver
 from chaos.workloads.causal_register import CausalRegisters
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.effects import Effects
 from kvstore.sim.machine import Machine, NodeFailed, NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
@@ -27,10 +27,10 @@ NAME: Final = "laptop"
 class OfflineLeaderInvariants(NullObserver):
     """Checks the offline leader's partitions like others. Its metadata group is separate, and not checked."""
 
-    def __init__(self, invariants: MultileaderInvariants, groups: list[GroupId]) -> None:
-        """`groups` are the cluster's numbers of the keyspace's partitions, in their order."""
+    def __init__(self, invariants: MultileaderInvariants, partition_ids: list[PartitionId]) -> None:
+        """`partition_ids` are the cluster's ids of the keyspace's partitions, in their order."""
         self._invariants = invariants
-        self._groups = groups
+        self._partition_ids = partition_ids
 
     def started(self, machine: Machine) -> None:
         self._check(machine)
@@ -41,7 +41,9 @@ class OfflineLeaderInvariants(NullObserver):
     def _check(self, machine: Machine) -> None:
         node = machine.node
         assert node is not None, "a machine without a node does not step"
-        self._invariants.check_leaders(machine, lambda group: self._groups[node.replicas.place_of(group).number])
+        self._invariants.check_leaders(
+            machine, lambda partition_id: self._partition_ids[node.replicas.place_of(partition_id).number]
+        )
 
     def failed(self, machine: Machine, reason: str) -> None:
         raise NodeFailed(machine.name, reason)
@@ -57,7 +59,9 @@ class OfflineLeaderDriver:
         assert isinstance(driver, Driver), "the driver has built the cluster"
         invariants = driver.invariants
         assert isinstance(invariants, MultileaderInvariants), "only multileader keyspaces have offline leaders"
-        self._machine = OfflineMachine(traffic.cluster, NAME, OfflineLeaderInvariants(invariants, traffic.groups))
+        self._machine = OfflineMachine(
+            traffic.cluster, NAME, OfflineLeaderInvariants(invariants, traffic.partition_ids)
+        )
 
     async def run(self) -> None:
         """Use the offline leader until the run is closed; then connect it."""

@@ -3,23 +3,23 @@
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 from kvstore.node.effects import NODE_LEVEL, Effects
 from kvstore.replication.leaderless.messages import Repair
 from kvstore.replication.raft.messages import Heartbeat, TermQuery, TimeoutNow, VoteRequest
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.keys import GROUP_METADATA, HARD_STATE, LOG, META, removed_expiry_key
+from kvstore.storage.keys import HARD_STATE, LOG, META, REPLICA_METADATA, removed_expiry_key
 
 _INDEX_BYTES = 8
 
 
 class StepEvent(NamedTuple):
-    """An event, its node, and its group (NODE_LEVEL if it concerns the whole node)."""
+    """An event, its node, and its replica set (NODE_LEVEL if it concerns the whole node)."""
 
     name: str
     node: NodeId
-    group: GroupId
+    replica_set_id: ReplicaSetId
 
 
 def events_in(effects: Effects, node: NodeId) -> Iterator[StepEvent]:
@@ -30,17 +30,17 @@ def events_in(effects: Effects, node: NodeId) -> Iterator[StepEvent]:
         yield StepEvent("response sent", node, NODE_LEVEL)
 
     for messages in effects.send.values():
-        for group, message in messages:
+        for replica_set_id, message in messages:
             if type(message) is Heartbeat:
-                yield StepEvent("heartbeat sent", node, group)
+                yield StepEvent("heartbeat sent", node, replica_set_id)
             elif type(message) is TimeoutNow:
-                yield StepEvent("TimeoutNow sent", node, group)
+                yield StepEvent("TimeoutNow sent", node, replica_set_id)
             elif type(message) is VoteRequest:
-                yield StepEvent("vote requested", node, group)
+                yield StepEvent("vote requested", node, replica_set_id)
             elif type(message) is TermQuery:
-                yield StepEvent("recovery started", node, group)
+                yield StepEvent("recovery started", node, replica_set_id)
             elif type(message) is Repair:
-                yield StepEvent("repair sent", node, group)
+                yield StepEvent("repair sent", node, replica_set_id)
 
     if effects.rows is not None:
         yield StepEvent("rows written", node, NODE_LEVEL)
@@ -54,17 +54,17 @@ def _disk_events(batch: DiskBatch, node: NodeId) -> Iterator[StepEvent]:
         if value is None:
             continue
         if table == HARD_STATE:
-            group = GroupId(int.from_bytes(key[1:], "big"))
-            voted_for = entry_log.decode_hard_state(group, value).voted_for
-            yield StepEvent("hard state written", node, group)
+            replica_set_id = ReplicaSetId(int.from_bytes(key[1:], "big"))
+            voted_for = entry_log.decode_hard_state(replica_set_id, value).voted_for
+            yield StepEvent("hard state written", node, replica_set_id)
             if voted_for is not None:
-                yield StepEvent("election started" if voted_for == node else "vote granted", node, group)
-        elif table == GROUP_METADATA:
-            yield StepEvent("group metadata written", node, GroupId(int.from_bytes(key[1:], "big")))
+                yield StepEvent("election started" if voted_for == node else "vote granted", node, replica_set_id)
+        elif table == REPLICA_METADATA:
+            yield StepEvent("group metadata written", node, ReplicaSetId(int.from_bytes(key[1:], "big")))
         elif table == META and key != removed_expiry_key(int.from_bytes(key[1:5])):
             yield StepEvent("flush completed", node, NODE_LEVEL)
         elif table == LOG:
-            yield StepEvent("entry appended", node, GroupId(int.from_bytes(key[1:-_INDEX_BYTES], "big")))
+            yield StepEvent("entry appended", node, ReplicaSetId(int.from_bytes(key[1:-_INDEX_BYTES], "big")))
 
 
 class EventBus:

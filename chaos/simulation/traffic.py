@@ -47,7 +47,7 @@ from kvstore.core.errors import (
     StorageFull,
     Unavailable,
 )
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.core.session_token import UNKNOWN_WRITES
 from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.node.requests.messages import HandOverRequest
@@ -156,9 +156,9 @@ class Traffic:
         return self._placement.ring.keyspace(KEYSPACE)
 
     @property
-    def groups(self) -> list[GroupId]:
-        """The groups of the keyspace."""
-        return [partition.group for partition in self.keyspace.partitions] if self.is_set_up else []
+    def partition_ids(self) -> list[PartitionId]:
+        """The partitions of the keyspace."""
+        return [partition.id for partition in self.keyspace.partitions] if self.is_set_up else []
 
     @property
     def needs_split(self) -> bool:
@@ -166,7 +166,7 @@ class Traffic:
         splits = self._placement.splits
         if splits.running is None and splits.children and self.cluster.now > REPEAT_SPLITS_UNTIL:
             return False
-        return len(self.groups) < self.config.partitions_max
+        return len(self.partition_ids) < self.config.partitions_max
 
     # --- set-up -------------------------------------------------------------------------------------------------------
 
@@ -351,8 +351,10 @@ class Traffic:
             await asyncio.sleep(rng.expovariate(1 / self.config.hand_over_pause_ms) / 1000)
             if self.closed:
                 return
-            groups = [part.group for each in cluster.ring.keyspaces for part in each.partitions] if cluster.ring else []
-            request = HandOverRequest(rng.choice(self.groups + groups[-2:]), rng.choice(cluster.names))
+            partition_ids = (
+                [part.id for each in cluster.ring.keyspaces for part in each.partitions] if cluster.ring else []
+            )
+            request = HandOverRequest(rng.choice(self.partition_ids + partition_ids[-2:]), rng.choice(cluster.names))
             machine = cluster.machines[rng.choice(cluster.names)]
             if machine.node is not None:
                 machine.request(cluster.new_handle(), request, 1_000, lambda answer: None)
@@ -395,9 +397,9 @@ class Traffic:
         quorum = min(quorum, self.config.keyspace.replicas)
         self.start(_perform(workload, self._scenario_clients[node], kind, key, quorum))
 
-    def group_of(self, key: str) -> GroupId:
-        """Return the group that holds a key."""
-        return self.keyspace.partitions[self.keyspace.partition_of(key.encode())].group
+    def partition_id_of(self, key: str) -> PartitionId:
+        """Return the partition that holds a key."""
+        return self.keyspace.partitions[self.keyspace.partition_of(key.encode())].id
 
     def _check_refusal(self, error: KvError) -> None:
         """Raise Violation if a valid request was refused with an error that it must never receive."""

@@ -46,7 +46,7 @@ class NodeView:
     leads: int | None = None
     replicas: int | None = None
     lag: int | None = None
-    """Committed log entries that the node has not applied, in its worst group.
+    """Committed log entries that the node has not applied, in its worst replica set.
 
     For multileader partitions: writes that another leader has applied and this node has not.
     """
@@ -101,7 +101,7 @@ class OutageView:
 
 @dataclass(frozen=True, slots=True)
 class PartitionView:
-    """State of one group as its leader reports it, or as all its replicas report it if any of them takes writes."""
+    """State of one partition as its leader reports it, or as all its replicas report it if any of them takes writes."""
 
     keyspace: str
     number: int
@@ -393,9 +393,9 @@ def _node(report: Report, committed: Mapping[int, int], answered: Sequence[Repor
     if "groups" not in report:
         return NodeView(name, "DOWN", problems=problems, is_cut_off=_is_cut_off(report, answered))
     # the log positions of other modes cannot be compared between replicas
-    led = [group for group in report["groups"] if _has_leader_mode(group)]
-    lags = [committed.get(group["group"], 0) - group["applied"] for group in led]
-    lags += [group.get("lag", {}).get(name, 0) for other in answered for group in other["groups"]]
+    led = [entry for entry in report["groups"] if _has_leader_mode(entry)]
+    lags = [committed.get(entry["group"], 0) - entry["applied"] for entry in led]
+    lags += [entry.get("lag", {}).get(name, 0) for other in answered for entry in other["groups"]]
     return NodeView(
         name,
         "up" if report["ready"] else "not ready",
@@ -423,7 +423,7 @@ def _suspicion(report: Report, name: str) -> float:
 
 def _hints(report: Report) -> int:
     kept: int = sum(report.get("hints", {}).get("kept", {}).values())
-    return kept + sum(sum(group.get("hints", {}).values()) for group in report["groups"])
+    return kept + sum(sum(entry.get("hints", {}).values()) for entry in report["groups"])
 
 
 def _partitions(reports: Sequence[Report]) -> list[PartitionView]:
@@ -431,8 +431,8 @@ def _partitions(reports: Sequence[Report]) -> list[PartitionView]:
     unlisted: dict[str, int] = {}
     for report in reports:
         unlisted |= report.get("unlisted", {})
-        for group in report["groups"]:
-            seen.setdefault(group["group"], []).append((report["node"], group))
+        for entry in report["groups"]:
+            seen.setdefault(entry["group"], []).append((report["node"], entry))
     by_node = {report["node"]: report for report in reports}
     found = [
         _partition(members, by_node) if _has_leader_mode(members[0][1]) else _replicas(members)
@@ -446,8 +446,8 @@ def _partitions(reports: Sequence[Report]) -> list[PartitionView]:
     )
 
 
-def _has_leader_mode(group: Mapping[str, Any]) -> bool:
-    return bool(group.get("mode", LEADER) == LEADER)
+def _has_leader_mode(entry: Mapping[str, Any]) -> bool:
+    return bool(entry.get("mode", LEADER) == LEADER)
 
 
 def _partition(members: Sequence[tuple[str, Mapping[str, Any]]], reports: Mapping[str, Report]) -> PartitionView:
@@ -459,7 +459,7 @@ def _partition(members: Sequence[tuple[str, Mapping[str, Any]]], reports: Mappin
     lags = [leading["commit"] - follower["match"] for follower in leading["followers"] if not follower["down"]]
 
     # A leader whose report is missing still leads while a follower gets its heartbeats.
-    followed = [group["leader"] for node, group in members if gets_heartbeats(reports[node], group["leader"])]
+    followed = [entry["leader"] for node, entry in members if gets_heartbeats(reports[node], entry["leader"])]
     unreported = [] if leaders else [leader for leader in followed if leader not in reports][:1]
     return PartitionView(
         keyspace=str(leading["keyspace"]) if leading["group"] != METADATA_GROUP else CLUSTER,
@@ -476,19 +476,19 @@ def _partition(members: Sequence[tuple[str, Mapping[str, Any]]], reports: Mappin
 
 def _replicas(members: Sequence[tuple[str, Mapping[str, Any]]]) -> PartitionView:
     """Return a leaderless or multi-leader partition. A replica is up if its node answered and it is not recovering."""
-    group = members[0][1]
+    entry = members[0][1]
     up = sorted((node for node, replica in members if replica["standing"] != "recovering"), key=natural_order)
     return PartitionView(
-        keyspace=str(group["keyspace"]),
-        number=int(group["partition"]),
-        group=int(group["group"]),
+        keyspace=str(entry["keyspace"]),
+        number=int(entry["partition"]),
+        group=int(entry["group"]),
         leader=None,
         term=0,
         up=tuple(up),
-        down=tuple(node for node in group["replicas"] if node not in up),
+        down=tuple(node for node in entry["replicas"] if node not in up),
         lag=max([0, *(lag for _, replica in members for peer, lag in replica.get("lag", {}).items() if peer in up)]),
         commit=0,
-        mode=str(group["mode"]),
+        mode=str(entry["mode"]),
         hints=sum(sum(replica.get("hints", {}).values()) for _, replica in members),
         topology=_topology(members),
         kept_tombstones=max(replica.get("kept_tombstones", 0) for _, replica in members),

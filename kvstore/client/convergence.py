@@ -1,6 +1,6 @@
 """Waits until the replicas of all keyspaces agree. Each mode shows that in its own way.
 
-leader        every replica has applied the same log entry, and the group has a leader
+leader        every replica has applied the same log entry, and the partition has a leader
 multileader   no replica knows of a write that another one lacks
 leaderless    no hint waits, and a comparison of each pair of replicas finds no difference
 """
@@ -54,7 +54,7 @@ async def _disagreements(runtime: ClientRuntime, ignored: Collection[str], deadl
     reasons = list(_unreachable_nodes(reports))
     if not reasons:
         reasons = [*_unapplied_entries(reports), *_undelivered_writes(reports, ignored)]
-    if reasons or not any(group.get("mode") == "leaderless" for report in reports for group in report["groups"]):
+    if reasons or not any(entry.get("mode") == "leaderless" for report in reports for entry in report["groups"]):
         return list(dict.fromkeys(reasons))
 
     # A comparison costs the nodes much more than a status report, so it comes last.
@@ -77,16 +77,16 @@ def _unreachable_nodes(reports: Sequence[Report]) -> Iterator[str]:
 def _unapplied_entries(reports: Sequence[Report]) -> Iterator[str]:
     replicas: dict[int, list[Report]] = {}
     for report in reports:
-        for group in report["groups"]:
-            if group.get("mode", LEADER) == LEADER:
-                replicas.setdefault(group["group"], []).append(group)
+        for entry in report["groups"]:
+            if entry.get("mode", LEADER) == LEADER:
+                replicas.setdefault(entry["group"], []).append(entry)
 
-    for number, groups in replicas.items():
-        name = "the cluster's metadata" if number == METADATA_GROUP else _name_of(groups[0])
-        leaders = [group for group in groups if group["role"] == "leader"]
+    for number, entries in replicas.items():
+        name = "the cluster's metadata" if number == METADATA_GROUP else _name_of(entries[0])
+        leaders = [entry for entry in entries if entry["role"] == "leader"]
         if not leaders:
             yield f"{name} has no leader"
-        elif any(group["applied"] != leaders[0]["last"] for group in groups):
+        elif any(entry["applied"] != leaders[0]["last"] for entry in entries):
             yield f"a replica of {name} has not applied the whole log"
 
 
@@ -96,13 +96,13 @@ def _undelivered_writes(reports: Sequence[Report], ignored: Collection[str]) -> 
         for owner, count in report.get("hints", {}).get("kept", {}).items():
             if count and owner not in ignored:
                 yield f"{node} keeps {format_count(count, 'hint')} for {owner}"
-        for group in report["groups"]:
-            if group["standing"] == "recovering":
-                yield f"{node} is still rebuilding {_name_of(group)}"
-            for peer, count in (group.get("lag", {}) | group.get("hints", {})).items():
+        for entry in report["groups"]:
+            if entry["standing"] == "recovering":
+                yield f"{node} is still rebuilding {_name_of(entry)}"
+            for peer, count in (entry.get("lag", {}) | entry.get("hints", {})).items():
                 if count and peer not in ignored:
-                    yield f"{peer} lacks {format_count(count, 'write')} that {node} has in {_name_of(group)}"
+                    yield f"{peer} lacks {format_count(count, 'write')} that {node} has in {_name_of(entry)}"
 
 
-def _name_of(group: Report) -> str:
-    return f"{group['keyspace']} p{group['partition']:02d}"
+def _name_of(entry: Report) -> str:
+    return f"{entry['keyspace']} p{entry['partition']:02d}"

@@ -95,7 +95,7 @@ def _condition_of(route: Route, key: bytes, if_absent: bool, if_version: Token |
     if isinstance(version, CausalVersion):
         raise InvalidRequest(f"{version} is a version of a keyspace without a leader, {route.info.name!r} has one")
     version.check(route.timeline)
-    version.check_group(route.group_of(key), key)
+    version.check_group(route.partition_id_of(key), key)
     return Condition.STAMP, version.stamp
 
 
@@ -113,13 +113,14 @@ def context_of(route: Route, key: bytes, token: Token) -> bytes:
 
     # One comparison accepts the usual version. Only after a mismatch do the checks look for the cause.
     hashed = key_hash(key)
-    group = route.group_of(key) if route.info.hash_tags else route.groups[hashed >> route.shift]
-    if version.key_hash != hashed or version.group != group or version.timeline != route.timeline:
+    partition_id = route.partition_id_of(key) if route.info.hash_tags else route.partition_ids[hashed >> route.shift]
+    if version.key_hash != hashed or version.group != partition_id or version.timeline != route.timeline:
         version.check(route.timeline)
         version.check_key(hashed, key)
-        group = route.latest.group_of(key)
-        if version.group not in route.latest.former_groups(group):  # a version from before a split stays valid
-            version.check_group(group, key)
+        partition_id = route.latest.partition_id_of(key)
+        # a version from before a split stays valid
+        if version.group not in route.latest.former_partition_ids(partition_id):
+            version.check_group(partition_id, key)
     return b"" if version.context == NOTHING_SEEN else version.context
 
 
@@ -128,7 +129,7 @@ def is_newer_than(route: Route, context: Token) -> bool:
     if not route.is_causal:
         return False
     version = context if isinstance(context, CausalVersion) else version_of(context, "context")
-    return version.group > route.groups[-1] and version.group > route.latest.groups[-1]
+    return version.group > route.partition_ids[-1] and version.group > route.latest.partition_ids[-1]
 
 
 def version_of(token: Token, what: str = "if_version") -> Version:

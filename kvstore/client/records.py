@@ -260,7 +260,7 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Partition:
-    """A partition of a keyspace: its group, its replicas and its leader."""
+    """A partition of a keyspace: its id, its replicas and its leader."""
 
     keyspace: str
     number: int

@@ -160,9 +160,9 @@ class Explanation:
         """Create it from the keyspace and the nodes' reports (`ClusterStatus.nodes`)."""
         measured = StalenessCounts()
         for report in reports:
-            for group in report.get("groups", ()):
-                if group["keyspace"] == info.name and group.get("staleness"):
-                    measured.add(msgspec.convert(group["staleness"], StalenessCounts))
+            for entry in report.get("groups", ()):
+                if entry["keyspace"] == info.name and entry.get("staleness"):
+                    measured.add(msgspec.convert(entry["staleness"], StalenessCounts))
         return cls(info=info, promises=tuple(guarantees_of(settings_of(info))), measured=measured)
 
     def __str__(self) -> str:

@@ -57,8 +57,8 @@ def record_of(
 
     def version(context: Context, stamp: int, value_count: int = 1) -> CausalVersion:
         seen = encode_context(context)
-        group = route.group_of(stored)
-        return CausalVersion(route.timeline, group, Stamp(stamp), key_hash(stored), seen, names, value_count)
+        partition_id = route.partition_id_of(stored)
+        return CausalVersion(route.timeline, partition_id, Stamp(stamp), key_hash(stored), seen, names, value_count)
 
     siblings = tuple(
         records.Sibling(
@@ -78,7 +78,9 @@ def record_of(
 
 def written_version(route: Route, key: bytes, stamp: int, context: bytes) -> CausalVersion:
     """Return the version of a write to a stored key."""
-    return CausalVersion(route.timeline, route.group_of(key), Stamp(stamp), key_hash(key), context, route.actor_names)
+    return CausalVersion(
+        route.timeline, route.partition_id_of(key), Stamp(stamp), key_hash(key), context, route.actor_names
+    )
 
 
 def resolve_value(record: Record[V], known: Versions, way: Way) -> list[V]:

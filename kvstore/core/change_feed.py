@@ -14,7 +14,7 @@ one replica (`node/feeds/leaderless_feed.py`).
 A *cursor* is the position of a watch in every partition of a keyspace, as one text token:
 
     token := base64url(kind:1 timeline:4 deflate(body) … crc32:4)                                   kind 4
-    body  := MessagePack [keyspace, [[group, node, position] ...], scanned]
+    body  := MessagePack [keyspace, [[partition, node, position] ...], scanned]
 
 `keyspace` is its number, so that a cursor of a dropped keyspace is refused by a new one of the same name. `node` is
 empty where every replica can continue from the position; else there is one position for each node. `scanned` is nil, or
@@ -47,7 +47,7 @@ import msgspec
 
 from kvstore.core.causality import Context, decode_context, encode_context, includes
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, InvalidRequest, KvError, MalformedFrame, WrongTimeline
-from kvstore.core.ids import GroupId, TimelineId
+from kvstore.core.ids import PartitionId, TimelineId
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.session_token import LOG
 from kvstore.core.token_text import token_bytes, token_text
@@ -158,10 +158,10 @@ _HEAD = Struct(">BI")
 _CHECKSUM = Struct(">I")
 _BODY = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, str, bytes]], bytes | None])
 
-Source = tuple[GroupId, str]
+Source = tuple[PartitionId, str]
 """The source of a feed: (partition, ""): any replica of the partition, or (partition, node)."""
 Positions = dict[Source, bytes]
-ByPartition = dict[GroupId, Positions]
+ByPartition = dict[PartitionId, Positions]
 
 
 def by_partition(positions: Positions) -> ByPartition:
@@ -183,7 +183,7 @@ class Cursor(NamedTuple):
         """Return a cursor with a new position of one source."""
         return self._replace(positions={**self.positions, source: position})
 
-    def inherited_by(self, keyspace: int, parents: Mapping[GroupId, GroupId]) -> "Cursor":
+    def inherited_by(self, keyspace: int, parents: Mapping[PartitionId, PartitionId]) -> "Cursor":
         """Return the cursor for the keyspace after a split. `parents` has the former partition of each present one."""
         former = by_partition(self.positions)
         positions = {
@@ -193,14 +193,14 @@ class Cursor(NamedTuple):
         }
         return self._replace(keyspace=keyspace, positions=positions)
 
-    def check(self, timeline: TimelineId, keyspace: int, groups: Iterable[GroupId]) -> None:
+    def check(self, timeline: TimelineId, keyspace: int, partition_ids: Iterable[PartitionId]) -> None:
         """Check that the cursor has a position for all these partitions. Raises WrongTimeline or InvalidRequest."""
         if self.timeline != timeline:
             raise WrongTimeline(
                 f"the cursor is of timeline {self.timeline:08x}, the cluster is on {timeline:08x}: it was restored, or "
                 "is another one; watch again with a snapshot"
             )
-        if self.keyspace != keyspace or not {group for group, _ in self.positions} >= set(groups):
+        if self.keyspace != keyspace or not {partition_id for partition_id, _ in self.positions} >= set(partition_ids):
             raise InvalidRequest(
                 "the cursor is of another keyspace, of a dropped or replaced one, or of a single key or hash tag: "
                 "take one from this watch"
@@ -228,7 +228,7 @@ class Cursor(NamedTuple):
             )
         except (ValueError, TypeError, StructError, zlib.error, msgspec.DecodeError):
             raise InvalidRequest(f"{str(token)[:40]!r} is not a cursor: take one from `event.cursor`") from None
-        found = {(GroupId(group), node): position for group, node, position in positions}
+        found = {(PartitionId(partition_id), node): position for partition_id, node, position in positions}
         return cls(TimelineId(timeline), keyspace, found, scanned)
 
 
@@ -263,7 +263,7 @@ class Sources:
         """From when on a source is complete, so that it may replace others that have compacted the position;
         infinite: not known yet. It is compared with `_read_until`, because a watch may be far behind the present.
         """
-        self._read_until: dict[GroupId, float] = {}
+        self._read_until: dict[PartitionId, float] = {}
         """The instant up to which all changes of a complete source were read."""
         self._requested_at: dict[Source, float] = {}
         self.oldest: Positions = {}
@@ -284,9 +284,9 @@ class Sources:
         """Adopt the present replicas of all partitions. Former ones that have a position stay, as lost sources, until
         another one replaces them. Return the former ones, whose requests must be cancelled.
         """
-        groups = {group for group, _ in present}
+        partition_ids = {partition_id for partition_id, _ in present}
         known = set(self.all)
-        for source in dict.fromkeys([*present, *(each for each in positioned if each[0] in groups)]):
+        for source in dict.fromkeys([*present, *(each for each in positioned if each[0] in partition_ids)]):
             if source not in known:
                 self.add(source)
         former = set(self.all).difference(present)
@@ -413,9 +413,9 @@ class Sources:
 def successful_responses(responses: Mapping[Source, _T | BaseException]) -> dict[Source, _T]:
     """Return the successful responses. Raises the error of a partition from which there is no response."""
     successful = {source: each for source, each in responses.items() if not isinstance(each, BaseException)}
-    answered = {group for group, _ in successful}
-    for (group, _), each in responses.items():
-        if group not in answered and isinstance(each, BaseException):
+    answered = {partition_id for partition_id, _ in successful}
+    for (partition_id, _), each in responses.items():
+        if partition_id not in answered and isinstance(each, BaseException):
             raise each
     return successful
 

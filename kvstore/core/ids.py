@@ -1,7 +1,19 @@
-"""Distinct types for ids, numbers and instants, so that a term is never passed as an index."""
+"""Distinct types for ids, numbers and instants, so that a term is never passed as an index.
+
+A *partition* is the part of a keyspace that a request addresses. A *replica set* is what nodes store and replicate as
+one, with one log on each node:
+
+    mode                       the replica set is
+    leader                     a Raft group, or group for short. A *shared group* replicates many partitions.
+    leader, at format level 1  a Raft group that replicates one partition, and has the same id as that partition
+    multi-leader, leaderless   the partition itself
+
+Partitions and Raft groups get their 32-bit ids from one counter, and no id is reused. Logs, peer messages and moves
+can therefore take either kind. Messages, the status and public classes keep the released field name `group` for both.
+"""
 
 import re
-from typing import NamedTuple, NewType
+from typing import TYPE_CHECKING, NamedTuple, NewType
 
 NodeId = NewType("NodeId", str)
 """A node's configured name, unique in its cluster: `n1`. At most 64 characters of [A-Za-z0-9_.-]."""
@@ -19,13 +31,31 @@ TimelineId = NewType("TimelineId", int)
 recovery from a disaster changes only its last byte.
 """
 
-GroupId = NewType("GroupId", int)
-"""One Raft group (32 bits). Group 0 holds the cluster's metadata; every partition has a group of its own."""
-
 KeyspaceId = NewType("KeyspaceId", int)
 """Never reused, so that a dropped keyspace cannot be mistaken for a new one of the same name."""
 
-PartitionId = NewType("PartitionId", int)
+# These ids are plain integers at run time. Type checkers see classes, because a NewType of a NewType does not accept a
+# plain integer.
+if TYPE_CHECKING:
+
+    class ReplicaSetId(int):
+        """The id of a Raft group or of a partition, where either is possible."""
+
+    class RaftGroupId(ReplicaSetId):
+        """Group 0 replicates the cluster's metadata, and the others replicate partitions in leader mode."""
+
+    class PartitionId(ReplicaSetId):
+        """Unique in the cluster. The partitions of a keyspace have consecutive ids."""
+
+else:
+    ReplicaSetId = NewType("GroupId", int)  # public classes were released with this name
+    RaftGroupId = NewType("RaftGroupId", int)
+    PartitionId = NewType("PartitionId", int)
+
+GroupId = ReplicaSetId
+"""The released name, which only public classes use."""
+
+PartitionNumber = NewType("PartitionNumber", int)
 """0 … partitions-1 inside a keyspace: the top bits of the key's hash."""
 
 ClientId = NewType("ClientId", int)
@@ -37,7 +67,9 @@ Index = NewType("Index", int)
 Millis = NewType("Millis", int)
 """Every instant and duration below the server layer, in milliseconds."""
 
-METADATA_GROUP = GroupId(0)
+METADATA_GROUP = RaftGroupId(0)
+METADATA_PARTITION = PartitionId(0)
+"""Stands for the metadata where a partition is expected, as in backups, scrubs and transfers of leadership."""
 
 CLIENT_ID_MAX = (1 << 64) - 2
 """The largest client id. Nodes of version 0.1.0 end if they apply or look up the next one, which 64 bits could hold."""
@@ -74,6 +106,16 @@ class OperationId(NamedTuple):
         if parts is None:
             raise ValueError(f"{text!r} is not an operation id, such as 7f3a-1c")
         return cls(ClientId(int(parts[1], 16)), int(parts[2], 16))
+
+
+def level1_group(partition: PartitionId) -> RaftGroupId:
+    """Return the Raft group of a partition in leader mode that is in no shared group."""
+    return RaftGroupId(partition)
+
+
+def level1_partition(group: RaftGroupId) -> PartitionId:
+    """Return the only partition of a Raft group of format level 1."""
+    return PartitionId(group)
 
 
 def timeline_after(timeline: TimelineId) -> TimelineId:

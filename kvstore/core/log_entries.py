@@ -31,7 +31,7 @@ from kvstore.core import format_levels
 from kvstore.core.commands import WriteBatch, decode_batch, decode_payload, encode
 from kvstore.core.errors import VersionSkew
 from kvstore.core.format_levels import Feature
-from kvstore.core.ids import GroupId, Index, NodeId, Term
+from kvstore.core.ids import Index, NodeId, PartitionId, RaftGroupId, Term
 
 
 class HardState(NamedTuple):
@@ -70,14 +70,14 @@ LOG_START = LogPosition(Term(0), Index(0))
 INITIAL_HARD_STATE = HardState(Term(0), None)
 
 
-Run = tuple[GroupId, int]
+Run = tuple[PartitionId, int]
 """A partition, and how many adjacent commands of a batch belong to it."""
 
 
 class Share(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Batches of one partition, with consecutive stamps."""
 
-    partition: GroupId
+    partition: PartitionId
     first_stamp: int
     batches: list[bytes]
     joint: int = 0
@@ -88,7 +88,7 @@ class Share(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """If set, the only batch spans these partitions. The share then means the same as one share for each run."""
 
     @property
-    def partitions(self) -> list[GroupId]:
+    def partitions(self) -> list[PartitionId]:
         return [partition for partition, _ in self.runs] or [self.partition]
 
 
@@ -128,22 +128,22 @@ class DropPartitions(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 class SealPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
     """Close a partition for a hand-over. It has no effect on a sealed one."""
 
-    partition: GroupId
+    partition: PartitionId
     hand_over: int
 
 
 class UnsealPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
     """Open a partition again that a cancelled hand-over has sealed."""
 
-    partition: GroupId
+    partition: PartitionId
     hand_over: int
 
 
 class AdoptPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
     """Continue a partition that the group `source` has sealed. Each replica takes over the rows on its own disk."""
 
-    partition: GroupId
-    source: GroupId
+    partition: PartitionId
+    source: RaftGroupId
     settings: PartitionSettings
     seal: Seal
 
@@ -151,7 +151,7 @@ class AdoptPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 class AlterPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=5):
     """Change the settings of a partition's state machine. It has no effect unless the revision is newer."""
 
-    partition: GroupId
+    partition: PartitionId
     revision: int
     history_versions: int
     history_seconds: int
@@ -213,7 +213,7 @@ def decode_entry(payload: bytes) -> GroupEntry:
         raise VersionSkew.of_entry(error) from error
 
 
-def parts_of(batch: WriteBatch, runs: Iterable[Run]) -> Iterator[tuple[GroupId, WriteBatch]]:
+def parts_of(batch: WriteBatch, runs: Iterable[Run]) -> Iterator[tuple[PartitionId, WriteBatch]]:
     """Yield the partition and the commands of each run of a batch."""
     start = 0
     for partition, count in runs:
@@ -221,17 +221,17 @@ def parts_of(batch: WriteBatch, runs: Iterable[Run]) -> Iterator[tuple[GroupId, 
         start += count
 
 
-def _logged_shares(payload: bytes, group: GroupId) -> tuple[int, list[Share]]:
+def _logged_shares(payload: bytes, group: RaftGroupId) -> tuple[int, list[Share]]:
     if is_group_entry(payload):
         entry = decode_entry(payload)
         return entry.first_stamp, entry.shares
     if payload.startswith(CONFIGURATION_MARK):
         return 0, []
     single = decode_payload(payload)
-    return single.first_stamp, [Share(group, single.first_stamp, single.batches)] if single.batches else []
+    return single.first_stamp, [Share(PartitionId(group), single.first_stamp, single.batches)] if single.batches else []
 
 
-def shares_of(payload: bytes, group: GroupId, is_wanted: Callable[[GroupId], bool]) -> tuple[int, list[Share]]:
+def shares_of(payload: bytes, group: RaftGroupId, is_wanted: Callable[[PartitionId], bool]) -> tuple[int, list[Share]]:
     """Return the first stamp of an entry in the log of either kind of group, and the shares of the wanted partitions.
 
     None of these spans partitions. Raises VersionSkew.
@@ -256,16 +256,16 @@ def shares_of(payload: bytes, group: GroupId, is_wanted: Callable[[GroupId], boo
 class SplitEntry:
     """An entry for readers of many of its partitions. `shares_of` would examine all runs for each of them."""
 
-    def __init__(self, payload: bytes, group: GroupId) -> None:
+    def __init__(self, payload: bytes, group: RaftGroupId) -> None:
         """Raises VersionSkew."""
         self.first_stamp, self._logged = _logged_shares(payload, group)
 
     @cached_property
-    def partitions(self) -> Collection[GroupId]:
+    def partitions(self) -> Collection[PartitionId]:
         return {partition for share in self._logged for partition in share.partitions}
 
     @cached_property
-    def _parts(self) -> dict[GroupId, list[tuple[Share, WriteBatch | None, int, int]]]:
+    def _parts(self) -> dict[PartitionId, list[tuple[Share, WriteBatch | None, int, int]]]:
         """Decoded only if a reader wants the writes of some partition."""
         parts = defaultdict(list)
         for share in self._logged:
@@ -276,7 +276,7 @@ class SplitEntry:
                 start += count
         return parts
 
-    def shares_of(self, partition: GroupId) -> list[Share]:
+    def shares_of(self, partition: PartitionId) -> list[Share]:
         return [
             share if batch is None else Share(partition, share.first_stamp + start, [encode(batch.part(start, end))])
             for share, batch, start, end in self._parts.get(partition, ())
@@ -285,4 +285,4 @@ class SplitEntry:
 
 def batches_of(payload: bytes) -> Iterable[bytes]:
     """Return all batches of a log entry. Raises VersionSkew."""
-    return [batch for share in _logged_shares(payload, GroupId(0))[1] for batch in share.batches]
+    return [batch for share in _logged_shares(payload, RaftGroupId(0))[1] for batch in share.batches]

@@ -11,7 +11,7 @@ from heapq import heappop, heappush
 from operator import itemgetter
 from typing import Final, Generic, TypeVar
 
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 
 V = TypeVar("V")
 _KEY_OF: Final = itemgetter(0)
@@ -27,19 +27,19 @@ class PageMerger(Generic[V]):
     ([(b'a', 0), (b'b', 0), (b'c', 0)], [1])
     """
 
-    def __init__(self, partitions: Iterable[GroupId]) -> None:
+    def __init__(self, partitions: Iterable[PartitionId]) -> None:
         self.used_up = list(partitions)
         """The partitions whose next page is needed."""
-        self._pages: list[tuple[bytes, GroupId, list[tuple[bytes, V]]]] = []
+        self._pages: list[tuple[bytes, PartitionId, list[tuple[bytes, V]]]] = []
         """A heap with the remaining rows of each partition, by the first key."""
-        self._horizons: list[tuple[bytes, GroupId]] = []
+        self._horizons: list[tuple[bytes, PartitionId]] = []
         """A heap with the last key of each page after which more follow."""
 
     @property
     def has_ended(self) -> bool:
         return not (self.used_up or self._pages)
 
-    def add(self, partition: GroupId, rows: list[tuple[bytes, V]], *, has_more: bool) -> None:
+    def add(self, partition: PartitionId, rows: list[tuple[bytes, V]], *, has_more: bool) -> None:
         """Add the next page of a partition. Only its last page may be empty."""
         if rows:
             heappush(self._pages, (rows[0][0], partition, rows))

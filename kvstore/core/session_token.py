@@ -10,7 +10,7 @@ Replicated Data", PDIS 1994.) It stores two things:
   write replaces these. A leaderless replica, which follows no log, may respond if it has them.
 
     token := base64url(kind:1 timeline:4 deflate(MessagePack [evicted, positions, keys]) [more] crc32:4)   kind 3
-    more  := MessagePack [{group: copies needed}, …]                      older versions do not write it, and ignore it
+    more  := MessagePack [{partition: copies needed}, …]                  older versions do not write it, and ignore it
 """
 
 import zlib
@@ -48,7 +48,7 @@ _CHECKSUM = Struct(">I")
 
 
 KeyName = tuple[int, int]
-"""(group, hash of the key)."""
+"""(partition, hash of the key)."""
 
 
 class KeySeen(NamedTuple):
@@ -91,7 +91,7 @@ def decode_position(after: bytes) -> Context:
 
 
 class SessionState:
-    """The writes that one session has seen. Groups are partitions; keys are identified by their hash."""
+    """The writes that one session has seen. Keys are identified by their hash."""
 
     def __init__(self, timeline: int = 0) -> None:
         self.timeline = TimelineId(timeline)
@@ -102,7 +102,7 @@ class SessionState:
         self._recent: OrderedDict[KeyName, None] = OrderedDict()
         """The keys that were not yet considered for eviction, in the same order."""
         self._copies_needed: dict[int, int] = {}
-        """For each group, the copies with which its keys may be evicted. Keyspaces differ in their replicas."""
+        """For each partition, the copies with which its keys may be evicted. Keyspaces differ in their replicas."""
         self.keys_evicted = False
         """Whether keys were evicted. Reads of keys that are not stored must then go to a majority of the replicas."""
 
@@ -115,50 +115,58 @@ class SessionState:
             )
         self.timeline = timeline
 
-    def record_position(self, group: int, position: Context) -> None:
+    def record_position(self, partition_id: int, position: Context) -> None:
         """Record that the replica which responded for this partition had reached `position`."""
-        self.positions[group] = combine(self.positions.get(group, {}), position)
+        self.positions[partition_id] = combine(self.positions.get(partition_id, {}), position)
 
-    def record_key(self, group: int, key_hash: int, context: Context, copies: int, *, copies_needed: int) -> None:
+    def record_key(
+        self, partition_id: int, key_hash: int, context: Context, copies: int, *, copies_needed: int
+    ) -> None:
         """Record that these writes of a key were seen, and that `copies` replicas have them.
 
-        If there are too many keys, an old one that has the `copies_needed` of its group is evicted. Keys with fewer
+        If there are too many keys, an old one that has the `copies_needed` of its partition is evicted. Keys with fewer
         copies always stay, and must not displace the recent ones, whose contexts the next writes need.
         """
         needed = self._copies_needed
-        needed[group] = copies_needed
+        needed[partition_id] = copies_needed
 
         # The newer of the two contexts stays. Concurrent ones are combined, with the lower number of copies.
-        before = self.keys.pop((group, key_hash), None)
+        before = self.keys.pop((partition_id, key_hash), None)
         seen = KeySeen(context, copies)
         if before is not None and not includes(context, before.context):
             seen = before
             if not includes(before.context, context):
                 seen = KeySeen(combine(before.context, context), min(copies, before.copies))
-        self.keys[group, key_hash] = seen
+        self.keys[partition_id, key_hash] = seen
 
-        self._recent[group, key_hash] = None
-        self._recent.move_to_end((group, key_hash))
+        self._recent[partition_id, key_hash] = None
+        self._recent.move_to_end((partition_id, key_hash))
         while len(self._recent) > KEYS_MAX:
             self.keys_evicted = True
             old, _ = self._recent.popitem(last=False)
             if old in self.keys and self.keys[old].copies >= needed.get(old[0], copies_needed):
                 del self.keys[old]
 
-    def move_key(self, name: KeyName, group: int, *, copies_needed: int) -> None:
+    def move_key(self, name: KeyName, partition_id: int, *, copies_needed: int) -> None:
         """Record that a split has moved a key to another partition. Nothing happens if the key is not stored."""
         seen = self.keys.pop(name, None)
         if seen is not None:
             _, key_hash = name
             self._recent.pop(name, None)
-            self.record_key(group, key_hash, seen.context, seen.copies, copies_needed=copies_needed)
+            self.record_key(partition_id, key_hash, seen.context, seen.copies, copies_needed=copies_needed)
 
     def __str__(self) -> str:
         """Return the token."""
-        positions = [(group, sorted(position.items())) for group, position in sorted(self.positions.copy().items())]
+        positions = [
+            (partition_id, sorted(position.items())) for partition_id, position in sorted(self.positions.copy().items())
+        ]
         keys = [(*key, seen.copies, sorted(seen.context.items())) for key, seen in self.keys.copy().items()]
         body = zlib.compress(msgspec.msgpack.encode((self.keys_evicted, positions, keys)), _ZLIB_LEVEL)
-        needed = {group: self._copies_needed[group] for group, *_ in keys if group in self._copies_needed}
+        needed = {
+            partition_id: self._copies_needed[partition_id]
+            for partition_id, *_ in keys
+            if partition_id in self._copies_needed
+        }
         if needed:
             body += msgspec.msgpack.encode(_More(needed))
         packed = _HEAD.pack(_SESSION, self.timeline) + body
@@ -183,8 +191,10 @@ class SessionState:
         state = cls(timeline)
         state.keys_evicted = keys_evicted
         state._copies_needed = more.copies_needed
-        state.positions = {group: dict(position) for group, position in positions}
-        state.keys = {(group, key_hash): KeySeen(dict(seen), copies) for group, key_hash, copies, seen in keys}
+        state.positions = {partition_id: dict(position) for partition_id, position in positions}
+        state.keys = {
+            (partition_id, key_hash): KeySeen(dict(seen), copies) for partition_id, key_hash, copies, seen in keys
+        }
         state._recent = OrderedDict.fromkeys(state.keys)
         return state
 

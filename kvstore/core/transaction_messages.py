@@ -1,16 +1,16 @@
 """Messages of transactions to the partitions they touch, and their encoding. They extend the batches of `commands.py`.
 
     PrepareRequest    := [2, client, answered_below, sequence, snapshot, [Check ...], [RangeCheck ...], [Command ...],
-                          anchor, [group ...], prepared_at]
+                          anchor, [partition ...], prepared_at]
     Decision          := [3, client, sequence, committed, [Command ...], fingerprint]   the result, for a participant
     DecisionQuery     := [4, client, sequence, fingerprint]
                                                        to the anchor, which aborts the transaction if it is undecided
     DecisionForgotten := [5, [[client, sequence] ...], revision]
                                                        the anchor may delete the decisions: every participant has them
-    Commit            := [6, client, answered_below, sequence, [[group, PrepareRequest bytes] ...]]
+    Commit            := [6, client, answered_below, sequence, [[partition, PrepareRequest bytes] ...]]
                                                        from the client, never in a log
     Release           := [7, client, sequence]         from the client, never in a log: releases its locks
-    CommitBatch       := [8, [{group: PrepareRequest ...} ...]]
+    CommitBatch       := [8, [{partition: PrepareRequest ...} ...]]
                                                        from the client, never in a log: many commits; format level 2
     FingerprintedShare := [10, the fields of a PrepareRequest, fingerprint]   format level 4
     ExpiringShare     := [11, the fields of a FingerprintedShare, valid_until]   format level 5
@@ -50,7 +50,7 @@ from kvstore.core.commands import (
 )
 from kvstore.core.errors import InvalidRequest, KeyTooLarge, MalformedFrame, VersionSkew
 from kvstore.core.hybrid_clock import STAMP_MAX
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.intents import is_delete
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.nesting import decode_at_any_depth
@@ -103,10 +103,10 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     ranges: list[RangeCheck]
     commands: list[Command]
     """At most one for each key; their sequences are ignored."""
-    anchor: int = 0
-    """The group that decides; 0: this one."""
-    participants: list[int] = []
-    """The prepared groups that wait for the decision; only set in the request to the anchor."""
+    anchor: PartitionId = PartitionId(0)
+    """The partition that decides; 0: this one."""
+    participants: list[PartitionId] = []
+    """The prepared partitions that wait for the decision; only set in the request to the anchor."""
     prepared_at: int = 0
     """The latest stamp at which a participant was prepared; the decision gets a later one."""
 
@@ -250,8 +250,8 @@ class CommitRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     client: int
     answered_below: int
     sequence: int
-    shares: list[tuple[int, bytes]]
-    """Encoded PrepareRequests by group; the first group is the anchor. They have no `anchor` and `participants`."""
+    shares: list[tuple[PartitionId, bytes]]
+    """Encoded PrepareRequests by partition; the first is the anchor. They have no `anchor` and `participants`."""
 
 
 class Release(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
@@ -261,7 +261,7 @@ class Release(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
     sequence: int
 
 
-Shares = dict[GroupId, PrepareRequest]
+Shares = dict[PartitionId, PrepareRequest]
 """A transaction: the share of each partition. The first one is the anchor."""
 
 

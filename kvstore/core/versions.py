@@ -1,7 +1,7 @@
 """Version tokens: one opaque text for all modes, usable for compare-and-set or as context.
 
-    token := base64url(kind:1 timeline:4 group:4 stamp:8)                                         kind 1: leader mode
-           | base64url(kind:1 timeline:4 group:4 stamp:8 key hash:8 context … crc32:4)            kind 2: leaderless
+    token := base64url(kind:1 timeline:4 partition:4 stamp:8)                                     kind 1: leader mode
+           | base64url(kind:1 timeline:4 partition:4 stamp:8 key hash:8 context … crc32:4)        kind 2: leaderless
 
 The stamp is the write's hybrid stamp, unique inside its partition (`group`). The timeline changes when a cluster is
 restored, so that a token of another history is refused with WrongTimeline instead of being misread. A token of
@@ -23,7 +23,7 @@ import msgspec
 from kvstore.core.causality import Context, Versions, covers, decode_context, encode_context, includes
 from kvstore.core.errors import Corruption, InvalidRequest, WrongTimeline
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.ids import GroupId, Millis, TimelineId
+from kvstore.core.ids import GroupId, Millis, PartitionId, TimelineId
 from kvstore.core.text_format import quoted
 from kvstore.core.token_text import token_bytes, token_text
 from kvstore.core.vector_clocks import NO_NAMES, ActorNames, VectorClock
@@ -77,7 +77,7 @@ class Version(msgspec.Struct, frozen=True, order=True, gc=False):
             raise InvalidRequest(f"{token!r} is not a version token")
         return version
 
-    def check_group(self, group: GroupId, key: bytes) -> None:
+    def check_group(self, group: PartitionId, key: bytes) -> None:
         """Check that the token is of this partition, where `key` is stored: two partitions may use equal stamps.
 
         A token of another key of the same partition never matches, because every write there has a stamp of its own.
@@ -194,8 +194,8 @@ def _unpack(packed: bytes) -> Version | None:
     """Unpack a version; returns None for an unknown kind. Raises StructError, ValueError or Corruption."""
     match packed[:1]:
         case b"\x01":
-            _, timeline, group, stamp = _LAYOUT.unpack(packed)
-            return Version(TimelineId(timeline), GroupId(group), Stamp(stamp))
+            _, timeline, partition_id, stamp = _LAYOUT.unpack(packed)
+            return Version(TimelineId(timeline), GroupId(partition_id), Stamp(stamp))
         case b"\x02":
             return _unpack_causal(packed)
         case _ if len(packed) >= _LAYOUT.size:
@@ -208,9 +208,9 @@ def _unpack_causal(packed: bytes) -> CausalVersion:
     checksum = packed[-_CHECKSUM.size :]
     if _CHECKSUM.pack(crc32(body)) != checksum:
         raise ValueError("wrong checksum")
-    _, timeline, group, stamp, hashed = _KEYED_LAYOUT.unpack_from(body)
+    _, timeline, partition_id, stamp, hashed = _KEYED_LAYOUT.unpack_from(body)
     context, count = _split_value_count(body[_KEYED_LAYOUT.size :])
-    return CausalVersion(TimelineId(timeline), GroupId(group), Stamp(stamp), hashed, context, value_count=count)
+    return CausalVersion(TimelineId(timeline), GroupId(partition_id), Stamp(stamp), hashed, context, value_count=count)
 
 
 def _with_value_count(context: bytes, count: int) -> bytes:

@@ -1,10 +1,10 @@
-"""The standing of a node's replica in its group. The numbers are stored on disk (`storage/group_metadata.py`)."""
+"""The standing of a node's replica. The numbers are stored on disk (`storage/replica_metadata.py`)."""
 
 from enum import IntEnum
 
 
 class VoterStatus(IntEnum):
-    """Whether a node's rows for a group are a complete replica. A running replica has one of the first two."""
+    """Whether a node's rows for a replica set are a complete replica. A running replica has one of the first two."""
 
     VOTER = 0
     """The disk holds everything that the replica has acknowledged. Modes without elections use this value, too."""

@@ -6,7 +6,7 @@ from itertools import combinations
 from random import Random
 from typing import Final, NamedTuple
 
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
 from kvstore.faults import (
     ClientWeather,
     ClockDrift,
@@ -43,7 +43,7 @@ class ClusterState:
     """The state of the cluster when a fault is drawn."""
 
     nodes: Sequence[NodeId]
-    leaders: Mapping[GroupId, NodeId]
+    leaders: Mapping[ReplicaSetId, NodeId]
     """Leaders of the groups that the clients use; groups without a leader are missing."""
     rng: Random
     usual: Conditions = HEALTHY
@@ -102,8 +102,8 @@ def _crash(state: ClusterState, *nodes: NodeId) -> Fault:
 
 
 def _transfer(state: ClusterState) -> Fault:
-    groups = list(state.leaders) or [METADATA_GROUP]
-    return LeaderTransfer(state.rng.choice(groups), state.rng.choice(("", *state.nodes)))
+    replica_set_ids = list(state.leaders) or [METADATA_GROUP]
+    return LeaderTransfer(state.rng.choice(replica_set_ids), state.rng.choice(("", *state.nodes)))
 
 
 def _partition(shape: Callable[[list[NodeId], Random, bool], Partition]) -> Draw:

@@ -32,7 +32,7 @@ import grpc
 
 from kvstore import faults as kinds
 from kvstore.core.errors import InvalidRequest, NotConnected, Unavailable
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import ReplicaSetId
 from kvstore.local import member_changes
 from kvstore.local.blocking_channel import BlockingChannel
 from kvstore.local.cluster_files import NodeRecord
@@ -114,9 +114,9 @@ def _refusal(node: NodeRecord, error: Any) -> InvalidRequest | None:
     return None if error.code() in _RETRYABLE else InvalidRequest(f"{node.id}: {error.details()}")
 
 
-def transfer_leader(nodes: Sequence[NodeRecord], group: GroupId, to: str) -> None:
+def transfer_leader(nodes: Sequence[NodeRecord], replica_set_id: ReplicaSetId, to: str) -> None:
     """Transfer the leadership of a group, through the first node that accepts the request. Raises Unavailable."""
-    request = admin_pb2.TransferLeaderRequest(group=group, to=to)
+    request = admin_pb2.TransferLeaderRequest(group=replica_set_id, to=to)
     refusals = []
     for node in nodes:
         try:
@@ -125,7 +125,7 @@ def transfer_leader(nodes: Sequence[NodeRecord], group: GroupId, to: str) -> Non
         except grpc.RpcError as error:
             refusals.append(f"{node.id}: {error.details()}")
     raise Unavailable(
-        f"the leadership of group {group} was not transferred: {'; '.join(refusals) or 'no node is running'}"
+        f"the leadership of group {replica_set_id} was not transferred: {'; '.join(refusals) or 'no node is running'}"
     )
 
 
@@ -166,12 +166,12 @@ def inject(cluster: "ProcessCluster", fault: kinds.Fault) -> None:
                 )
             _flip_bit(cluster.data_path(node), tables, Random())
 
-        case kinds.LeaderTransfer(group=group, to=to):
+        case kinds.LeaderTransfer(group=replica_set_id, to=to):
             running = [each for each in cluster.record.nodes if each.listens]
             with suppress(Unavailable):  # a group without a leader has nothing to transfer
-                transfer_leader(running, group, to)
-        case kinds.MoveReplicas(group=group, replicas=replicas):
-            member_changes.move_replicas(cluster.record.nodes, group, replicas)
+                transfer_leader(running, replica_set_id, to)
+        case kinds.MoveReplicas(group=replica_set_id, replicas=replicas):
+            member_changes.move_replicas(cluster.record.nodes, replica_set_id, replicas)
         case kinds.AddNode(node=node):
             if node not in cluster.nodes:
                 cluster.add_node(node, wait=False)

@@ -6,7 +6,7 @@ from contextlib import suppress
 import grpc
 import msgspec
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 from kvstore.local.blocking_channel import BlockingChannel
 from kvstore.local.cluster_files import NodeRecord
 from kvstore.placement.cluster_plan import ClusterPlan, Leave, Replace
@@ -17,10 +17,10 @@ from kvstore.v1.admin_pb2_grpc import AdminStub
 TIMEOUT_S = 1.0
 
 
-def move_replicas(nodes: Sequence[NodeRecord], group: GroupId, replicas: Sequence[NodeId]) -> None:
+def move_replicas(nodes: Sequence[NodeRecord], replica_set_id: ReplicaSetId, replicas: Sequence[NodeId]) -> None:
     """Begin a move. Without replicas, cancel the plan and all moves: no call cancels a single one."""
     if replicas:
-        request = pb.MoveReplicasRequest(group=group, replicas=replicas)
+        request = pb.MoveReplicasRequest(group=replica_set_id, replicas=replicas)
         _at_any_node(nodes, lambda admin: admin.MoveReplicas(request, timeout=TIMEOUT_S))
     else:
         _at_any_node(nodes, lambda admin: admin.Plan(pb.PlanRequest(cancel=True), timeout=TIMEOUT_S))

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from itertools import chain, islice
 from typing import Final
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId, ReplicaSetId
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.members.position_reports import PositionReports
 from kvstore.node.pending_writes import PendingWrites
@@ -72,25 +72,27 @@ class DiskWrites:
             replica = self._replicas.touch(group)
             if isinstance(replica, RaftGroup):
                 replica.on_snapshot_stored(out)
-        for group, end in log_ends.items():
-            receiver = self._replicas.touch(group) or self._replicas.touch_hint_store(group)
+        for replica_set_id, end in log_ends.items():
+            receiver = self._replicas.touch(replica_set_id) or self._replicas.touch_hint_store(
+                PartitionId(replica_set_id)
+            )
             if receiver is not None:
                 receiver.on_persisted(out, end)
 
         self._position_reports.add_receivers(out.now.monotonic, self._relying_nodes(out, log_ends))
 
-    def _relying_nodes(self, out: StepOutput, written_groups: Iterable[GroupId]) -> list[NodeId]:
+    def _relying_nodes(self, out: StepOutput, written_logs: Iterable[ReplicaSetId]) -> list[NodeId]:
         """Return the nodes that count on completed writes, and must be able to prove that the disk had them."""
         # Hints and chunks of snapshots are acknowledged by the messages that have waited for the disk.
         nodes = list(out.effects.send)
-        for group in chain(written_groups, _groups_with_votes(out)):
-            replica = self._replicas.by_id(group)
+        for replica_set_id in chain(written_logs, _groups_with_votes(out)):
+            replica = self._replicas.by_id(replica_set_id)
             if replica is not None:
                 nodes += self._witnesses_of(replica.voters)
         return nodes
 
     def _witnesses_of(self, replicas: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
-        """Return all replicas of a group, because any of them may form the next majority with this node.
+        """Return all members of a replica set, because any of them may form the next majority with this node.
 
         If no other replica is up, some other peers remember the position instead.
         """
@@ -100,13 +102,19 @@ class DiskWrites:
         return tuple(islice(filter(liveness.is_up, liveness.peers), SUBSTITUTE_WITNESSES))
 
     def on_rows_written(self, out: StepOutput, ticket: int) -> None:
-        for group in self._pending_writes.on_rows_written(ticket, self._replicas.snapshots.on_written):
-            self._flush_scheduler.on_slice_written(group)  # also for a group that was dropped in the meantime
-            replica = self._replicas.touch(group)
+        for replica_set_id in self._pending_writes.on_rows_written(ticket, self._replicas.snapshots.on_written):
+            # also for a replica set that was dropped in the meantime
+            self._flush_scheduler.on_slice_written(replica_set_id)
+            replica = self._replicas.touch(replica_set_id)
             if replica is not None:
                 replica.on_slice_done(out)
 
 
-def _groups_with_votes(out: StepOutput) -> list[GroupId]:
+def _groups_with_votes(out: StepOutput) -> list[ReplicaSetId]:
     """Return the groups in which a vote leaves. After a rollback, any other voter could get a second one."""
-    return [group for outbox in out.effects.send.values() for group, message in outbox if type(message) is VoteReply]
+    return [
+        replica_set_id
+        for outbox in out.effects.send.values()
+        for replica_set_id, message in outbox
+        if type(message) is VoteReply
+    ]

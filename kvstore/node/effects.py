@@ -15,7 +15,7 @@ from enum import IntEnum
 import msgspec
 
 from kvstore.core.format_levels import FIRST_LEVEL
-from kvstore.core.ids import GroupId, Incarnation, Millis, NodeId, TimelineId
+from kvstore.core.ids import Incarnation, Millis, NodeId, PartitionId, ReplicaSetId, TimelineId
 from kvstore.node.requests.messages import Answer, Request
 from kvstore.placement.member_list import MemberList
 from kvstore.replication.leaderless.messages import Message as LeaderlessMessage
@@ -23,8 +23,8 @@ from kvstore.replication.multileader.messages import Message as MultileaderMessa
 from kvstore.replication.raft.messages import Message as RaftMessage
 from kvstore.storage.engine import DiskBatch
 
-NODE_LEVEL = GroupId(0xFFFF_FFFF)
-"""Stands in place of the group if a message is for the node itself."""
+NODE_LEVEL = ReplicaSetId(0xFFFF_FFFF)
+"""Stands in place of the replica set if a message is for the node itself."""
 
 
 class DiskSeen(msgspec.Struct, frozen=True, gc=False):
@@ -95,7 +95,7 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """How much later than usual the next heartbeat comes (`members/heartbeat_pauses.py`)."""
     down: list[NodeId] = []
     """The peers that are down for the sender; empty in an extra heartbeat."""
-    busy_groups: list[GroupId] = []
+    busy_replica_sets: list[ReplicaSetId] = []
     """The sender's replicas at which the receiver's writes wait for the CPU; empty in an extra heartbeat."""
 
 
@@ -134,7 +134,7 @@ class Ping(msgspec.Struct, frozen=True, gc=False):
 
 
 PeerMessage = RaftMessage | LeaderlessMessage | MultileaderMessage | NodeHeartbeat | Ping | Forward | ForwardReply
-Addressed = tuple[GroupId, PeerMessage]
+Addressed = tuple[ReplicaSetId, PeerMessage]
 
 
 class TimePassed(msgspec.Struct, frozen=True, gc=False):
@@ -172,7 +172,7 @@ class OfflineLeaderMessages(msgspec.Struct, frozen=True, gc=False):
     """Messages of an offline leader."""
 
     peer: NodeId
-    messages: Sequence[tuple[GroupId, MultileaderMessage]]
+    messages: Sequence[tuple[PartitionId, MultileaderMessage]]
 
     @property
     def sender(self) -> NodeId:

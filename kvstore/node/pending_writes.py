@@ -12,7 +12,7 @@ from collections import deque
 
 import msgspec
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, RaftGroupId, ReplicaSetId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.effects import Addressed, Effects
 from kvstore.node.requests.messages import Answer
@@ -26,18 +26,18 @@ class PendingBatch(msgspec.Struct, frozen=True):
     """A batch that is being written to disk."""
 
     number: int
-    log_ends: dict[GroupId, LogPosition]
-    snapshot_groups: list[GroupId]
+    log_ends: dict[ReplicaSetId, LogPosition]
+    snapshot_groups: list[RaftGroupId]
     messages: Outboxes
     replies: list[tuple[int, Answer]]
     operations: list[Operation]
 
 
 class PendingSlice(msgspec.Struct, frozen=True):
-    """Rows that are being written to disk, and the groups that flush with them."""
+    """Rows that are being written to disk, and the replicas that flush with them."""
 
     number: int
-    flushing: list[GroupId]
+    flushing: list[ReplicaSetId]
     operations: list[Operation]
 
 
@@ -98,13 +98,13 @@ class PendingWrites:
 
     def on_persisted(
         self, number: int, effects: Effects, on_written: OnWritten
-    ) -> tuple[dict[GroupId, LogPosition], list[GroupId]]:
+    ) -> tuple[dict[ReplicaSetId, LogPosition], list[RaftGroupId]]:
         """Complete the batches up to this number, and add the messages and replies that waited for them to `effects`.
 
-        Return up to where the log of each group is on disk now, and the groups whose snapshots are.
+        Return up to where the log of each replica set is on disk now, and the groups whose snapshots are.
         """
-        log_ends: dict[GroupId, LogPosition] = {}
-        snapshot_groups: list[GroupId] = []
+        log_ends: dict[ReplicaSetId, LogPosition] = {}
+        snapshot_groups: list[RaftGroupId] = []
         while self.batches and self.batches[0].number <= number:
             done = self.batches.popleft()
             on_written(done.operations)
@@ -115,14 +115,14 @@ class PendingWrites:
             snapshot_groups += done.snapshot_groups
         return log_ends, snapshot_groups
 
-    def on_rows_written(self, number: int, on_written: OnWritten) -> list[GroupId]:
-        """Complete the rows up to this number. Return the groups that flushed with them."""
-        groups: list[GroupId] = []
+    def on_rows_written(self, number: int, on_written: OnWritten) -> list[ReplicaSetId]:
+        """Complete the rows up to this number. Return the replicas that flushed with them."""
+        replica_set_ids: list[ReplicaSetId] = []
         while self._rows and self._rows[0].number <= number:
             done = self._rows.popleft()
             on_written(done.operations)
-            groups += done.flushing
-        return groups
+            replica_set_ids += done.flushing
+        return replica_set_ids
 
     def reply_when_persisted(self, out: StepOutput, handle: int, answer: Answer) -> None:
         """Answer a request when everything that has been written so far is on disk."""

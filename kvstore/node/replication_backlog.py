@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ids import Millis, NodeId, ReplicaSetId
 from kvstore.node.effects import Channel
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.leaderless.messages import Store
@@ -31,7 +31,7 @@ _CHANNELS: Final = {AppendRequest: Channel.MAIN, Store: Channel.LEADERLESS, Comm
 
 
 class _Source(NamedTuple):
-    group: GroupId
+    replica_set_id: ReplicaSetId
     sender: NodeId
 
 
@@ -48,20 +48,20 @@ class ReplicationBacklog:
         self.deferred: dict[_Source, deque[_Deferred]] = {}
         self.waiting_bytes = 0
 
-    def defers(self, out: StepOutput, group: GroupId, sender: NodeId, message: ReplicatedWrites) -> bool:
+    def defers(self, out: StepOutput, replica_set_id: ReplicaSetId, sender: NodeId, message: ReplicatedWrites) -> bool:
         """Take a message unless it may be delivered at once, and return whether it was taken."""
         size_bytes = _size_of(message)
-        if out.replicated_bytes < STEP_BYTES_MAX and (group, sender) not in self.deferred:
+        if out.replicated_bytes < STEP_BYTES_MAX and (replica_set_id, sender) not in self.deferred:
             out.replicated_bytes += size_bytes
             return False
 
         if self.waiting_bytes < WAITING_BYTES_MAX:
-            waiting = self.deferred.setdefault(_Source(group, sender), deque())
+            waiting = self.deferred.setdefault(_Source(replica_set_id, sender), deque())
             waiting.append(_Deferred(message, size_bytes, out.now.monotonic))
             self.waiting_bytes += size_bytes
         return True
 
-    def resume(self, out: StepOutput) -> Iterator[tuple[GroupId, NodeId, ReplicatedWrites]]:
+    def resume(self, out: StepOutput) -> Iterator[tuple[ReplicaSetId, NodeId, ReplicatedWrites]]:
         """Yield one message, and more while the step has room."""
         while self.deferred:
             source = next(iter(self.deferred))
@@ -72,17 +72,17 @@ class ReplicationBacklog:
 
             self.waiting_bytes -= size_bytes
             out.replicated_bytes += size_bytes
-            yield source.group, source.sender, message
+            yield source.replica_set_id, source.sender, message
             if out.replicated_bytes >= STEP_BYTES_MAX:
                 return
 
-    def busy_groups(self) -> dict[NodeId, list[GroupId]]:
+    def busy_replica_sets(self) -> dict[NodeId, list[ReplicaSetId]]:
         """Return the replicas to which each peer should send no more for now (`requests/busy_replicas.py`)."""
-        busy: dict[NodeId, list[GroupId]] = {}
+        busy: dict[NodeId, list[ReplicaSetId]] = {}
         for source, waiting in self.deferred.items():
             is_awaited = not isinstance(waiting[0].message, Commits)  # a multi-leader write needs no other replica
             if is_awaited and waiting[-1].arrived_at - waiting[0].arrived_at >= BUSY_MS:
-                busy.setdefault(source.sender, []).append(source.group)
+                busy.setdefault(source.sender, []).append(source.replica_set_id)
         return busy
 
     def has_messages_of(self, sender: NodeId, channel: Channel) -> bool:

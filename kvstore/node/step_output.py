@@ -12,7 +12,7 @@ from typing import Literal
 import msgspec
 
 from kvstore.core.dropped_values import DroppedValue
-from kvstore.core.ids import GroupId, Instant, NodeId
+from kvstore.core.ids import Instant, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.effects import Addressed, Effects, LostKey, PeerMessage
 from kvstore.node.requests.messages import Answer
@@ -22,9 +22,9 @@ from kvstore.storage.engine import DiskBatch, Operation
 class LostBranch(msgspec.Struct, frozen=True):
     """What is left of a log that the leader has contradicted (`replication/raft/contradiction.py`)."""
 
-    group: GroupId
+    replica_set_id: ReplicaSetId
     end: LogPosition
-    keys: dict[GroupId, Iterable[LostKey]]
+    keys: dict[PartitionId, Iterable[LostKey]]
     """By partition."""
     extent: Literal["written", "all", "none"]
     """The keys that the lost entries wrote; all keys, if these entries are unknown; or none, of a damaged state."""
@@ -38,17 +38,17 @@ class StepOutput(msgspec.Struct, eq=False):
     """Admission control keeps clients from filling the disk; writes that peers wait for must always pass."""
     effects: Effects = msgspec.field(default_factory=Effects)
     messages_after_fsync: dict[NodeId, list[Addressed]] = {}
-    log_ends: dict[GroupId, LogPosition] = {}
-    """The log position that each group gets as persisted when this step's batch is on disk."""
-    snapshot_groups: list[GroupId] = []
+    log_ends: dict[ReplicaSetId, LogPosition] = {}
+    """The log position that each replica gets as persisted when this step's batch is on disk."""
+    snapshot_groups: list[RaftGroupId] = []
     """Groups that change snapshots with this batch and are notified when it is on disk."""
     pending_rows: DiskBatch | None = None
     """`rows`; None if they were not used."""
-    flushing: list[GroupId] = []
-    """Groups that have a flush slice among the rows and are notified when these are on disk."""
-    damaged: list[tuple[GroupId, str]] = []
-    """Groups that found a damaged row, and its description."""
-    lost: list[tuple[GroupId, DroppedValue]] = []
+    flushing: list[ReplicaSetId] = []
+    """Replicas that have a flush slice among the rows and are notified when these are on disk."""
+    damaged: list[tuple[ReplicaSetId, str]] = []
+    """Replicas that found a damaged row, and its description."""
+    lost: list[tuple[PartitionId, DroppedValue]] = []
     """Values that conflicts dropped, for the ledger."""
     lost_branches: tuple[LostBranch, ...] = ()
     refusals: list[tuple[int, Answer]] = []
@@ -72,24 +72,24 @@ class StepOutput(msgspec.Struct, eq=False):
             self.pending_rows = DiskBatch(urgent=True)
         return self.pending_rows
 
-    def write(self, rows: DiskBatch, flushing: list[GroupId]) -> None:
-        """Write these rows, then notify these groups."""
+    def write(self, rows: DiskBatch, flushing: list[ReplicaSetId]) -> None:
+        """Write these rows, then notify these replicas."""
         self.rows.extend(rows)
         self.flushing += flushing
 
-    def send(self, group: GroupId, peer: NodeId, message: PeerMessage) -> None:
+    def send(self, replica_set_id: ReplicaSetId, peer: NodeId, message: PeerMessage) -> None:
         """Send a message, which may leave at once."""
         outbox = self.effects.send.get(peer)
         if outbox is None:
             self.effects.send[peer] = outbox = []
-        outbox.append((group, message))
+        outbox.append((replica_set_id, message))
 
-    def send_after_fsync(self, group: GroupId, peer: NodeId, message: PeerMessage) -> None:
+    def send_after_fsync(self, replica_set_id: ReplicaSetId, peer: NodeId, message: PeerMessage) -> None:
         """Send a message after everything is on disk that has been written so far."""
         outbox = self.messages_after_fsync.get(peer)
         if outbox is None:
             self.messages_after_fsync[peer] = outbox = []
-        outbox.append((group, message))
+        outbox.append((replica_set_id, message))
 
     def reply(self, handle: int, answer: Answer) -> None:
         self.effects.replies.append((handle, answer))

@@ -1,6 +1,6 @@
 """Data placement: from a key to its partition, from a partition to its nodes, and the planner that assigns them.
 
-    key ── hashing.py ──▶ 64-bit hash ── top bits ──▶ partition ── ring.py ──▶ group and replicas, in order
+    key ── hashing.py ──▶ 64-bit hash ── top bits ──▶ partition ── ring.py ──▶ replicas, in order
 
 `ring.py` is the read side, used on every request: a `Ring` is immutable, and a new plan makes a new Ring with the next
 epoch. `ring_plan.py` is the planner. It runs when a keyspace is created or when nodes join or leave, and guarantees for
@@ -40,8 +40,8 @@ changes.
     move_plan.py         the tasks that lead there; the voters of group 0
     plan_review.py       what refuses a plan, what it loses, and what is less safe
     keyspace_advice.py   the keyspaces that the cluster has outgrown
-    recovery_plan.py     how groups continue that have lost their quorum for good
-    replica_change.py    the steps in which the replicas of a group change
+    recovery_plan.py     how replica sets continue that have lost their quorum for good
+    replica_change.py    the steps in which the members of a replica set change
     commit_order.py      the multileader replica that runs causal transactions
     hand_over.py         the stages in which a partition moves to another group
     split.py             the stages in which a keyspace gets more partitions

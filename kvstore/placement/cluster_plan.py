@@ -2,8 +2,6 @@
 
 Changes are staged, and take effect together when they are committed. The cluster then moves replicas until its
 placement fits. Clients import this module: it has the actions of a `PlanRequest` and the answer, `ClusterPlan`.
-
-*Group 0* is the Raft group that replicates the cluster's metadata.
 """
 
 from collections.abc import Sequence

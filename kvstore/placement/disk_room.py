@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.core.ids import KeyspaceId, NodeId, PartitionId
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.ring import Ring
 
@@ -21,7 +21,7 @@ NEARLY_FULL_PART: Final = 10
 OVERHEAD_MAX: Final = 2.0
 """Rows take up to this multiple of their size in a B-tree. What a disk has beyond that does not grow with the data."""
 
-SizeOf = Callable[[KeyspaceId, GroupId], int]
+SizeOf = Callable[[KeyspaceId, PartitionId], int]
 """Returns the bytes of a partition."""
 
 
@@ -104,11 +104,11 @@ class DiskRoom:
 
 def _arriving_bytes(ring: Ring, size_of: SizeOf) -> Counter[NodeId]:
     """Return what the running moves copy to each node. They count in full until they end, because reports lag."""
-    copying = {change.group: change.arriving for change in ring.changes if not change.is_cancelled}
+    copying = {change.replica_set_id: change.arriving for change in ring.changes if not change.is_cancelled}
     arriving = Counter[NodeId]()
     for keyspace in ring.keyspaces if copying else ():
         for partition in keyspace.partitions:
             # A change names the shared group that carries the partition, or else the partition itself.
-            for node in copying.get(partition.carrier or partition.group, ()):
-                arriving[node] += size_of(keyspace.id, partition.group)
+            for node in copying.get(partition.shared_group or partition.id, ()):
+                arriving[node] += size_of(keyspace.id, partition.id)
     return arriving

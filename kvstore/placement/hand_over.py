@@ -1,7 +1,6 @@
 """A hand-over: a partition leaves one Raft group and joins another one on the same nodes. No data is copied.
 
-The metadata, which *group 0* replicates, has one hand-over at a time. It advances when every replica has reported its
-part of the stage:
+The metadata has one hand-over at a time. It advances when every replica has reported its part of the stage:
 
     stage      the groups                                     each replica reports when
     PREPARING  continue as usual                              it has flushed the source, and both groups are healthy
@@ -21,7 +20,7 @@ from enum import IntEnum
 
 import msgspec
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId, RaftGroupId
 from kvstore.core.log_entries import PartitionSettings, Seal
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace
@@ -39,9 +38,9 @@ class HandOver(msgspec.Struct, frozen=True, array_like=True):
     """A hand-over in progress. Numbers rise, and are never used twice."""
 
     number: int
-    partition: GroupId
-    source: GroupId
-    target: GroupId
+    partition: PartitionId
+    source: RaftGroupId
+    target: RaftGroupId
     replicas: tuple[NodeId, ...]
     settings: PartitionSettings
     """Kept here because the keyspace may be dropped before the end."""

@@ -14,7 +14,7 @@ from typing import Final
 from mmh3 import mmh3_x64_128_utupledigest
 
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.ids import PartitionId
+from kvstore.core.ids import PartitionNumber
 from kvstore.core.limits import PARTITIONS_MAX
 from kvstore.core.ranges import range_after
 
@@ -67,9 +67,9 @@ def digests_of_change(
     return hashes, old, new
 
 
-def partition_of_hash(hashed: int, partitions: int) -> PartitionId:
+def partition_of_hash(hashed: int, partitions: int) -> PartitionNumber:
     """Return the partition of a hash: its top log2(partitions) bits. `partitions` must be a power of two."""
-    return PartitionId(hashed >> (HASH_BITS + 1 - partitions.bit_length()))
+    return PartitionNumber(hashed >> (HASH_BITS + 1 - partitions.bit_length()))
 
 
 def hash_tag(key: bytes) -> bytes:
@@ -92,10 +92,10 @@ def placement_hash(key: bytes, hash_tags: bool) -> int:
     return mmh3_x64_128_utupledigest(hashed_part(key) if hash_tags else key)[0]
 
 
-def partition_of(key: bytes, partitions: int, hash_tags: bool) -> PartitionId:
+def partition_of(key: bytes, partitions: int, hash_tags: bool) -> PartitionNumber:
     """Return the partition that holds a key. `partitions` must be a power of two (see `check_partitions`)."""
     hashed = mmh3_x64_128_utupledigest(hashed_part(key) if hash_tags else key)[0]
-    return PartitionId(hashed >> (HASH_BITS + 1 - partitions.bit_length()))
+    return PartitionNumber(hashed >> (HASH_BITS + 1 - partitions.bit_length()))
 
 
 def partitions_of(keys: Iterable[bytes], partitions: int, hash_tags: bool) -> list[int]:

@@ -3,8 +3,8 @@
 Keyspaces are kept in pages of neighbouring ids. A change copies one page and the list of pages, and a comparison of two
 versions skips the pages that they share. So neither reads all keyspaces.
 
-Ids and partition numbers both rise with each new keyspace, and the partitions of a keyspace have consecutive numbers.
-So a binary search finds a partition, and the table needs no entry for each.
+The ids of keyspaces and of partitions rise with each new keyspace, and its partitions have consecutive ids. So a binary
+search finds a partition, and the table needs no entry for each.
 """
 
 from bisect import bisect_left, bisect_right
@@ -15,7 +15,7 @@ from itertools import chain, groupby
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from kvstore.core.ids import GroupId, KeyspaceId, PartitionId
+from kvstore.core.ids import KeyspaceId, PartitionId, PartitionNumber, RaftGroupId, ReplicaSetId
 from kvstore.core.staged_names import intents_name, owner_name
 from kvstore.placement.keyspaces import Keyspace, Partition
 
@@ -27,10 +27,10 @@ _FIRST_PARTITION = attrgetter("first_partition")
 
 
 class Place(NamedTuple):
-    """A partition found by its group: its keyspace, its number there, and its row of the table."""
+    """A partition found by its id: its keyspace, its number there, and its row of the table."""
 
     keyspace: Keyspace
-    number: PartitionId
+    number: PartitionNumber
     partition: Partition
 
 
@@ -49,7 +49,7 @@ class KeyspacePage:
     keyspaces: tuple[Keyspace, ...]
 
     @property
-    def first_partition(self) -> GroupId:
+    def first_partition(self) -> PartitionId:
         return self.keyspaces[0].first_partition
 
 
@@ -67,16 +67,16 @@ class KeyspaceTable:
         """The keyspaces with a partition that no shared group carries. Settings keep their number small."""
         self.marked = tuple(keyspace for keyspace in ordered if keyspace.is_marked)
         self._count = len(ordered)
-        self._places: dict[GroupId, Place] = {}
+        self._places: dict[ReplicaSetId, Place] = {}
         """The partitions that were looked up."""
         self._by_name: dict[int, dict[str, Keyspace]] = {}
         next_partition = 0
         for keyspace in ordered:
             assert self.get(keyspace.name) is None, "two keyspaces have the same name"
             assert self.by_id(keyspace.id) is keyspace, "two keyspaces have the same id"
-            assert keyspace.first_partition >= next_partition, "two partitions share a group"
+            assert keyspace.first_partition >= next_partition, "two partitions have the same id"
             self._by_name.setdefault(hash(keyspace.name) % NAME_BUCKETS, {})[keyspace.name] = keyspace
-            next_partition = keyspace.partitions[-1].group + 1
+            next_partition = keyspace.partitions[-1].id + 1
 
     def __iter__(self) -> Iterator[Keyspace]:
         return chain.from_iterable(page.keyspaces for page in self.pages)
@@ -117,33 +117,33 @@ class KeyspaceTable:
         split = (each for each in self.with_own_replicas for ancestor in each.ancestors if ancestor.id == keyspace)
         return self.by_id(keyspace) or next(split, None)
 
-    def place_of(self, partition: GroupId) -> Place | None:
-        """Return the partition with this number; None if no keyspace has it."""
-        return self._places.get(partition) or self._search(partition)
+    def place_of(self, any_id: ReplicaSetId) -> Place | None:
+        """Return the partition with this id; None if no keyspace has it, as for the id of a shared group."""
+        return self._places.get(any_id) or self._search(PartitionId(any_id))
 
-    def _search(self, partition: GroupId) -> Place | None:
+    def _search(self, partition: PartitionId) -> Place | None:
         index = bisect_right(self.pages, partition, key=_FIRST_PARTITION)
         if not index:
             return None
         page = self.pages[index - 1].keyspaces
         keyspace = page[bisect_right(page, partition, key=_FIRST_PARTITION) - 1]
-        number = PartitionId(partition - keyspace.first_partition)
+        number = PartitionNumber(partition - keyspace.first_partition)
         if number >= len(keyspace.partitions):
             return None
         place = self._places[partition] = Place(keyspace, number, keyspace.partitions[number])
         return place
 
-    def successor_of(self, partition: GroupId) -> Keyspace | None:
+    def successor_of(self, partition: PartitionId) -> Keyspace | None:
         """Return the keyspace that had this partition before a split."""
         for keyspace in self.with_own_replicas:
-            if any(partition in ancestor.groups for ancestor in keyspace.ancestors):
+            if any(partition in ancestor.partition_ids for ancestor in keyspace.ancestors):
                 return keyspace
         return None
 
-    def carrier_of(self, partition: GroupId) -> GroupId | None:
+    def shared_group_of(self, partition: PartitionId) -> RaftGroupId | None:
         """Return the shared group that carries a partition; None if it has replicas of its own, or does not exist."""
         place = self.place_of(partition)
-        return place and (place.partition.carrier or None)
+        return place and (place.partition.shared_group or None)
 
     def _page(self, number: int) -> tuple[int, tuple[Keyspace, ...]]:
         """Return the index of a page and its keyspaces. A missing page has none, and the index that it would get."""

@@ -1,8 +1,4 @@
-"""Keyspaces: name, mode, limits, and the table of their partitions.
-
-Each partition has an id that is unique in the cluster, its `group`. A partition either has replicas of its own, or is
-*carried* by a *shared group*: a Raft group whose one log replicates many partitions in leader mode.
-"""
+"""Keyspaces: name, mode, limits, and the table of their partitions."""
 
 import re
 from collections.abc import Iterable
@@ -12,7 +8,7 @@ import msgspec
 
 from kvstore.core.crdt.updates import VERBS, Type
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
+from kvstore.core.ids import KeyspaceId, NodeId, PartitionId, PartitionNumber, RaftGroupId
 from kvstore.core.intents import SERIALIZABLE
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, TTL_MS_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
 from kvstore.core.merge_functions.functions import IDENTITY
@@ -42,7 +38,7 @@ STRATEGIES: Final = ("optimistic", "pessimistic")
 """Strategies of transactions; see `client/transactions`."""
 REDIS_CHANNELS: Final = "redis-channels"
 """The keyspace through which the Redis port passes published messages."""
-NO_CARRIER: Final = GroupId(0)
+NO_SHARED_GROUP: Final = RaftGroupId(0)
 
 
 class Settings(msgspec.Struct, frozen=True, array_like=True):
@@ -163,11 +159,11 @@ def majority_of(replicas: int) -> int:
 
 
 class Partition(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
-    """A partition: the group that replicates it and its nodes. The first is the preferred leader."""
+    """A partition: its id and its nodes. The first is the preferred leader."""
 
-    group: GroupId
+    id: PartitionId
     replicas: tuple[NodeId, ...]
-    carrier: GroupId = NO_CARRIER
+    shared_group: RaftGroupId = NO_SHARED_GROUP
     """The shared group that carries it (`ring_plan.py`). Without one, it has replicas of its own."""
 
 
@@ -175,7 +171,7 @@ class Ancestor(msgspec.Struct, frozen=True, array_like=True):
     """What a keyspace was before a split (`split.py`). Clients may still hold versions and cursors of that time."""
 
     id: KeyspaceId
-    first_partition: GroupId
+    first_partition: PartitionId
     partitions: int
     split: int = 0
     """The number of the split that replaced it. Clients do not know it."""
@@ -185,15 +181,15 @@ class Ancestor(msgspec.Struct, frozen=True, array_like=True):
     """Whether a partition had none of its first replicas left. Later multileader replicas lack some outcomes."""
 
     @property
-    def groups(self) -> range:
+    def partition_ids(self) -> range:
         return range(self.first_partition, self.first_partition + self.partitions)
 
-    def group_of(self, number: int, partitions: int) -> GroupId:
+    def partition_id_of(self, number: int, partitions: int) -> PartitionId:
         """Return its partition that had the keys of partition `number` of the present `partitions`.
 
         Hash tags make no difference, because they can be turned on only while there is one partition.
         """
-        return GroupId(self.first_partition + number * self.partitions // partitions)
+        return PartitionId(self.first_partition + number * self.partitions // partitions)
 
 
 class Keyspace(msgspec.Struct, frozen=True, array_like=True):
@@ -218,20 +214,20 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
         return self.settings.name
 
     @property
-    def first_partition(self) -> GroupId:
-        """The number of its first partition. The others have the following numbers."""
-        return self.partitions[0].group
+    def first_partition(self) -> PartitionId:
+        """The id of its first partition. The others have the following ids."""
+        return self.partitions[0].id
 
     @property
     def has_own_replicas(self) -> bool:
         """Whether it has a partition that no shared group carries."""
-        return not all(partition.carrier for partition in self.partitions)
+        return not all(partition.shared_group for partition in self.partitions)
 
     @property
     def is_in_one_group(self) -> bool:
         """Whether one shared group carries all its partitions."""
-        carrier = self.partitions[0].carrier
-        return bool(carrier) and all(partition.carrier == carrier for partition in self.partitions)
+        shared_group = self.partitions[0].shared_group
+        return bool(shared_group) and all(partition.shared_group == shared_group for partition in self.partitions)
 
     @property
     def may_be_uneven(self) -> bool:
@@ -247,7 +243,7 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
         """Return whether this is its id, or was before a split."""
         return number == self.id or any(number == ancestor.id for ancestor in self.ancestors)
 
-    def partition_of(self, key: bytes) -> PartitionId:
+    def partition_of(self, key: bytes) -> PartitionNumber:
         """Return the number of the partition that holds a key."""
         return partition_of(key, len(self.partitions), self.settings.hash_tags)
 

@@ -8,9 +8,8 @@ A change adds, removes or replaces one member. Tasks are in order: one may begin
 groups. A group that the plan creates has a negative number until it exists.
 
 A *bundle* (`target_layout.py`) is a set of partitions, its `items`, that are in the group `origin` on the nodes
-`before` now, and that get the nodes `row`, the leader first. A *shared group* is a Raft group that carries many
-partitions, and *group 0* that of the metadata. The *overlap* of a row counts its pairs of nodes on one machine or in
-one zone (`failure_domains.py`).
+`before` now, and that get the nodes `row`, the leader first. The *overlap* of a row counts its pairs of nodes on one
+machine or in one zone (`failure_domains.py`).
 """
 
 from collections import Counter
@@ -19,7 +18,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise, product
 from typing import Final
 
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.ring import Ring
@@ -38,7 +37,7 @@ Row = tuple[NodeId, ...]
 class AddGroup:
     """Create an empty shared group."""
 
-    group: GroupId
+    replica_set_id: RaftGroupId
     replicas: Row
 
 
@@ -46,20 +45,20 @@ class AddGroup:
 class HandPartitions:
     """Hand partitions over from `group` to another group on the same nodes."""
 
-    group: GroupId
-    target: GroupId
-    partitions: tuple[GroupId, ...]
+    replica_set_id: RaftGroupId
+    target: RaftGroupId
+    partitions: tuple[PartitionId, ...]
 
 
 @dataclass(frozen=True)
 class ChangeMembers:
-    """Change one member of a group, or only its preferred leader."""
+    """Change one member of a replica set, or only its preferred leader."""
 
-    group: GroupId
+    replica_set_id: ReplicaSetId
     before: Row
     after: Row
     items: tuple[Item, ...] = ()
-    """The partitions that the group has by then."""
+    """The partitions that the replica set has by then."""
 
     @property
     def leaving(self) -> NodeId | None:
@@ -78,7 +77,7 @@ class ChangeMembers:
 class RemoveGroup:
     """Remove an empty shared group."""
 
-    group: GroupId
+    replica_set_id: RaftGroupId
 
 
 Task = AddGroup | HandPartitions | ChangeMembers | RemoveGroup
@@ -118,7 +117,10 @@ def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
     before = final_replicas(ring).get(METADATA_GROUP, ring.voters)
     voters = _target_voters(before, goal.receivers(ring), goal, domains)
     tasks.change(METADATA_GROUP, before, voters, ())
-    tasks.tasks += [HandPartitions(part.origin, target, _numbers(part)) for part, target in whole.hand_overs]
+    tasks.tasks += [
+        HandPartitions(RaftGroupId(part.origin), RaftGroupId(target), _numbers(part))
+        for part, target in whole.hand_overs
+    ]
     tasks.place(bundles, leaders.merged)
     return MovePlan(tuple(tasks.tasks), tuple(bundles), voters, frozenset(room.passed_over), room.shortfalls())
 
@@ -151,7 +153,7 @@ def _target_voters(before: Row, nodes: Sequence[NodeId], goal: Goal, domains: Fa
     return tuple(row)
 
 
-def fragile_groups(ring: Ring) -> set[GroupId]:
+def fragile_groups(ring: Ring) -> set[RaftGroupId]:
     """Return the empty groups with fewer than three replicas, of a size that no keyspace uses. Such a group would need
     a recovery after the loss of one disk.
     """
@@ -181,14 +183,14 @@ class _Tasks:
         self._created = 0
         self.tasks: list[Task] = []
 
-    def change(self, group: GroupId, before: Row, target: Row, items: Sequence[Item]) -> None:
+    def change(self, replica_set_id: ReplicaSetId, before: Row, target: Row, items: Sequence[Item]) -> None:
         """Add the changes that lead from one row to another. The last one also sets the order."""
         rows = [before, *self._steps(before, target)]
         if len(rows) > 1:
             rows[-1] = target
         elif before[0] != target[0]:
             rows.append(target)
-        self.tasks += [ChangeMembers(group, old, new, tuple(items)) for old, new in pairwise(rows)]
+        self.tasks += [ChangeMembers(replica_set_id, old, new, tuple(items)) for old, new in pairwise(rows)]
 
     def _steps(self, row: Row, target: Row) -> Iterator[Row]:
         """Yield rows that differ in one member. Dead members go first: the row tolerates fewer failures with them."""
@@ -202,10 +204,10 @@ class _Tasks:
 
     def place(self, bundles: Sequence[Bundle], merged: dict[Bundle, Bundle]) -> None:
         """Give each bundle a group, change the members of these groups, and merge and remove surplus groups."""
-        groups: dict[Bundle, GroupId] = {}
-        by_origin: dict[GroupId, list[Bundle]] = {}
+        groups: dict[Bundle, RaftGroupId] = {}
+        by_origin: dict[RaftGroupId, list[Bundle]] = {}
         for bundle in sorted(bundles, key=lambda each: (not self._has_dead_node(each.before), each.origin)):
-            by_origin.setdefault(bundle.origin, []).append(bundle)
+            by_origin.setdefault(RaftGroupId(bundle.origin), []).append(bundle)
 
         for origin, parts in by_origin.items():
             # The largest part keeps the group, so that the fewest partitions are handed over.
@@ -233,7 +235,7 @@ class _Tasks:
     def _has_dead_node(self, row: Row) -> bool:
         return not all(self._ring.nodes[node].is_member for node in row)
 
-    def _spare_group(self, bundle: Bundle) -> tuple[GroupId, Row]:
+    def _spare_group(self, bundle: Bundle) -> tuple[RaftGroupId, Row]:
         """Return an empty group on the present nodes of a bundle, preferably with its leader; create it if needed."""
         fitting = [group for group, row in self._empty.items() if set(row) == set(bundle.before)]
         if fitting:
@@ -242,10 +244,10 @@ class _Tasks:
         row = tuple(sorted(bundle.before, key=lambda node: node != bundle.row[0]))
         return self._create(row), row
 
-    def _create(self, row: Row) -> GroupId:
+    def _create(self, row: Row) -> RaftGroupId:
         self._created += 1
-        self.tasks.append(AddGroup(GroupId(-self._created), row))
-        return GroupId(-self._created)
+        self.tasks.append(AddGroup(RaftGroupId(-self._created), row))
+        return RaftGroupId(-self._created)
 
     def _settle_empty_groups(self, rows: list[Row]) -> None:
         """Keep the empty groups that new keyspaces can use: not fragile, on nodes that stay, with a leader that has no
@@ -270,5 +272,5 @@ class _Tasks:
         return all(overlap(_swapped(row, *swap)) >= overlap(row) for swap in product(row, set(self._nodes) - set(row)))
 
 
-def _numbers(bundle: Bundle) -> tuple[GroupId, ...]:
+def _numbers(bundle: Bundle) -> tuple[PartitionId, ...]:
     return tuple(sorted(item.partition for item in bundle.items))

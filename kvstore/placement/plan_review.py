@@ -1,7 +1,7 @@
 """Checks of a plan: what refuses it, what it loses, and what is less safe during it or after it (pure).
 
 A plan consists of *bundles*: partitions (`items`) that get the same nodes (`row`). The *receivers* of its `Goal` are
-the nodes that hold replicas in the end (`target_layout.py`). *Group 0* is the Raft group of the metadata.
+the nodes that hold replicas in the end (`target_layout.py`).
 """
 
 from collections import Counter
@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from kvstore.core.ids import METADATA_GROUP, GroupId, KeyspaceId, NodeId
+from kvstore.core.ids import METADATA_GROUP, KeyspaceId, NodeId, PartitionId, ReplicaSetId
 from kvstore.core.text_format import format_names, format_size
 from kvstore.placement.cluster_plan import ZoneLoss, describe_lone_nodes, describe_losses
 from kvstore.placement.failure_domains import FailureDomains
@@ -80,7 +80,7 @@ def _by_keyspace(findings: Iterable[tuple[Keyspace, Partition, str]]) -> Iterato
     found: dict[tuple[str, str], list[str]] = {}
     for keyspace, partition, finding in findings:
         if finding:
-            found.setdefault((keyspace.name, finding), []).append(str(partition.group - keyspace.first_partition))
+            found.setdefault((keyspace.name, finding), []).append(str(partition.id - keyspace.first_partition))
     for (name, finding), numbers in found.items():
         yield f"keyspace {name}, partition{'s' if len(numbers) > 1 else ''} {format_names(numbers)}: {finding}"
 
@@ -122,9 +122,13 @@ def less_safe(ring: Ring, down: Collection[NodeId]) -> tuple[str, ...]:
     return shortened_list(lines)
 
 
-def less_safe_in_moves(ring: Ring, groups: Iterable[GroupId]) -> tuple[str, ...]:
-    """Return what is less available while the replicas of these groups change."""
-    moving = {place.keyspace.name: place.keyspace for group in groups if (place := ring.place_of(group))}
+def less_safe_in_moves(ring: Ring, replica_set_ids: Iterable[ReplicaSetId]) -> tuple[str, ...]:
+    """Return what is less available while the members of these replica sets change."""
+    moving = {
+        place.keyspace.name: place.keyspace
+        for replica_set_id in replica_set_ids
+        if (place := ring.place_of(replica_set_id))
+    }
     return shortened_list(
         f"keyspace {name}: writes to a partition that moves are not sloppy"
         for name, keyspace in moving.items()
@@ -206,15 +210,15 @@ def _names(ring: Ring, keyspaces: Iterable[KeyspaceId]) -> str:
     return format_names(keyspace.name for keyspace in filter(None, map(ring.keyspace_by_id, keyspaces)))
 
 
-def describe_group(ring: Ring, group: GroupId, partitions: Collection[GroupId]) -> str:
-    """Describe a group by the partitions that it has. A negative number is that of a group that is yet to be made."""
-    place = ring.place_of(group) if group > 0 else None
-    if group == METADATA_GROUP:
+def describe_replica_set(ring: Ring, replica_set_id: ReplicaSetId, partitions: Collection[PartitionId]) -> str:
+    """Describe a replica set by the partitions that it has. A planned group has a negative id."""
+    place = ring.place_of(replica_set_id) if replica_set_id > 0 else None
+    if replica_set_id == METADATA_GROUP:
         return "metadata"
     if place is not None:
         return f"partition {place.number} of {place.keyspace.name}"
     places = [each for each in map(ring.place_of, partitions) if each is not None]
     names = dict.fromkeys(each.keyspace.name for each in places)
     content = f"partition {places[0].number} of" if len(places) == 1 else f"{len(places)} partitions of"
-    name = f"group {group}" if group > 0 else f"new group {-group}"
+    name = f"group {replica_set_id}" if replica_set_id > 0 else f"new group {-replica_set_id}"
     return f"{name}: {content} {format_names(names)}" if places else f"{name}: empty"

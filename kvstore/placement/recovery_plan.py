@@ -1,16 +1,16 @@
-"""Recovery after a disaster: finds the groups that have lost their quorum for good, and what is left of each.
+"""Recovery after a disaster: finds the replica sets that have lost their quorum for good, and what is left of each.
 
-Every remaining node lists its replicas (`Inventory`). A group without a quorum continues with fewer replicas:
+Every remaining node lists its replicas (`Inventory`). A replica set without a quorum continues with fewer replicas:
 
     Raft group           with the replica whose log is the newest. The others are deleted, and copied from it again
     other partitions     with all replicas that are complete
     no replica is left   empty, on one node
 
-Groups that have a quorum are left alone. If acknowledged writes may be gone, the cluster gets a new timeline: sessions
-and cursors may name positions that no replica has any more. Clients import this module for `RecoveryPlan`.
+Replica sets that have a quorum are left alone. If acknowledged writes may be gone, the cluster gets a new timeline:
+sessions and cursors may name positions that no replica has any more. Clients import this module for `RecoveryPlan`.
 
-*Group 0* is the Raft group of the metadata. The *causal* partitions are the leaderless and multileader ones. `joined`
-is the number of the change that brought a replica to its node, and distinguishes it from an earlier replica there.
+The *causal* partitions are the leaderless and multileader ones. `joined` is the number of the change that brought a
+replica to its node, and distinguishes it from an earlier replica there.
 """
 
 from collections import Counter
@@ -19,7 +19,7 @@ from enum import StrEnum
 
 import msgspec
 
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId, ReplicaSetId
 from kvstore.core.log_entries import LOG_START, LogPosition
 from kvstore.core.text_format import format_names
 from kvstore.placement.keyspaces import Settings, majority_of
@@ -28,7 +28,7 @@ from kvstore.placement.ring import Ring
 
 
 class ReplicaState(msgspec.Struct, frozen=True, array_like=True):
-    """What a node has of a group. The fields after `is_complete` are those of Raft replicas."""
+    """What a node has of a replica set. The fields after `is_complete` are those of Raft replicas."""
 
     joined: int
     is_complete: bool
@@ -46,11 +46,11 @@ class Inventory(msgspec.Struct, frozen=True, array_like=True):
     """The replicas of a node, and the epoch of its ring."""
 
     epoch: int
-    replicas: dict[GroupId, ReplicaState]
+    replicas: dict[ReplicaSetId, ReplicaState]
 
 
 class Loss(StrEnum):
-    """What a group has lost with its quorum."""
+    """What a replica set has lost with its quorum."""
 
     NOTHING = "nothing"
     RECENT_WRITES = "recent writes"
@@ -59,7 +59,7 @@ class Loss(StrEnum):
 
 
 class GroupRecovery(msgspec.Struct, frozen=True, kw_only=True):
-    """A group without a quorum."""
+    """A replica set without a quorum."""
 
     group: GroupId
     partitions: dict[str, tuple[int, ...]] = {}
@@ -82,7 +82,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
     change: int = 0
     """Once it is executed: its number among the changes of replicas."""
     is_partial: bool = False
-    """Whether a group is left for another round, because a hand-over has to end first."""
+    """Whether a replica set is left for another round, because a hand-over has to end first."""
 
     @property
     def needs_timeline(self) -> bool:
@@ -101,13 +101,13 @@ def plan_recovery(ring: Ring, lost: Collection[NodeId], inventories: Mapping[Nod
     load = Counter({node: len(each.replicas) for node, each in remaining.items() if ring.nodes[node].may_hold_replicas})
     found = []
     intact = 0
-    for group, partitions, settings in _groups_of(ring):
-        replicas = ring.replica_set(group)
+    for replica_set_id, partitions, settings in _replica_sets_of(ring):
+        replicas = ring.replica_set(replica_set_id)
         assert replicas is not None, "the ring names the group"
 
-        states = _states_of(group, replicas, remaining)
+        states = _states_of(replica_set_id, replicas, remaining)
         outcome = _recover_raft(replicas, states) if settings is None else _recover_causal(replicas, states, settings)
-        if outcome is None and group == METADATA_GROUP:
+        if outcome is None and replica_set_id == METADATA_GROUP:
             outcome = _forced_voter(replicas, states)
         if outcome is None:
             intact += sum(map(len, partitions.values()))
@@ -115,15 +115,19 @@ def plan_recovery(ring: Ring, lost: Collection[NodeId], inventories: Mapping[Nod
 
         after, loss = outcome
         if after and not states[after[0]].is_usable:
-            refusals.append(f"the replica of group {group} on {after[0]} is damaged or busy: restart that node")
+            refusals.append(
+                f"the replica of group {replica_set_id} on {after[0]} is damaged or busy: restart that node"
+            )
 
-        # A group without a remaining replica begins empty, on the node that has the fewest replicas.
-        if not after and (group == METADATA_GROUP or not load):
+        # A replica set without a remaining replica begins empty, on the node that has the fewest replicas.
+        if not after and (replica_set_id == METADATA_GROUP or not load):
             refusals.append("no node has the metadata, or can take replicas: restore a backup into a new cluster")
         elif not after:
             after = (min(load, key=lambda node: (load[node], node)),)
             load[after[0]] += 1
-        found.append(GroupRecovery(group=group, partitions=partitions, before=replicas.nodes, after=after, loss=loss))
+        found.append(
+            GroupRecovery(group=replica_set_id, partitions=partitions, before=replicas.nodes, after=after, loss=loss)
+        )
 
     return RecoveryPlan(
         lost_nodes=tuple(node for node in members if node in lost),
@@ -133,33 +137,35 @@ def plan_recovery(ring: Ring, lost: Collection[NodeId], inventories: Mapping[Nod
     )
 
 
-def _groups_of(ring: Ring) -> Iterator[tuple[GroupId, dict[str, tuple[int, ...]], Settings | None]]:
-    """Yield every group with its partitions, and with the settings of its keyspace unless it is a Raft group."""
-    carried: dict[GroupId, dict[str, list[int]]] = {group.id: {} for group in ring.groups}
+def _replica_sets_of(ring: Ring) -> Iterator[tuple[ReplicaSetId, dict[str, tuple[int, ...]], Settings | None]]:
+    """Yield every replica set with its partitions, and with the settings of its keyspace unless it is a Raft group."""
+    carried: dict[ReplicaSetId, dict[str, list[int]]] = {group.id: {} for group in ring.groups}
     yield METADATA_GROUP, {}, None
     for keyspace in ring.keyspaces:
         for number, partition in enumerate(keyspace.partitions):
-            if partition.carrier:
-                carried[partition.carrier].setdefault(keyspace.name, []).append(number)
+            if partition.shared_group:
+                carried[partition.shared_group].setdefault(keyspace.name, []).append(number)
             else:
                 is_raft = keyspace.settings.mode == "leader"
-                yield partition.group, {keyspace.name: (number,)}, None if is_raft else keyspace.settings
-    for group, partitions in carried.items():
-        yield group, {name: tuple(numbers) for name, numbers in partitions.items()}, None
+                yield partition.id, {keyspace.name: (number,)}, None if is_raft else keyspace.settings
+    for replica_set_id, partitions in carried.items():
+        yield replica_set_id, {name: tuple(numbers) for name, numbers in partitions.items()}, None
 
 
-def _states_of(group: GroupId, replicas: ReplicaSet, nodes: Mapping[NodeId, Inventory]) -> dict[NodeId, ReplicaState]:
-    """Return the present replicas of a group. Every node has one of group 0."""
+def _states_of(
+    replica_set_id: ReplicaSetId, replicas: ReplicaSet, nodes: Mapping[NodeId, Inventory]
+) -> dict[NodeId, ReplicaState]:
+    """Return the present members of a replica set. Every node has one of group 0."""
     return {
         node: state
         for node, inventory in nodes.items()
-        if (state := inventory.replicas.get(group)) is not None
-        and (group == METADATA_GROUP or state.joined == replicas.joined_by(node))
+        if (state := inventory.replicas.get(replica_set_id)) is not None
+        and (replica_set_id == METADATA_GROUP or state.joined == replicas.joined_by(node))
     }
 
 
 _Outcome = tuple[tuple[NodeId, ...], Loss] | None
-"""The replicas that continue, and what is lost; None if the group has a quorum."""
+"""The replicas that continue, and what is lost; None if the replica set has a quorum."""
 
 
 def _recover_raft(replicas: ReplicaSet, states: Mapping[NodeId, ReplicaState]) -> _Outcome:

@@ -1,8 +1,8 @@
-"""A change of the replicas of one group: a Raft group, or a leaderless or multileader partition.
+"""A change of the members of one replica set: a Raft group, or a leaderless or multileader partition.
 
-The metadata has at most one change for each group. A change passes the steps of its kind in their order. Each step
-names the nodes that confirm it; when all of them have, the leader of group 0 logs the next step. No step waits for a
-node that the operator has declared dead. A cancelled change ends with a step of its own, which is confirmed too.
+The metadata has at most one change for each replica set. A change passes the steps of its kind in their order. Each
+step names the nodes that confirm it; when all of them have, the leader of group 0 logs the next step. No step waits for
+a node that the operator has declared dead. A cancelled change ends with a step of its own, which is confirmed too.
 
 `metadata/replica_changes.py` has the part of group 0, `node/members/change_reports.py` that of every node. The replicas
 do the work of each step.
@@ -14,11 +14,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 
 
 class Kind(IntEnum):
-    """How a group replicates."""
+    """How a replica set replicates."""
 
     RAFT = 1
     LEADERLESS = 2
@@ -95,7 +95,7 @@ class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):
     """A change in progress. Numbers rise, and are never used twice."""
 
     number: int
-    group: GroupId
+    replica_set_id: ReplicaSetId
     kind: Kind
     before: tuple[NodeId, ...]
     after: tuple[NodeId, ...]
@@ -147,7 +147,10 @@ class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):
                 return self.before + self.arriving
 
     def __str__(self) -> str:
-        return f"group {self.group} from {' '.join(self.before)} to {' '.join(self.after)}: {self.present_step.name}"
+        return (
+            f"group {self.replica_set_id} from {' '.join(self.before)} to {' '.join(self.after)}: "
+            f"{self.present_step.name}"
+        )
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
@@ -163,18 +166,18 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True):
-    """What the metadata keeps of the changes of a group that have ended."""
+    """What the metadata keeps of the changes of a replica set that have ended."""
 
     last_change: int = 0
     joined: dict[NodeId, int] = {}
-    """The change that brought each present replica. Replicas that the group had from its creation are missing."""
+    """The change that brought each present replica. Replicas that the replica set had from its creation are missing."""
 
 
 NO_CHANGES: Final = Lineage()
 
 
 class ReplicaSet(msgspec.Struct, frozen=True):
-    """The replicas of one group at one epoch."""
+    """The members of one replica set at one epoch."""
 
     replicas: tuple[NodeId, ...]
     """Those that the ring names for clients, the preferred leader first."""
@@ -193,20 +196,20 @@ class ReplicaSet(msgspec.Struct, frozen=True):
     def joined_by(self, node: NodeId) -> int | None:
         """Return the number of the change that brought a node's replica; 0 for one of the first, None if it has none.
 
-        A node that leaves a group and returns has a new replica, with another number.
+        A node that leaves a replica set and returns has a new replica, with another number.
         """
         if self.change is not None and node in self.change.arriving:
             return self.change.number
         return self.lineage.joined.get(node, 0) if node in self.nodes else None
 
 
-def change_of(changes: Iterable[ReplicaChange], group: GroupId) -> ReplicaChange | None:
-    return next((change for change in changes if change.group == group), None)
+def change_of(changes: Iterable[ReplicaChange], replica_set_id: ReplicaSetId) -> ReplicaChange | None:
+    return next((change for change in changes if change.replica_set_id == replica_set_id), None)
 
 
-def lineage_after(lineages: Mapping[GroupId, Lineage], change: ReplicaChange) -> Lineage:
-    """Return the lineage of a group after the end of a change, which may be a cancelled one."""
-    joined = lineages.get(change.group, NO_CHANGES).joined
+def lineage_after(lineages: Mapping[ReplicaSetId, Lineage], change: ReplicaChange) -> Lineage:
+    """Return the lineage of a replica set after the end of a change, which may be a cancelled one."""
+    joined = lineages.get(change.replica_set_id, NO_CHANGES).joined
     if not change.is_cancelled:
         joined = {node: number for node, number in joined.items() if node in change.after}
         joined |= dict.fromkeys(change.arriving, change.number)

@@ -1,9 +1,8 @@
 """The ring: an immutable map of keyspaces, partitions and their replicas. A new plan makes a new Ring with a higher
 epoch.
 
-A `GroupId` names *group 0*, which replicates the metadata, a *shared group*, which is a Raft group that carries many
-partitions, or a single partition. `changes` are the changes of replicas in progress, and `lineages` record which change
-brought each present replica (`replica_change.py`).
+`changes` are the changes of replicas in progress, and `lineages` record which change brought each present replica
+(`replica_change.py`).
 """
 
 from collections.abc import Iterable, Mapping
@@ -12,7 +11,16 @@ from types import MappingProxyType
 
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.format_levels import FIRST_LEVEL
-from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, KeyspaceId, NodeId, PartitionId, TimelineId
+from kvstore.core.ids import (
+    METADATA_GROUP,
+    ClusterId,
+    GroupId,
+    KeyspaceId,
+    NodeId,
+    PartitionId,
+    ReplicaSetId,
+    TimelineId,
+)
 from kvstore.core.staged_names import is_intents
 from kvstore.core.text_format import format_names, quoted
 from kvstore.placement.hashing import partition_of_hash, placement_hash
@@ -20,7 +28,7 @@ from kvstore.placement.keyspace_table import KeyspaceTable, Place
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.replica_change import NO_CHANGES, Lineage, ReplicaChange, ReplicaSet, change_of
-from kvstore.placement.ring_plan import CarrierGroup
+from kvstore.placement.ring_plan import SharedGroupInfo
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,7 +40,9 @@ class KeyLocation:
     hashed: int
     """The hash of the key, or of its hash tag."""
     partition: PartitionId
+    """The number of the partition in its keyspace, from 0. The annotation is that of the released class."""
     group: GroupId
+    """The id of the partition."""
     replicas: tuple[NodeInfo, ...]
     leader: NodeId | None
     """The leader as far as the answering node knows; else None."""
@@ -43,7 +53,7 @@ class KeyLocation:
 
 
 class Ring:
-    """The cluster's plan at one epoch: nodes, keyspaces, and for each partition its group and replicas.
+    """The cluster's plan at one epoch: nodes, keyspaces, and for each partition its id and replicas.
 
     Immutable, so threads can share it. To look up many keys of one keyspace, call `keyspace(name)` once and use its
     result.
@@ -72,11 +82,11 @@ class Ring:
         nodes: Iterable[NodeInfo],
         keyspaces: Iterable[Keyspace],
         level: int = FIRST_LEVEL,
-        groups: tuple[CarrierGroup, ...] = (),
+        groups: tuple[SharedGroupInfo, ...] = (),
         next_keyspace: int = 0,
         voters: tuple[NodeId, ...] = (),
         changes: tuple[ReplicaChange, ...] = (),
-        lineages: Mapping[GroupId, Lineage] = MappingProxyType({}),
+        lineages: Mapping[ReplicaSetId, Lineage] = MappingProxyType({}),
     ) -> None:
         self.epoch = epoch
         self.cluster = cluster
@@ -94,24 +104,24 @@ class Ring:
         self.changes = changes
         self.lineages = lineages
 
-    def replica_set(self, group: GroupId) -> ReplicaSet | None:
+    def replica_set(self, replica_set_id: ReplicaSetId) -> ReplicaSet | None:
         """Return the replicas of group 0, of a shared group, or of a partition that has its own; else None."""
-        place = self.keyspaces.place_of(group)
-        if group == METADATA_GROUP:
+        place = self.keyspaces.place_of(replica_set_id)
+        if replica_set_id == METADATA_GROUP:
             replicas = self.voters
         elif place is not None:
-            replicas = () if place.partition.carrier else place.partition.replicas
+            replicas = () if place.partition.shared_group else place.partition.replicas
         else:
-            replicas = next((each.replicas for each in self.groups if each.id == group), ())
+            replicas = next((each.replicas for each in self.groups if each.id == replica_set_id), ())
         if not replicas:
             return None
-        change = change_of(self.changes, group)
+        change = change_of(self.changes, replica_set_id)
         names = replicas if change is None else change.before + change.after
         nodes = [self.nodes[name] for name in names if name in self.nodes]
         return ReplicaSet(
             replicas,
             change,
-            self.lineages.get(group, NO_CHANGES),
+            self.lineages.get(replica_set_id, NO_CHANGES),
             frozenset(node.id for node in nodes if not node.is_member),
             frozenset(node.id for node in nodes if node.drained),
         )
@@ -127,15 +137,13 @@ class Ring:
     def keyspace_by_id(self, keyspace: KeyspaceId) -> Keyspace | None:
         return self.keyspaces.by_id(keyspace)
 
-    def place_of(self, group: GroupId) -> Place | None:
-        """Return the partition that a group replicates; None for the metadata group, dropped keyspaces, and groups of
-        newer rings.
-        """
-        return self.keyspaces.place_of(group)
+    def place_of(self, replica_set_id: ReplicaSetId) -> Place | None:
+        """Return the partition with this id; None for group 0, shared groups, and partitions that this ring lacks."""
+        return self.keyspaces.place_of(replica_set_id)
 
-    def groups_on(self, node: NodeId) -> list[GroupId]:
-        """Return the groups of all partitions that have a replica on a node, in order of keyspaces and partitions."""
-        return [each.group for keyspace in self.keyspaces for each in keyspace.partitions if node in each.replicas]
+    def partition_ids_on(self, node: NodeId) -> list[PartitionId]:
+        """Return the ids of all partitions that have a replica on a node, in order of keyspaces and partitions."""
+        return [each.id for keyspace in self.keyspaces for each in keyspace.partitions if node in each.replicas]
 
     def partition_of(self, keyspace: str, key: bytes) -> Partition:
         """Return the partition that holds a key. Raises UnknownKeyspace."""
@@ -146,21 +154,21 @@ class Ring:
         """Return the nodes that hold a key, the preferred leader first. Raises UnknownKeyspace."""
         return self.partition_of(keyspace, key).replicas
 
-    def where(self, keyspace: str, key: bytes, leaders: Mapping[GroupId, NodeId] | None = None) -> KeyLocation:
+    def where(self, keyspace: str, key: bytes, leaders: Mapping[PartitionId, NodeId] | None = None) -> KeyLocation:
         """Return every step from a key to its nodes. `leaders` are the leaders that the caller knows."""
         found = self.keyspace(keyspace)
         hashed = placement_hash(key, found.settings.hash_tags)
         number = partition_of_hash(hashed, len(found.partitions))
-        group = found.partitions[number].group
+        partition_id = found.partitions[number].id
         replicas = found.partitions[number].replicas
         return KeyLocation(
             keyspace=keyspace,
             key=key,
             hashed=hashed,
-            partition=number,
-            group=group,
+            partition=PartitionId(number),
+            group=partition_id,
             replicas=tuple(self.nodes.get(node, NodeInfo(node)) for node in replicas),
-            leader=(leaders or {}).get(group),
+            leader=(leaders or {}).get(partition_id),
         )
 
     def __str__(self) -> str:

@@ -26,7 +26,7 @@ from itertools import zip_longest
 import msgspec
 
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.ids import GroupId, NodeId, PartitionId
+from kvstore.core.ids import NodeId, PartitionNumber, RaftGroupId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT
 from kvstore.placement.balancing import (
     AssignmentTable,
@@ -79,7 +79,7 @@ class NodeLoad:
 class ReplicaMove:
     """The move of one replica. `leaving` is None where the row only grows, `arriving` where it only shrinks."""
 
-    partition: PartitionId
+    partition: PartitionNumber
     leaving: NodeId | None
     arriving: NodeId | None
 
@@ -93,7 +93,7 @@ class RingPlan:
 
     rows: tuple[tuple[NodeId, ...], ...]
     moves: tuple[ReplicaMove, ...]
-    new_leaders: tuple[PartitionId, ...]
+    new_leaders: tuple[PartitionNumber, ...]
     """Partitions whose preferred leader changes."""
 
     def __str__(self) -> str:
@@ -281,9 +281,9 @@ class _Planner:
 
 def _compared(rows: list[tuple[NodeId, ...]], before: Rows) -> RingPlan:
     moves: list[ReplicaMove] = []
-    new_leaders: list[PartitionId] = []
+    new_leaders: list[PartitionNumber] = []
     for number, (row, old) in enumerate(zip(rows, before, strict=False)):
-        partition = PartitionId(number)
+        partition = PartitionNumber(number)
         leaving = [node for node in old if node not in row]
         arriving = [node for node in row if node not in old]
         moves += [ReplicaMove(partition, old_node, new_node) for old_node, new_node in zip_longest(leaving, arriving)]
@@ -292,10 +292,10 @@ def _compared(rows: list[tuple[NodeId, ...]], before: Rows) -> RingPlan:
     return RingPlan(tuple(rows), tuple(moves), tuple(new_leaders))
 
 
-class CarrierGroup(msgspec.Struct, frozen=True, array_like=True):
+class SharedGroupInfo(msgspec.Struct, frozen=True, array_like=True):
     """A Raft group, its nodes (the preferred leader first), and the number of partitions that it carries."""
 
-    id: GroupId
+    id: RaftGroupId
     replicas: tuple[NodeId, ...]
     size: int = 0
 
@@ -310,7 +310,7 @@ def divide(total: int, parts: int) -> list[int]:
     return [share + (place < rest) for place in range(parts)]
 
 
-def groups_on(groups: Iterable[CarrierGroup], nodes: Collection[NodeId]) -> list[CarrierGroup]:
+def groups_on(groups: Iterable[SharedGroupInfo], nodes: Collection[NodeId]) -> list[SharedGroupInfo]:
     """Return the groups that have exactly these nodes. A partition can be handed over between them."""
     return [group for group in groups if set(group.replicas) == set(nodes)]
 
@@ -335,13 +335,13 @@ def default_replicas(mode: str, nodes: Collection[NodeInfo]) -> int:
 
 
 def choose_groups(
-    groups: Sequence[CarrierGroup],
+    groups: Sequence[SharedGroupInfo],
     partitions: int,
     nodes: Collection[NodeInfo],
     other_load: NodeLoad,
     *,
     is_whole: bool = False,
-) -> list[tuple[CarrierGroup, int]]:
+) -> list[tuple[SharedGroupInfo, int]]:
     """Return the groups for a new keyspace, out of those with its number of replicas, and how many partitions each
     gets. `nodes` are those that may hold replicas. A *whole* keyspace gets one group.
 
@@ -354,7 +354,7 @@ def choose_groups(
         machines.setdefault(machine_of(node), []).append(node.id)
     on_same_machine = {name: names for names in machines.values() for name in names}
 
-    def load_on(group: CarrierGroup, load: NodeLoad) -> tuple[float, float]:
+    def load_on(group: SharedGroupInfo, load: NodeLoad) -> tuple[float, float]:
         leader = group.replicas[0]
         machine = on_same_machine[leader]
         on_machine = sum(load.leaders[node] for node in machine) / sum(weights[node] for node in machine)
@@ -397,8 +397,8 @@ def plan_groups(nodes: Collection[NodeInfo], replicas: int, home: str | None = N
 
 
 def groups_for(
-    groups: Iterable[CarrierGroup], nodes: Collection[NodeInfo], replicas: int, home: str
-) -> tuple[list[CarrierGroup], tuple[tuple[NodeId, ...], ...]]:
+    groups: Iterable[SharedGroupInfo], nodes: Collection[NodeInfo], replicas: int, home: str
+) -> tuple[list[SharedGroupInfo], tuple[tuple[NodeId, ...], ...]]:
     """Return the groups that can carry a new keyspace, and the nodes of new ones for the nodes that lead none of them.
 
     Raises InvalidRequest if there are fewer nodes than replicas.
@@ -415,13 +415,15 @@ def single_partitions(keyspaces: KeyspaceTable) -> Iterator[tuple[Keyspace, Part
     """Yield the partitions in leader mode that have a group of their own, as all had at format level 1."""
     for keyspace in keyspaces.with_own_replicas:
         if keyspace.settings.mode == "leader":
-            yield from ((keyspace, each) for each in keyspace.partitions if not each.carrier)
+            yield from ((keyspace, each) for each in keyspace.partitions if not each.shared_group)
 
 
-def choose_target(groups: Sequence[CarrierGroup], keyspace: Keyspace, partition: Partition) -> CarrierGroup | None:
+def choose_target(
+    groups: Sequence[SharedGroupInfo], keyspace: Keyspace, partition: Partition
+) -> SharedGroupInfo | None:
     """Return the group that is to take over a single partition: one on the same nodes, preferably with others of its
     keyspace, else with the fewest partitions. None if no group has these nodes.
     """
-    used = {each.carrier for each in keyspace.partitions}
+    used = {each.shared_group for each in keyspace.partitions}
     fitting = groups_on(groups, partition.replicas)
     return min(fitting, key=lambda group: (group.id not in used, group.size, group.id), default=None)

@@ -17,7 +17,7 @@ from enum import IntEnum
 
 import msgspec
 
-from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.core.ids import KeyspaceId, NodeId, PartitionId
 
 
 class SplitStage(IntEnum):
@@ -75,7 +75,7 @@ class EndedSplit(msgspec.Struct, frozen=True):
 class ParentReport(msgspec.Struct, frozen=True):
     """How far one replica of a parent is with the present stage."""
 
-    parent: GroupId
+    parent: PartitionId
     is_done: bool
     rows_copied: int = 0
     rows_total: int = 0
@@ -136,7 +136,7 @@ class SplitPlan(msgspec.Struct, frozen=True):
     """False if there was no time to count that partition to its end."""
     disks: tuple[SplitDisk, ...] = ()
     consumer_groups: tuple[str, ...] | None = None
-    """The groups that have stored positions in the keyspace; None if the client could not read them."""
+    """The consumer groups that have stored positions in the keyspace; None if the client could not read them."""
 
 
 class SplitProgress(msgspec.Struct, frozen=True):

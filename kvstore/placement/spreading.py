@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from kvstore.core.ids import GroupId, KeyspaceId, Millis, NodeId
+from kvstore.core.ids import KeyspaceId, Millis, NodeId, RaftGroupId
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import divide, groups_on
@@ -72,7 +72,7 @@ class SpreadTrial(msgspec.Struct, frozen=True, array_like=True):
     """A keyspace that is being spread and measured, or that goes back."""
 
     keyspace: KeyspaceId
-    groups: tuple[GroupId, ...]
+    groups: tuple[RaftGroupId, ...]
     """The groups that are to carry it. The first one had all of it."""
     throughput: float
     """Operations per second in that group."""
@@ -90,7 +90,7 @@ class PartitionMove(NamedTuple):
     """A hand-over that a trial needs."""
 
     partition: Partition
-    target: GroupId
+    target: RaftGroupId
 
 
 def plan_moves(present: Sequence[T], owners: Sequence[T]) -> list[tuple[int, T]]:
@@ -168,7 +168,7 @@ class SpreadPolicy:
         if not trial.is_reversal and (now - self._trial_since > TRIAL_MS_MAX or keyspace.id in self.pinned):
             return trial.reversed_trial()
 
-        if moves := plan_moves([each.carrier for each in keyspace.partitions], trial.groups):
+        if moves := plan_moves([each.shared_group for each in keyspace.partitions], trial.groups):
             self._moved_at = now
             return PartitionMove(keyspace.partitions[moves[0][0]], moves[0][1])
         if trial.is_reversal:
@@ -202,7 +202,7 @@ class SpreadPolicy:
         helpers = [
             each.id for each in groups_on(ring.groups, first.replicas) if self._can_help(now, ring, each.replicas[0])
         ]
-        groups = (first.carrier, *helpers)[: len(keyspace.partitions)]
+        groups = (first.shared_group, *helpers)[: len(keyspace.partitions)]
         return SpreadTrial(keyspace.id, groups, throughput) if len(groups) > 1 else None
 
     def _busy_keyspace(self, now: Millis, ring: Ring, node: str) -> Keyspace | None:

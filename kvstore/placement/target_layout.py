@@ -17,8 +17,7 @@ reason, so is a keyspace in one group that an operator wants divided.
 A node gets only what its disk has room for (`disk_room.py`). If a replica must move and fits nowhere, the layout has
 it all the same, as a *shortfall*: such a plan cannot be committed, and such a move does not begin.
 
-A *shared group* is a Raft group that carries many partitions. The *overlap* of a bundle counts the pairs of its nodes
-on one machine or in one zone.
+The *overlap* of a bundle counts the pairs of its nodes on one machine or in one zone.
 """
 
 from collections import Counter
@@ -27,7 +26,7 @@ from dataclasses import dataclass, field
 from itertools import product
 from typing import Final, NamedTuple
 
-from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.core.ids import KeyspaceId, NodeId, PartitionId, ReplicaSetId
 from kvstore.placement.cluster_plan import Grouping
 from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.failure_domains import FailureDomains
@@ -68,7 +67,7 @@ class Goal:
     """The nodes that get the replicas of dead ones."""
     sizes: Mapping[KeyspaceId, int] = field(default_factory=dict)
     """Mean bytes of a partition."""
-    uneven_sizes: Mapping[GroupId, int] = field(default_factory=dict)
+    uneven_sizes: Mapping[PartitionId, int] = field(default_factory=dict)
     """Bytes of single partitions, in keyspaces with hash tags."""
     load: Mapping[KeyspaceId, float] = field(default_factory=dict)
     """Operations per second."""
@@ -80,14 +79,14 @@ class Goal:
     """As the metadata has them; `whole_keyspaces.py` adds what the load requires."""
     calls: Mapping[KeyspaceId, CallMix] = field(default_factory=dict)
 
-    def size_of(self, keyspace: KeyspaceId, partition: GroupId) -> int:
+    def size_of(self, keyspace: KeyspaceId, partition: PartitionId) -> int:
         return self.uneven_sizes.get(partition, self.sizes.get(keyspace, 0))
 
     def mean_size(self, keyspace: Keyspace) -> int:
         """With hash tags, the mean that a node reports depends on which partitions it has."""
         if not keyspace.may_be_uneven:
             return self.sizes.get(keyspace.id, 0)
-        return sum(self.size_of(keyspace.id, each.group) for each in keyspace.partitions) // len(keyspace.partitions)
+        return sum(self.size_of(keyspace.id, each.id) for each in keyspace.partitions) // len(keyspace.partitions)
 
     def partition_rates(self, ring: Ring) -> dict[KeyspaceId, float]:
         """Return the operations per second of one partition of each keyspace that has any."""
@@ -116,7 +115,7 @@ class PoolId(NamedTuple):
 class Item(NamedTuple):
     """A partition in a bundle."""
 
-    partition: GroupId
+    partition: PartitionId
     keyspace: KeyspaceId
     cost: int
     """Its weight in the shares of the nodes."""
@@ -130,7 +129,7 @@ class Item(NamedTuple):
 class Bundle:
     """Partitions of the group `origin`, which has the nodes `before`, that get the nodes `row`, the leader first."""
 
-    origin: GroupId
+    origin: ReplicaSetId
     is_shared: bool
     before: tuple[NodeId, ...]
     row: list[NodeId]
@@ -184,9 +183,9 @@ def bytes_of(items: Iterable[Item]) -> int:
     return sum(item.size_bytes for item in items)
 
 
-def final_replicas(ring: Ring) -> dict[GroupId, tuple[NodeId, ...]]:
-    """Return the nodes that each group with a change in progress has after it."""
-    return {change.group: change.before if change.is_cancelled else change.after for change in ring.changes}
+def final_replicas(ring: Ring) -> dict[ReplicaSetId, tuple[NodeId, ...]]:
+    """Return the nodes that each replica set with a change in progress has after it."""
+    return {change.replica_set_id: change.before if change.is_cancelled else change.after for change in ring.changes}
 
 
 def pool_of(ring: Ring, goal: Goal, bundle: Bundle, replicas: int) -> PoolId:
@@ -204,22 +203,22 @@ def _fills_nodes_after_split(ring: Ring, goal: Goal, keyspace: Keyspace, replica
 
 def present_bundles(ring: Ring, goal: Goal) -> dict[PoolId, list[Bundle]]:
     """Return the bundles as they are after the changes in progress, by their pool."""
-    found: dict[tuple[GroupId, PoolId], tuple[tuple[NodeId, ...], list[Item]]] = {}
+    found: dict[tuple[ReplicaSetId, PoolId], tuple[tuple[NodeId, ...], list[Item]]] = {}
     for keyspace in ring.keyspaces:
         count = goal.replicas.get(keyspace.id, keyspace.settings.replicas)
         cost = PARTITION_BYTES + goal.mean_size(keyspace)
         is_to_divide = goal.balance and goal.groupings.get(keyspace.id) is Grouping.DIVIDED and keyspace.is_in_one_group
         own_pool = keyspace.id if is_to_divide or _fills_nodes_after_split(ring, goal, keyspace, count) else 0
         for each in keyspace.partitions:
-            key = (each.carrier or each.group, PoolId(bool(each.carrier), count, own_pool))
-            item = Item(each.group, keyspace.id, cost, goal.size_of(keyspace.id, each.group))
+            key = (each.shared_group or each.id, PoolId(bool(each.shared_group), count, own_pool))
+            item = Item(each.id, keyspace.id, cost, goal.size_of(keyspace.id, each.id))
             found.setdefault(key, (each.replicas, []))[1].append(item)
 
     changing = final_replicas(ring)
     pools: dict[PoolId, list[Bundle]] = {}
-    for (group, pool), (replicas, items) in found.items():
-        row = changing.get(group, replicas)
-        pools.setdefault(pool, []).append(Bundle(group, pool.is_shared, row, list(row), items))
+    for (replica_set_id, pool), (replicas, items) in found.items():
+        row = changing.get(replica_set_id, replicas)
+        pools.setdefault(pool, []).append(Bundle(replica_set_id, pool.is_shared, row, list(row), items))
     return pools
 
 
@@ -256,7 +255,7 @@ def plan_layout(
 
 def join_equal_bundles(bundles: list[Bundle]) -> None:
     """Undo the splits whose parts have got the same nodes."""
-    first: dict[tuple[GroupId, frozenset[NodeId]], Bundle] = {}
+    first: dict[tuple[ReplicaSetId, frozenset[NodeId]], Bundle] = {}
     for bundle in bundles:
         kept = first.setdefault((bundle.origin, frozenset(bundle.row)), bundle)
         if kept is not bundle:

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from math import inf
 from typing import Final
 
-from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.core.ids import KeyspaceId, NodeId, ReplicaSetId
 from kvstore.core.staged_names import is_intents, owner_name
 from kvstore.core.text_format import format_names
 from kvstore.placement.cluster_plan import Advice, Grouping
@@ -64,7 +64,7 @@ def _stays_whole_for_load(keyspace: Keyspace, goal: Goal) -> bool:
 
 def _needs_room(keyspace: Keyspace, goal: Goal) -> bool:
     """Return whether one of its nodes has less room left than the keyspace takes."""
-    size_bytes = sum(goal.size_of(keyspace.id, each.group) for each in keyspace.partitions)
+    size_bytes = sum(goal.size_of(keyspace.id, each.id) for each in keyspace.partitions)
     return any(goal.room.get(node, inf) < size_bytes for node in keyspace.partitions[0].replicas)
 
 
@@ -78,7 +78,7 @@ class WholeKeyspaces:
         self._items: dict[Item, list[Item]] = {}
         """For each fused item: the partitions that are on its nodes already."""
         self._strays: dict[Item, list[Bundle]] = {}
-        self.hand_overs: list[tuple[Bundle, GroupId]] = []
+        self.hand_overs: list[tuple[Bundle, ReplicaSetId]] = []
         """Partitions that are on the right nodes in another group, and their target. They are handed over first."""
 
     def fuse(self, bundles: list[Bundle]) -> None:
@@ -121,7 +121,7 @@ class WholeKeyspaces:
 
         lacking = {node: lacked_by(node) for bundle in found for node in bundle.before}
 
-        def order(bundle: Bundle) -> tuple[bool, int, int, GroupId]:
+        def order(bundle: Bundle) -> tuple[bool, int, int, ReplicaSetId]:
             lacks_room = any(bytes_of(lacking[node]) > self._room.left(node) for node in bundle.before)
             copies = sum(len(lacking[node]) for node in bundle.before)
             return lacks_room, copies, -len(found[bundle]), bundle.origin

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, assert_never
 
 from kvstore.core.format_levels import Feature
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId, ReplicaSetId
 from kvstore.faults import (
     AddNode,
     BitRot,
@@ -235,11 +235,11 @@ class Simulator:
                 newest = ring
         return newest
 
-    def leader_of(self, group: GroupId) -> NodeId | None:
+    def leader_of(self, replica_set_id: ReplicaSetId) -> NodeId | None:
         """Return the leader of a group; if several nodes have that role, the one with the latest term."""
         best: tuple[int, NodeId] | None = None
         for machine in self.up():
-            host = machine.node.replicas.raft_group(group) if machine.node is not None else None
+            host = machine.node.replicas.raft_group(replica_set_id) if machine.node is not None else None
             if host is not None and host.raft.is_leader and (best is None or host.raft.term > best[0]):
                 best = (host.raft.term, machine.name)
         return best[1] if best else None
@@ -296,8 +296,8 @@ class Simulator:
                 self.restored_at.append(self.now)
             case BitRot(node=node, tables=tables):
                 self.machines[node].flip_bit(tables)
-            case LeaderTransfer(group=group, to=to):
-                self.ask_leader(group, TransferRequest(group, to))
+            case LeaderTransfer(group=replica_set_id, to=to):
+                self.ask_leader(replica_set_id, TransferRequest(PartitionId(replica_set_id), to))
             case MoveReplicas() | AddNode() | RemoveNode() | LoseNode() | ReplaceNode() | Drain() | Undrain():
                 self._change_members(fault)
             case SplitKeyspace() | CancelSplit():
@@ -322,8 +322,8 @@ class Simulator:
 
     def _change_members(self, fault: MemberFault) -> None:
         match fault:
-            case MoveReplicas(group=group, replicas=replicas):
-                self.ask_leader(METADATA_GROUP, ChangeReplicasRequest(group, replicas))
+            case MoveReplicas(group=replica_set_id, replicas=replicas):
+                self.ask_leader(METADATA_GROUP, ChangeReplicasRequest(replica_set_id, replicas))
             case AddNode(node=node) if node not in self.machines:
                 self.add_machine(node)
             case RemoveNode(node=node):
@@ -346,10 +346,13 @@ class Simulator:
             self.ask_leader(METADATA_GROUP, SplitRequest(fault.keyspace, fault.partitions, fault.hash_tags or None))
 
     def ask_leader(
-        self, group: GroupId, request: Request, on_answer: Callable[[Answer | None], None] = lambda answer: None
+        self,
+        replica_set_id: ReplicaSetId,
+        request: Request,
+        on_answer: Callable[[Answer | None], None] = lambda answer: None,
     ) -> None:
         """Send a request to the leader of a group, if it has one."""
-        leader = self.leader_of(group)
+        leader = self.leader_of(replica_set_id)
         if leader is not None:
             self.machines[leader].request(self.new_handle(), request, 1_000, on_answer)
 

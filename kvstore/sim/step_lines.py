@@ -9,13 +9,13 @@ def describe_step(events: list[Event], effects: Effects) -> Iterator[str]:
     """Yield the lines of a step for the trace."""
     for event in events:
         if isinstance(event, FrameArrived):
-            for group, message in event.messages:
-                yield f"<- {event.sender} [{group}] {message}"
+            for replica_set_id, message in event.messages:
+                yield f"<- {event.sender} [{replica_set_id}] {message}"
         elif not isinstance(event, TimePassed):
             yield f"<- {event}"
     for peer, messages in effects.send.items():
-        for group, message in messages:
-            yield f"-> {peer} [{group}] {message}"
+        for replica_set_id, message in messages:
+            yield f"-> {peer} [{replica_set_id}] {message}"
     if effects.batch is not None:
         yield f"=> disk #{effects.ticket}, {len(effects.batch.operations)} writes"
     if effects.rows is not None:

@@ -1,8 +1,8 @@
 """Engine: the interface of an ordered map of bytes with atomic batches.
 
-All writes of a tick, for all groups, are one `DiskBatch` and become one transaction with one fsync. A batch is applied
-as a whole or not at all; batches become durable in the order in which they were committed. Readers see committed
-batches only; the node keeps uncommitted writes in memory itself.
+All writes of a tick, for all replica sets, are one `DiskBatch` and become one transaction with one fsync. A batch is
+applied as a whole or not at all; batches become durable in the order in which they were committed. Readers see
+committed batches only; the node keeps uncommitted writes in memory itself.
 
 The size limit is soft: a batch is refused with StorageFull if the data would be over the limit and larger than before,
 so deletes and rewrites always pass. Above the limit there is a reserve, which only `urgent` batches may use.

@@ -160,7 +160,7 @@ def _decode(number: int, body: bytes) -> list[Operation]:
 
 # ── pending rows ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-_PREFIX_BYTES = 5  # table and group: a range delete stays within one group
+_PREFIX_BYTES = 5  # table and id: a range delete stays within one replica
 
 
 class PendingRows:

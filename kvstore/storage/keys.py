@@ -1,17 +1,17 @@
 """Row keys of the data file: the first byte is the table, then big-endian numbers of fixed width, so that related rows
 are adjacent.
 
-    b group                      the group's hard state: term and vote
-    g group                      the group's metadata: data id, log start, voter status (see `group_metadata.py`)
-    l group index                one log entry
-    s group partition            a partition that its group carries together with others (see `group_metadata.py`)
-    y group                      the split of the group's partition, at format level 3 (see `split_records.py`)
+    b replica_set                the replica's hard state: term and vote
+    g replica_set                its metadata: data id, log start, voter status (see `replica_metadata.py`)
+    l replica_set index          one log entry
+    s group partition            a partition that its group carries together with others (see `replica_metadata.py`)
+    y partition                  the split of the partition, at format level 3 (see `split_records.py`)
     w partition [position]       writes that the log no longer has, kept for change feeds (see `feed_archive.py`)
     m data                       a state's applied index, and the data that must change with it
     m data e                     the latest expiry of a value whose row was removed, at format level 2
     m data f                     present if the change feed is retained (see `node/leader/group/log_retention.py`)
     m data r                     the log rounds of a leaderless state (see `node/leaderless/state.py`)
-    m data s                     the seal of a partition that is being handed over (see `group_metadata.py`)
+    m data s                     the seal of a partition that is being handed over (see `replica_metadata.py`)
     v data key                   the current version of a key; leaderless: all its siblings and their context
     h data stamp                 a version that the write with this stamp replaced
     e data instant key           empty: the current version of the key expires then (milliseconds since 1970)
@@ -30,22 +30,22 @@ are adjacent.
     pp                           the last known disk states of the peers (see `node/storage/peer_disks.py`)
     pc                           commit positions of Raft groups (see `node/storage/commit_record.py`)
     pl                           lost writes that no operator has acknowledged (see `node/storage/lost_writes.py`)
-    pt group                     what a replica knew of its rows at an orderly stop (see `node/causal/stop_summary.py`)
+    pt partition                 what a replica knew of its rows at an orderly stop (see `node/causal/stop_summary.py`)
 
 No table begins with byte 0: the engine keeps the pieces of large rows there (see `lmdb_engine/split_rows.py`).
 
-`data` is a 32-bit number that a node assigns to one copy of a group's state. A snapshot is received under a new data
-id; pointing the group at it is one small write, and the old copy is deleted in slices afterwards.
+`data` is a 32-bit number that a node assigns to one copy of a replica's state. A snapshot is received under a new data
+id; pointing the replica at it is one small write, and the old copy is deleted in slices afterwards.
 """
 
 from collections.abc import Iterable
 from itertools import repeat
 from struct import Struct
 
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId, RaftGroupId, ReplicaSetId
 
 HARD_STATE = b"b"
-GROUP_METADATA = b"g"
+REPLICA_METADATA = b"g"
 LOG = b"l"
 META = b"m"
 VALUE = b"v"
@@ -80,38 +80,38 @@ _U32_U64 = Struct(">cIQ")
 _U32_U64_U64 = Struct(">cIQQ")
 
 
-def hard_state_key(group: GroupId) -> bytes:
-    return _U32.pack(HARD_STATE, group)
+def hard_state_key(replica_set_id: ReplicaSetId) -> bytes:
+    return _U32.pack(HARD_STATE, replica_set_id)
 
 
-def group_metadata_key(group: GroupId) -> bytes:
-    return _U32.pack(GROUP_METADATA, group)
+def replica_metadata_key(replica_set_id: ReplicaSetId) -> bytes:
+    return _U32.pack(REPLICA_METADATA, replica_set_id)
 
 
-def stop_summary_key(group: GroupId) -> bytes:
-    return STOP_SUMMARY + group.to_bytes(4, "big")
+def stop_summary_key(partition_id: PartitionId) -> bytes:
+    return STOP_SUMMARY + partition_id.to_bytes(4, "big")
 
 
-def partition_key(group: GroupId, partition: GroupId) -> bytes:
+def partition_key(group: RaftGroupId, partition: PartitionId) -> bytes:
     return _U32_U32.pack(PARTITION, group, partition)
 
 
-def split_key(parent: GroupId) -> bytes:
+def split_key(parent: PartitionId) -> bytes:
     return _U32.pack(SPLIT, parent)
 
 
-def archive_key(partition: GroupId, position: int = 0) -> bytes:
+def archive_key(partition: PartitionId, position: int = 0) -> bytes:
     """Return the key of an archived entry; without a position, that of the archive's header."""
     return _U32_U64.pack(ARCHIVE, partition, position)
 
 
-def log_key(group: GroupId, index: Index) -> bytes:
-    return _U32_U64.pack(LOG, group, index)
+def log_key(replica_set_id: ReplicaSetId, index: Index) -> bytes:
+    return _U32_U64.pack(LOG, replica_set_id, index)
 
 
-def log_range(group: GroupId) -> tuple[bytes, bytes]:
-    """Return start and (exclusive) end of a group's log."""
-    return _U32.pack(LOG, group), _successor(_U32.pack(LOG, group))
+def log_range(replica_set_id: ReplicaSetId) -> tuple[bytes, bytes]:
+    """Return start and (exclusive) end of a replica's log."""
+    return _U32.pack(LOG, replica_set_id), _successor(_U32.pack(LOG, replica_set_id))
 
 
 def meta_key(data: int) -> bytes:

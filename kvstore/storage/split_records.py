@@ -2,7 +2,7 @@
 
     row y(parent) := record(msgpack SplitRecord)
 
-Until the switch, the children have no group ids and no metadata rows. Only this record names their data ids.
+Until the switch, the children have no partition ids and no metadata rows. Only this record names their data ids.
 """
 
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ import msgspec
 from kvstore.core.causality import Context
 from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, Term
+from kvstore.core.ids import Index, PartitionId, Term
 from kvstore.core.log_entries import LogPosition
 from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import SPLIT, split_key
@@ -53,7 +53,7 @@ class SplitSeal(NamedTuple):
 class SplitRecord(msgspec.Struct, array_like=True, frozen=True):
     """The split of one replica."""
 
-    parent: GroupId
+    parent: PartitionId
     data_id: int
     """Of the parent."""
     incarnation: int

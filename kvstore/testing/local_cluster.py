@@ -23,7 +23,7 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Listener, Transport
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, NotConnected
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 from kvstore.faults import Fault
 from kvstore.faults.catalog import ClusterState
 from kvstore.faults.conditions import Conditions
@@ -208,7 +208,7 @@ class LocalCluster(Cluster):
         members = clusters.status(self.processes).members
         names = [NodeId(node.id) for node in members]
         leaders = {
-            GroupId(replica["group"]): NodeId(node.id)
+            ReplicaSetId(replica["group"]): NodeId(node.id)
             for node in members
             for replica in (node.document or {}).get("groups", ())
             if replica["keyspace"] == KEYSPACE_DEFAULT and replica["role"] == "leader"

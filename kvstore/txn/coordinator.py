@@ -1,8 +1,8 @@
 """Coordinator of one transaction over several partitions. Pure: it handles responses and returns the next requests.
 
-A *share* is the part of a transaction in one partition, which the code calls a `group`. The *anchor* is the partition
-whose log decides; the others are the *participants*. A *fingerprint* is a hash of a transaction's content, which tells
-a retry from another transaction with the same id.
+A *share* is the part of a transaction in one partition. The *anchor* is the partition whose log decides; the others are
+the *participants*. A *fingerprint* is a hash of a transaction's content, which tells a retry from another transaction
+with the same id.
 
     PREPARING ──all prepared──► DECIDING ──the anchor's entry──► NOTIFYING ──all notified──► DONE
         │                          │
@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from kvstore.core.commands import Result, Status
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict
+from kvstore.core.ids import PartitionId
 from kvstore.core.transaction_messages import (
     CommitRequest,
     Decision,
@@ -48,22 +49,24 @@ class Phase(Enum):
 
 
 class LogRequest(NamedTuple):
-    """A request to append these bytes to a group's log. The result goes to `Coordinator.on_answer`; after a retryable
-    error the request is repeated.
+    """A request to append these bytes to a partition's log. The result goes to `Coordinator.on_answer`; after a
+    retryable error the request is repeated.
     """
 
-    group: int
+    partition_id: PartitionId
     batch: bytes
 
 
 class Coordinator:
-    def __init__(self, transaction: TransactionId, anchor: int, shares: dict[int, PrepareRequest]) -> None:
-        """`shares` maps each group to its share; the anchor's is among them."""
+    def __init__(
+        self, transaction: TransactionId, anchor: PartitionId, shares: dict[PartitionId, PrepareRequest]
+    ) -> None:
+        """`shares` maps each partition to its share; the anchor's is among them."""
         self.id = transaction
         self.anchor = anchor
         self._shares = shares
         self.fingerprint = shares[anchor].fingerprint if shares else 0
-        self._participants = [group for group in shares if group != anchor]
+        self._participants = [partition_id for partition_id in shares if partition_id != anchor]
 
         self.phase = Phase.PREPARING
         self.committed = 0
@@ -74,19 +77,19 @@ class Coordinator:
         self._prepared_at = 0
 
     @classmethod
-    def of(cls, anchor: int, commit: CommitRequest) -> "Coordinator":
+    def of(cls, anchor: PartitionId, commit: CommitRequest) -> "Coordinator":
         """Raises MalformedFrame or InvalidRequest."""
         transaction = TransactionId(commit.client, commit.sequence)
         check_size(len(commit.shares))
 
-        shares: dict[int, PrepareRequest] = {}
-        for group, data in commit.shares:
+        shares: dict[PartitionId, PrepareRequest] = {}
+        for partition_id, data in commit.shares:
             share = decode_any(data)
-            if not isinstance(share, PrepareRequest) or share.anchor or share.participants or group in shares:
+            if not isinstance(share, PrepareRequest) or share.anchor or share.participants or partition_id in shares:
                 raise InvalidRequest(
                     "a transaction has one share for each partition, and none of them names the anchor"
                 )
-            shares[group] = replace(
+            shares[partition_id] = replace(
                 share, client=commit.client, sequence=commit.sequence, answered_below=commit.answered_below
             )
 
@@ -99,7 +102,12 @@ class Coordinator:
 
     @classmethod
     def resume(
-        cls, transaction: TransactionId, anchor: int, committed: int, participants: Iterable[int], fingerprint: int = 0
+        cls,
+        transaction: TransactionId,
+        anchor: PartitionId,
+        committed: int,
+        participants: Iterable[PartitionId],
+        fingerprint: int = 0,
     ) -> "Coordinator":
         """Return the coordinator of a transaction that was decided before its first coordinator finished notifying the
         participants.
@@ -112,8 +120,8 @@ class Coordinator:
         return self
 
     @property
-    def shares(self) -> dict[int, PrepareRequest]:
-        """The share of each group, the anchor's first."""
+    def shares(self) -> dict[PartitionId, PrepareRequest]:
+        """The share of each partition, the anchor's first."""
         return {self.anchor: self._shares[self.anchor]} | self._shares
 
     @property
@@ -127,36 +135,37 @@ class Coordinator:
     def begin(self) -> list[LogRequest]:
         """Return the requests that prepare all participants in parallel."""
         return [
-            LogRequest(group, encode(replace(self._shares[group], anchor=self.anchor))) for group in self._participants
+            LogRequest(partition_id, encode(replace(self._shares[partition_id], anchor=self.anchor)))
+            for partition_id in self._participants
         ]
 
-    def on_answer(self, group: int, result: Result, request_phase: Phase) -> list[LogRequest]:
-        """Handle a group's answer to a request that was sent in the phase `request_phase`."""
+    def on_answer(self, partition_id: PartitionId, result: Result, request_phase: Phase) -> list[LogRequest]:
+        """Handle a partition's answer to a request that was sent in the phase `request_phase`."""
         if request_phase is not self.phase:
             return []  # a late answer: that phase is over
 
         if self.phase is Phase.PREPARING:
-            return self._on_prepared(group, result)
+            return self._on_prepared(partition_id, result)
 
         # The anchor's log decides. It may have committed the transaction although an abort was requested.
-        if self.phase in (Phase.DECIDING, Phase.ABORTING) and group == self.anchor:
+        if self.phase in (Phase.DECIDING, Phase.ABORTING) and partition_id == self.anchor:
             if result.status == _WRITTEN:
                 return self.notify(result.stamp)
-            self.result = self.result or self._refusal_with_key(group, result)
+            self.result = self.result or self._refusal_with_key(partition_id, result)
             return self.notify(0)
 
         if self.phase is Phase.NOTIFYING:
-            self._waiting_for.discard(group)
+            self._waiting_for.discard(partition_id)
             if not self._waiting_for:
                 self.phase = Phase.DONE
         return []
 
-    def _on_prepared(self, group: int, result: Result) -> list[LogRequest]:
+    def _on_prepared(self, partition_id: PartitionId, result: Result) -> list[LogRequest]:
         if result.status != _WRITTEN:
-            self.result = self._refusal_with_key(group, result)
+            self.result = self._refusal_with_key(partition_id, result)
             return self.notify(0)
 
-        self._waiting_for.discard(group)
+        self._waiting_for.discard(partition_id)
         self._prepared_at = max(self._prepared_at, result.stamp)
         if self._waiting_for:
             return []
@@ -166,9 +175,9 @@ class Coordinator:
         share = replace(self._shares[self.anchor], participants=self._participants, prepared_at=self._prepared_at)
         return [LogRequest(self.anchor, encode(share))]
 
-    def _refusal_with_key(self, group: int, result: Result) -> Result:
+    def _refusal_with_key(self, partition_id: PartitionId, result: Result) -> Result:
         """Return a refusal with the key that caused it."""
-        share = self._shares.get(group)
+        share = self._shares.get(partition_id)
         if share is None or result.status == _ABORTED:
             return Result(_ABORTED, 0, result.decided)
         return replace(result, context=share.key_at(result.stamp))
@@ -194,7 +203,7 @@ class Coordinator:
 
         self._waiting_for = set(self._participants)
         decision = encode(Decision(*self.id, committed, fingerprint=self.fingerprint))
-        return [LogRequest(group, decision) for group in self._participants]
+        return [LogRequest(partition_id, decision) for partition_id in self._participants]
 
     def __repr__(self) -> str:
         return f"<Coordinator {self.id.client:x}-{self.id.sequence:x} {self.phase.name} {sorted(self._waiting_for)}>"

@@ -33,7 +33,7 @@ import msgspec
 
 from kvstore.core.commands import Command
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
-from kvstore.core.ids import Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest
 from kvstore.txn.range_index import RangeIndex
@@ -54,8 +54,8 @@ class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="p"):
 
     client: int
     sequence: int
-    anchor: int
-    """The group whose log decides."""
+    anchor: PartitionId
+    """The partition whose log decides."""
     stamp: int
     """When it was prepared; a commit gets a larger stamp."""
     reads: list[bytes]

@@ -358,7 +358,7 @@ class RecoveryReply(_message.Message):
     def __init__(self, term: _Optional[int] = ..., nonce: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class NodeHeartbeat(_message.Message):
-    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level", "members_epoch", "member_list", "has_recovered", "timeline", "disk_condition", "monotonic", "echo", "leader_zone", "pause_ms", "down", "busy_groups")
+    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level", "members_epoch", "member_list", "has_recovered", "timeline", "disk_condition", "monotonic", "echo", "leader_zone", "pause_ms", "down", "busy_replica_sets")
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_FIELD_NUMBER: _ClassVar[int]
     WALL_FIELD_NUMBER: _ClassVar[int]
@@ -380,7 +380,7 @@ class NodeHeartbeat(_message.Message):
     LEADER_ZONE_FIELD_NUMBER: _ClassVar[int]
     PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
     DOWN_FIELD_NUMBER: _ClassVar[int]
-    BUSY_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    BUSY_REPLICA_SETS_FIELD_NUMBER: _ClassVar[int]
     incarnation: int
     boot: int
     wall: int
@@ -402,8 +402,8 @@ class NodeHeartbeat(_message.Message):
     leader_zone: str
     pause_ms: int
     down: _containers.RepeatedScalarFieldContainer[str]
-    busy_groups: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., members_epoch: _Optional[int] = ..., member_list: _Optional[bytes] = ..., has_recovered: _Optional[bool] = ..., timeline: _Optional[int] = ..., disk_condition: _Optional[int] = ..., monotonic: _Optional[int] = ..., echo: _Optional[int] = ..., leader_zone: _Optional[str] = ..., pause_ms: _Optional[int] = ..., down: _Optional[_Iterable[str]] = ..., busy_groups: _Optional[_Iterable[int]] = ...) -> None: ...
+    busy_replica_sets: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., members_epoch: _Optional[int] = ..., member_list: _Optional[bytes] = ..., has_recovered: _Optional[bool] = ..., timeline: _Optional[int] = ..., disk_condition: _Optional[int] = ..., monotonic: _Optional[int] = ..., echo: _Optional[int] = ..., leader_zone: _Optional[str] = ..., pause_ms: _Optional[int] = ..., down: _Optional[_Iterable[str]] = ..., busy_replica_sets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Ping(_message.Message):
     __slots__ = ("channel", "sent_at", "is_reply")

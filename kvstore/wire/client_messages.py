@@ -5,7 +5,7 @@ from typing import Final
 from msgspec.structs import astuple
 
 from kvstore.core.errors import MalformedFrame
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.node.requests.messages import (
     Answer,
     DataRequest,
@@ -31,13 +31,13 @@ REPLY_OVERHEAD_BYTES: Final = 64
 
 def decode_request(call: pb.Call) -> DataRequest:
     """Decode the request of a call. Raises MalformedFrame if the call is empty."""
-    group = GroupId(call.group)
+    partition_id = PartitionId(call.group)
     # The fields are passed by position, so their order here must be that of the request's class.
     match call.WhichOneof("body"):
         case "write":
             write = call.write
             return WriteRequest(
-                group,
+                partition_id,
                 write.commands,
                 write.acks,
                 write.write_quorum,
@@ -58,7 +58,7 @@ def decode_request(call: pb.Call) -> DataRequest:
             read = call.read
             keys = read.keys[:]
             return ReadRequest(
-                group,
+                partition_id,
                 keys,
                 read.level,
                 read.max_staleness_ms,
@@ -76,7 +76,7 @@ def decode_request(call: pb.Call) -> DataRequest:
         case "page":
             page = call.page
             return PageRequest(
-                group,
+                partition_id,
                 page.start,
                 page.end,
                 page.limit,
@@ -95,7 +95,7 @@ def decode_request(call: pb.Call) -> DataRequest:
         case "history":
             history = call.history
             return HistoryRequest(
-                group,
+                partition_id,
                 history.key,
                 history.limit,
                 history.before,
@@ -105,11 +105,13 @@ def decode_request(call: pb.Call) -> DataRequest:
             )
 
         case "outcome":
-            return OutcomeRequest(group, call.outcome.client, call.outcome.sequence, node=call.outcome.node)
+            return OutcomeRequest(partition_id, call.outcome.client, call.outcome.sequence, node=call.outcome.node)
 
         case "feed":
             feed = call.feed
-            return FeedRequest(group, feed.after, feed.prefix, feed.is_key, feed.wait_ms, feed.node, feed.expirations)
+            return FeedRequest(
+                partition_id, feed.after, feed.prefix, feed.is_key, feed.wait_ms, feed.node, feed.expirations
+            )
     raise MalformedFrame(f"call {call.id} has no request")
 
 
@@ -226,7 +228,7 @@ def _put_receipt(to: pb.Receipt, receipt: Receipt) -> None:
 def decode_receipt(receipt: pb.Receipt) -> Receipt:
     return Receipt(
         mode=receipt.mode,
-        group=receipt.group,
+        group=PartitionId(receipt.group),
         partition=receipt.partition,
         term=receipt.term,
         node=receipt.node,

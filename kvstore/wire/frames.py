@@ -13,7 +13,7 @@ from zlib_ng.zlib_ng import crc32
 
 from kvstore.core import format_levels
 from kvstore.core.errors import MalformedFrame
-from kvstore.core.ids import GroupId, Incarnation, NodeId
+from kvstore.core.ids import Incarnation, NodeId, ReplicaSetId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.node.effects import Addressed
 from kvstore.node.members.discovery import NodeState
@@ -40,9 +40,9 @@ def encode_frame(messages: list[Addressed]) -> bytes:
 
 def _frame_of(messages: list[Addressed]) -> pb.Frame:
     frame = pb.Frame()
-    for group, message in messages:
+    for replica_set_id, message in messages:
         addressed = frame.messages.add()
-        addressed.group = group
+        addressed.group = replica_set_id
         put_message(addressed, message)
     return frame
 
@@ -129,7 +129,7 @@ def decode_messages(frame: pb.Frame) -> list[Addressed]:
     for addressed in frame.messages[:]:
         message = decode_message(addressed)
         if message is not None:
-            messages.append((GroupId(addressed.group), message))
+            messages.append((ReplicaSetId(addressed.group), message))
     return messages
 
 

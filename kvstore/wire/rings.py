@@ -7,7 +7,7 @@ the bytes of its keyspaces can be reused, and a session needs only those that ha
 from collections.abc import Callable, Collection, Iterable
 from weakref import WeakKeyDictionary
 
-from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
+from kvstore.core.ids import ClusterId, KeyspaceId, NodeId, PartitionId, ReplicaSetId, TimelineId, level1_group
 from kvstore.core.staged_names import final_name, intents_name, is_hidden, is_staged
 from kvstore.placement.keyspace_table import KeyspacePage
 from kvstore.placement.keyspaces import Ancestor, Keyspace, Partition, Settings, public_settings
@@ -16,7 +16,7 @@ from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
 from kvstore.v1 import ring_pb2 as pb
 
-LeaderOf = Callable[[GroupId], NodeId | None]
+LeaderOf = Callable[[ReplicaSetId], NodeId | None]
 """Returns the leader of a partition or of a Raft group, as far as the sender knows."""
 _COMPACT_PAGES: WeakKeyDictionary[KeyspacePage, bytes] = WeakKeyDictionary()
 
@@ -74,8 +74,8 @@ def encode_ring(ring: Ring, leader_of: LeaderOf, only: Collection[str] | None = 
         add = _add(encoded, _encode_settings(keyspace)).partitions.add  # several times faster than `encode_keyspace`
         for partition in keyspace.partitions:
             added = add()
-            added.MergeFromString(shared[partition.carrier])
-            added.group = partition.group
+            added.MergeFromString(shared[partition.shared_group])
+            added.group = partition.id
     return encoded
 
 
@@ -108,7 +108,7 @@ def _encode_delta(base: Ring, ring: Ring, leader_of: LeaderOf) -> pb.Ring:
 def _encode_groups(ring: Ring, leader_of: LeaderOf) -> pb.Ring:
     """Encode the compact form without its keyspaces."""
     groups = [(group.id, group.replicas) for group in ring.groups]
-    groups += [(each.group, each.replicas) for _, each in single_partitions(ring.keyspaces)]
+    groups += [(level1_group(each.id), each.replicas) for _, each in single_partitions(ring.keyspaces)]
     encoded = _encode_nodes(ring)
     encoded.next_keyspace = ring.next_keyspace
     for group, replicas in groups:
@@ -121,7 +121,7 @@ def _compact_keyspace(keyspace: Keyspace) -> pb.RingKeyspace:
         return encode_keyspace(keyspace, lambda _: None)
     encoded = _encode_settings(keyspace)
     encoded.first_partition = keyspace.first_partition
-    encoded.raft_groups.extend([each.carrier or each.group for each in keyspace.partitions])
+    encoded.raft_groups.extend([each.shared_group or each.id for each in keyspace.partitions])
     return encoded
 
 
@@ -157,7 +157,7 @@ def encode_keyspace(keyspace: Keyspace, leader_of: LeaderOf) -> pb.RingKeyspace:
     """Encode a keyspace in the full form."""
     encoded = _encode_settings(keyspace)
     for partition in keyspace.partitions:
-        encoded.partitions.add(group=partition.group, replicas=partition.replicas, leader=leader_of(partition.group))
+        encoded.partitions.add(group=partition.id, replicas=partition.replicas, leader=leader_of(partition.id))
     return encoded
 
 
@@ -189,7 +189,7 @@ def decode_keyspace(keyspace: pb.RingKeyspace) -> Keyspace:
         id=KeyspaceId(keyspace.id),
         settings=Settings(partitions=len(keyspace.partitions), **public_settings(keyspace)),
         partitions=tuple(
-            Partition(GroupId(part.group), tuple(NodeId(node) for node in part.replicas))
+            Partition(PartitionId(part.group), tuple(NodeId(node) for node in part.replicas))
             for part in keyspace.partitions
         ),
         ancestors=tuple(map(decode_ancestor, keyspace.ancestors)),
@@ -197,4 +197,4 @@ def decode_keyspace(keyspace: pb.RingKeyspace) -> Keyspace:
 
 
 def decode_ancestor(ancestor: pb.RingAncestor) -> Ancestor:
-    return Ancestor(KeyspaceId(ancestor.id), GroupId(ancestor.first_partition), ancestor.partitions)
+    return Ancestor(KeyspaceId(ancestor.id), PartitionId(ancestor.first_partition), ancestor.partitions)

@@ -2,7 +2,7 @@
 
 from chaos.fault_intervals import intervals_of
 from chaos.schedules import ScheduledFault
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 from kvstore.faults import (
     ClientWeather,
     Crash,
@@ -27,7 +27,7 @@ def test_each_fault_lasts_until_it_is_undone() -> None:
         [
             ScheduledFault(1.0, ISOLATED),
             ScheduledFault(2.0, Crash((N2,))),
-            ScheduledFault(2.5, LeaderTransfer(GroupId(1))),
+            ScheduledFault(2.5, LeaderTransfer(ReplicaSetId(1))),
             ScheduledFault(3.0, Mend(ISOLATED)),
             ScheduledFault(4.0, Pause(N3)),
             ScheduledFault(5.0, Restart((N2,))),

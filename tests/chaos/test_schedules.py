@@ -9,7 +9,7 @@ import pytest
 from chaos import schedules
 from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import ConfigError
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 from kvstore.faults import BitRot, Crash, Heal, LeaderTransfer, Mend, NetworkFaults, Pause, Restart, Weather, halves
 
 N1, N2, N3 = (NodeId(name) for name in ("n1", "n2", "n3"))
@@ -23,7 +23,7 @@ EVERYTHING = Schedule(
         ScheduledFault(2.0, Mend(HALVES)),
         ScheduledFault(2.5, BitRot(N1, b"vh\xff")),
         ScheduledFault(3.0, Restart((N1, N2))),
-        ScheduledFault(3.5, LeaderTransfer(GroupId(3))),
+        ScheduledFault(3.5, LeaderTransfer(ReplicaSetId(3))),
         ScheduledFault(4.0, Pause(N3)),
         ScheduledFault(5.0, Heal()),
     ),

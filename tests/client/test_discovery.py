@@ -110,14 +110,14 @@ def test_another_cluster_at_the_same_addresses_is_refused(name: str, timeline: i
     cluster = FakeCluster()
     with pytest.raises(WrongCluster, match=f"uses addresses of the local cluster {name}: nothing was sent"):
         call_on(cluster, name, timeline)
-    assert not any(group.executed for group in cluster.groups.values())
+    assert not any(partition.executed for partition in cluster.partitions.values())
 
 
 @pytest.mark.parametrize("timeline", [TIMELINE, 0])
 def test_the_cluster_that_was_registered_is_written_to(timeline: int) -> None:
     cluster = FakeCluster()
     call_on(cluster, CLUSTER, timeline)
-    assert sum(len(group.executed) for group in cluster.groups.values()) == 1
+    assert sum(len(partition.executed) for partition in cluster.partitions.values()) == 1
 
 
 def test_a_registered_cluster_that_is_down_gives_advice_on_starting_it() -> None:

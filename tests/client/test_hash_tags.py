@@ -52,7 +52,7 @@ def asked(monkeypatch):
 
     def record(self, batch):
         if batch.route.info.name.startswith("shop"):
-            groups.add(batch.group)
+            groups.add(batch.partition_id)
         enqueue(self, batch)
 
     monkeypatch.setattr(RequestDispatcher, "enqueue", record)
@@ -70,8 +70,8 @@ def log_entries(cluster):
     lengths = {}
     for machine in cluster._cluster.machines.values():
         for partition in machine.node.ring.keyspace("default").partitions:
-            if group := machine.node.replicas.raft_group(partition.group):
-                lengths[partition.carrier] = group.raft.log.last.index
+            if group := machine.node.replicas.raft_group(partition.id):
+                lengths[partition.shared_group] = group.raft.log.last.index
     return sum(lengths.values())
 
 

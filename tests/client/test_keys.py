@@ -8,7 +8,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.core.commands import Condition
 from kvstore.core.errors import EmptyKey, InvalidRequest, KeyTooLarge, WrongTimeline
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId, TimelineId
+from kvstore.core.ids import PartitionId, TimelineId
 from kvstore.core.versions import Version
 from kvstore.v1 import ring_pb2
 
@@ -46,7 +46,7 @@ def test_the_limit_counts_the_prefix() -> None:
 
 def test_conditions(route: Route) -> None:
     key = b"a"
-    version = Version(TimelineId(7), route.group_of(key), Stamp(9))
+    version = Version(TimelineId(7), route.partition_id_of(key), Stamp(9))
     record = Record(key, True, b"1", version)
     assert write_condition_of(route, key, False, None) == (Condition.NONE, 0, b"", 0)
     assert write_condition_of(route, key, True, None) == (Condition.ABSENT, 0, b"", 0)
@@ -56,14 +56,14 @@ def test_conditions(route: Route) -> None:
 
 def test_invalid_conditions(route: Route) -> None:
     key = b"a"
-    ours = route.group_of(key)
+    ours = route.partition_id_of(key)
     version = Version(TimelineId(7), ours, Stamp(9))
     with pytest.raises(InvalidRequest, match="cannot be combined"):
         write_condition_of(route, key, True, version)
     with pytest.raises(WrongTimeline):
         write_condition_of(route, key, False, Version(TimelineId(8), ours, Stamp(9)))
     with pytest.raises(InvalidRequest, match="another partition"):
-        write_condition_of(route, key, False, Version(TimelineId(7), GroupId(11 - ours), Stamp(9)))
+        write_condition_of(route, key, False, Version(TimelineId(7), PartitionId(11 - ours), Stamp(9)))
     with pytest.raises(InvalidRequest, match="if_absent"):
         version_of(Record(key, False, None, None))
     with pytest.raises(InvalidRequest, match="not a version token"):

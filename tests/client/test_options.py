@@ -29,7 +29,7 @@ from kvstore.client.records import KeyspaceInfo, Record
 from kvstore.client.sync.client import Client, connect
 from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest, WrongMode, WrongTimeline
 from kvstore.core.hybrid_clock import Stamp, stamp_at
-from kvstore.core.ids import GroupId, Millis, TimelineId
+from kvstore.core.ids import Millis, PartitionId, TimelineId
 from kvstore.core.versions import Version
 from kvstore.placement.keyspaces import CONFLICTS, MODES, TOPOLOGIES
 from kvstore.v1 import kv_pb2 as pb
@@ -90,8 +90,8 @@ def test_options_change_one_by_one() -> None:
 
 NOON = datetime(2023, 12, 17, 12, tzinfo=UTC)
 NOON_MS = int(NOON.timestamp()) * 1000
-VERSION = Version(TIMELINE, GroupId(1), stamp_at(Millis(NOON_MS)))
-NEVER_WRITTEN = Version(TIMELINE, GroupId(1), Stamp(0))
+VERSION = Version(TIMELINE, PartitionId(1), stamp_at(Millis(NOON_MS)))
+NEVER_WRITTEN = Version(TIMELINE, PartitionId(1), Stamp(0))
 
 
 @pytest.mark.parametrize(

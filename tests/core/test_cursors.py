@@ -6,10 +6,10 @@ from hypothesis import strategies as st
 
 from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import InvalidRequest, WrongTimeline
-from kvstore.core.ids import GroupId, TimelineId
+from kvstore.core.ids import PartitionId, TimelineId
 
 U32 = st.integers(0, (1 << 32) - 1)
-SOURCES = st.tuples(U32.map(GroupId), st.text(max_size=3))
+SOURCES = st.tuples(U32.map(PartitionId), st.text(max_size=3))
 POSITIONS = st.dictionaries(SOURCES, st.binary(max_size=9), max_size=5)
 CURSORS = st.builds(Cursor, U32.map(TimelineId), U32, POSITIONS, st.none() | st.binary(max_size=9))
 
@@ -35,10 +35,10 @@ def test_other_texts_are_refused(token: str) -> None:
 
 
 def test_a_cursor_belongs_to_a_cluster_a_keyspace_and_its_partitions() -> None:
-    cursor = Cursor(TimelineId(7), 3, {(GroupId(1), ""): b""}).with_position((GroupId(2), "n1"), b"x")
-    cursor.check(TimelineId(7), 3, [GroupId(1), GroupId(2)])
+    cursor = Cursor(TimelineId(7), 3, {(PartitionId(1), ""): b""}).with_position((PartitionId(2), "n1"), b"x")
+    cursor.check(TimelineId(7), 3, [PartitionId(1), PartitionId(2)])
     with pytest.raises(WrongTimeline):
-        cursor.check(TimelineId(8), 3, [GroupId(1)])
-    for keyspace, group in ((4, 1), (3, 5)):
+        cursor.check(TimelineId(8), 3, [PartitionId(1)])
+    for keyspace, partition_id in ((4, 1), (3, 5)):
         with pytest.raises(InvalidRequest):
-            cursor.check(TimelineId(7), keyspace, [GroupId(group)])
+            cursor.check(TimelineId(7), keyspace, [PartitionId(partition_id)])

@@ -5,10 +5,10 @@ import pytest
 from kvstore.core.causality import decode_context, encode_context
 from kvstore.core.change_feed import ACTOR_KEY, PROPAGATION_S, RecentWrites, Sources
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.session_token import LOG
 
-A, B, C = ((GroupId(1), node) for node in "abc")
+A, B, C = ((PartitionId(1), node) for node in "abc")
 OUTAGE_S = 60.0
 
 

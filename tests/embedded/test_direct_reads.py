@@ -12,7 +12,7 @@ import pytest
 import kvstore
 from kvstore.client import codecs
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, EmptyKey, UnknownKeyspace
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.embedded.database import Database, EmbeddedTransport
 from kvstore.node.config import StorageConfig
 
@@ -124,8 +124,8 @@ def test_reads_never_go_back_while_values_move_to_the_disk(tmp_path: Path, monke
     direct, wrong = [0], list[str]()
     read_key = EmbeddedTransport.read_key
 
-    def counted(link: EmbeddedTransport, group: GroupId, key: bytes) -> bytes | None:
-        value = read_key(link, group, key)
+    def counted(link: EmbeddedTransport, partition_id: PartitionId, key: bytes) -> bytes | None:
+        value = read_key(link, partition_id, key)
         direct[0] += 1
         return value
 

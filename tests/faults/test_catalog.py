@@ -6,7 +6,7 @@ import pytest
 
 from chaos import schedules
 from chaos.schedules import Schedule, ScheduledFault
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 from kvstore.faults.catalog import FAULT_SETS, FAULTS, ClusterState, parse_choices
 
 NODES = [NodeId(f"n{number}") for number in range(1, 6)]
@@ -15,7 +15,7 @@ NODES = [NodeId(f"n{number}") for number in range(1, 6)]
 @pytest.mark.parametrize("name", FAULTS)
 @pytest.mark.parametrize("seed", range(5))
 def test_every_fault_of_the_catalog_fits_into_a_schedule(name: str, seed: int) -> None:
-    state = ClusterState(NODES, {GroupId(3): NODES[1]} if seed % 2 else {}, Random(seed))
+    state = ClusterState(NODES, {ReplicaSetId(3): NODES[1]} if seed % 2 else {}, Random(seed))
     strike = FAULTS[name].draw_action(state)
     faults = tuple(ScheduledFault(float(at), fault) for at, fault in enumerate((*strike.faults, *strike.undo)))
     assert faults
@@ -29,5 +29,5 @@ def test_a_set_is_drawn_as_often_as_a_single_fault() -> None:
 
 
 def test_a_leader_is_isolated_if_there_is_one() -> None:
-    strike = FAULTS["isolate-leader"].draw_action(ClusterState(NODES, {GroupId(3): NODES[1]}, Random(1)))
+    strike = FAULTS["isolate-leader"].draw_action(ClusterState(NODES, {ReplicaSetId(3): NODES[1]}, Random(1)))
     assert all(NODES[1] in link for link in strike.faults[0].links)  # type: ignore[union-attr]

@@ -16,7 +16,7 @@ import pytest
 from kvstore import faults
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest, KvError
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
 from kvstore.faults import Fault, NetworkFaults
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.cluster_files import NodeRecord, config_file
@@ -373,7 +373,7 @@ def test_a_proxy_is_not_used(node: NodeRecord, monkeypatch: pytest.MonkeyPatch) 
             monkeypatch.setenv(name, f"http://127.0.0.1:{proxy.getsockname()[1]}")
         for name in ("no_proxy", "no_grpc_proxy"):
             monkeypatch.delenv(name, raising=False)
-        transfer_leader([node], GroupId(1), "n1")
+        transfer_leader([node], ReplicaSetId(1), "n1")
         assert set(set_faults({"n1": testing_pb2.Faults()}, [node])) == {"n1"}
         proxy.setblocking(False)
         with pytest.raises(BlockingIOError):

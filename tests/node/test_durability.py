@@ -12,7 +12,7 @@ from tests.support.node.multileader import put
 
 
 def replica(cluster, name):
-    return cluster.nodes[name].replicas.raft_group(cluster.group_of(KEY))
+    return cluster.nodes[name].replicas.raft_group(cluster.partition_id_of(KEY))
 
 
 def restart(cluster, *names):
@@ -35,11 +35,11 @@ def test_replicas_whose_disks_stall_do_not_count_for_a_write(mode):
     cluster = founded()
     write(cluster, CreateKeyspaceRequest(Settings("one", mode, 3, 1)))
     cluster.run(1_000)
-    group = cluster.group_of(KEY, "one")
+    partition_id = cluster.partition_id_of(KEY, "one")
     name = cluster.leader_of(KEY, "one") if mode == "leader" else "n1"
-    assert isinstance(cluster.answer(name, put(cluster, group, b"1", acks=Acks.MAJORITY)), Written)
+    assert isinstance(cluster.answer(name, put(cluster, partition_id, b"1", acks=Acks.MAJORITY)), Written)
     cluster.stalled_disks = set(cluster.names) - {name}
-    handle = cluster.request(name, put(cluster, group, b"2", acks=Acks.MAJORITY))
+    handle = cluster.request(name, put(cluster, partition_id, b"2", acks=Acks.MAJORITY))
     cluster.run(300)
     assert handle not in cluster.answers
 
@@ -49,7 +49,7 @@ def test_a_majority_has_the_vote_for_the_leader_on_disk():
     cluster = founded()
     name = cluster.leader_of(KEY)
     leader = replica(cluster, name)
-    stored = [entry_log.load_hard_state(engine, leader.group) for engine in cluster.engines.values()]
+    stored = [entry_log.load_hard_state(engine, leader.id) for engine in cluster.engines.values()]
     assert [(each.term, each.voted_for) for each in stored].count((leader.raft.term, name)) >= 2
 
 

@@ -47,14 +47,14 @@ def write(cluster: SteppedCluster, key: bytes, ttl_ms: int = 0, kind: Kind = Kin
     cluster.sequence += 1
     command = Command(cluster.sequence, kind.value, key, b"v" if kind == Kind.PUT else b"", condition, ttl_ms=ttl_ms)
     request = cluster.batch([command])
-    request = msgspec.structs.replace(request, group=cluster.group_of(key, "brief"))
+    request = msgspec.structs.replace(request, group=cluster.partition_id_of(key, "brief"))
     answer = cluster.answer(cluster.leader_of(key, "brief"), request)
     assert isinstance(answer, Written), answer
     return decode_results(answer.results)[0].status
 
 
 def hosts(cluster: SteppedCluster) -> list[LeaderPartition]:
-    found = [node.replicas.get(cluster.group_of(KEY, "brief")) for node in cluster.nodes.values()]  # type: ignore[arg-type]
+    found = [node.replicas.get(cluster.partition_id_of(KEY, "brief")) for node in cluster.nodes.values()]  # type: ignore[arg-type]
     return [host for host in found if isinstance(host, LeaderPartition)]
 
 
@@ -64,8 +64,8 @@ def states(cluster: SteppedCluster) -> list[PartitionState]:
 
 def request(cluster: SteppedCluster, level: ReadLevel = ReadLevel.DEFAULT) -> int:
     """Request the key from the leader; return the handle."""
-    group = cluster.group_of(KEY, "brief")
-    return cluster.request(cluster.leader_of(KEY, "brief"), ReadRequest(group, [KEY], level))  # type: ignore[arg-type]
+    partition_id = cluster.partition_id_of(KEY, "brief")
+    return cluster.request(cluster.leader_of(KEY, "brief"), ReadRequest(partition_id, [KEY], level))  # type: ignore[arg-type]
 
 
 def found(answer: Answer) -> list[list[object] | None]:
@@ -169,12 +169,12 @@ def put(carts: Carts, at: NodeId, value: bytes, ttl_ms: int, context: dict[int, 
     seen = encode_context(context) if context is not None else b""
     command = Command(carts.sequence, Kind.PUT.value, KEY, value, context=seen, ttl_ms=ttl_ms)
     request = carts.batch([command])
-    request = msgspec.structs.replace(request, group=carts.group(KEY))
+    request = msgspec.structs.replace(request, group=carts.partition_id(KEY))
     assert isinstance(carts.answer(at, request), Written)
 
 
 def digests(carts: Carts) -> set[bytes]:
-    found = [node.replicas.get(carts.group(KEY)) for node in carts.nodes.values()]
+    found = [node.replicas.get(carts.partition_id(KEY)) for node in carts.nodes.values()]
     return {host.state.digest(KEY) for host in found if isinstance(host, LeaderlessPartition)}
 
 
@@ -194,7 +194,7 @@ def test_without_a_leader_an_expired_value_reads_as_deleted_and_replicas_stay_eq
         assert gone is not None and WALL + carts.now < gone < WALL + carts.now + 3_000
     carts.run(3_000)
     assert carts.read(N2, KEY).is_deleted
-    page = carts.answer(N1, PageRequest(carts.group(KEY), b""))
+    page = carts.answer(N1, PageRequest(carts.partition_id(KEY), b""))
     assert isinstance(page, PageFound)
     assert [decode(record).is_deleted for _, record in msgspec.msgpack.decode(page.rows)] == [True]
     assert digests(carts) == equal and len(equal) == 1, "nothing changes by itself"
@@ -224,7 +224,7 @@ def test_the_time_of_a_replica_stands_still_while_its_log_does(cluster: SteppedC
     """By its own clock, each replica would judge the conditions of later entries differently."""
     write(cluster, KEY, ttl_ms=500)
     cluster.run(200)
-    groups = [node.replicas.raft_group(cluster.group_of(KEY, "brief")) for node in cluster.nodes.values()]
+    groups = [node.replicas.raft_group(cluster.partition_id_of(KEY, "brief")) for node in cluster.nodes.values()]
     before = [group.state.log_time for group in groups]
     cluster.cut = set(cluster.names)
     cluster.run(1_000)

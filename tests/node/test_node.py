@@ -62,7 +62,7 @@ def code(answer: Answer) -> str:
 def get(
     nodes: SteppedCluster, name: str, key: bytes, level: ReadLevel = ReadLevel.DEFAULT, staleness: int = 0
 ) -> Answer:
-    request = ReadRequest(nodes.group_of(key), [key], level, staleness)  # type: ignore[arg-type]
+    request = ReadRequest(nodes.partition_id_of(key), [key], level, staleness)  # type: ignore[arg-type]
     return nodes.answer(name, request)  # type: ignore[arg-type]
 
 
@@ -133,18 +133,18 @@ def test_a_retry_is_exact_after_the_leader_crashed_and_every_state_was_flushed(c
 
 def test_outcome_reports_how_an_operation_ended(cluster: SteppedCluster) -> None:
     cluster.answer("n1", cluster.put(b"key", b"1"))
-    group = cluster.group_of(b"key")
-    known = cluster.answer("n2", OutcomeRequest(group, 77, cluster.sequence))  # type: ignore[arg-type]
+    partition_id = cluster.partition_id_of(b"key")
+    known = cluster.answer("n2", OutcomeRequest(partition_id, 77, cluster.sequence))  # type: ignore[arg-type]
     assert isinstance(known, OutcomeFound)
     assert msgspec.msgpack.decode(known.outcome)[0] == Status.WRITTEN
-    unknown = cluster.answer("n2", OutcomeRequest(group, 77, 999))  # type: ignore[arg-type]
+    unknown = cluster.answer("n2", OutcomeRequest(partition_id, 77, 999))  # type: ignore[arg-type]
     assert isinstance(unknown, OutcomeFound) and msgspec.msgpack.decode(unknown.outcome) is None
 
 
 @pytest.mark.detects("batches-are-atomic")
 def test_an_atomic_batch_happens_whole_or_not_at_all(cluster: SteppedCluster) -> None:
-    group = cluster.group_of(b"a0")
-    keys = [key for key in (b"a%d" % i for i in range(200)) if cluster.group_of(key) == group][:3]
+    partition_id = cluster.partition_id_of(b"a0")
+    keys = [key for key in (b"a%d" % i for i in range(200)) if cluster.partition_id_of(key) == partition_id][:3]
     cluster.answer("n1", cluster.put(keys[2], b"there"))
     commands = [
         Command(500, Kind.PUT.value, keys[0], b"x"),
@@ -153,7 +153,7 @@ def test_an_atomic_batch_happens_whole_or_not_at_all(cluster: SteppedCluster) ->
     ]
     refused = cluster.answer("n1", cluster.batch(commands, atomic=True))
     assert statuses(refused) == [Status.NOT_EXECUTED, Status.NOT_EXECUTED, Status.FAILED_CONDITION]
-    request = ReadRequest(group, keys)  # type: ignore[arg-type]
+    request = ReadRequest(partition_id, keys)  # type: ignore[arg-type]
     assert values(cluster.answer("n1", request)) == [None, None, b"there"]
 
 
@@ -181,7 +181,7 @@ def test_a_cut_off_leader_serves_no_linearizable_read_and_its_write_is_unknown_o
     cluster.run(3_000)
     answer = cluster.answers[handle]
     assert isinstance(answer, Failure) and not answer.definite
-    request = ReadRequest(cluster.group_of(b"key"), [b"key"])  # type: ignore[arg-type]
+    request = ReadRequest(cluster.partition_id_of(b"key"), [b"key"])  # type: ignore[arg-type]
     assert isinstance(cluster.answer(leader, request), Failure)
     survivor = cluster.leader_of(b"key")
     assert survivor != leader
@@ -258,13 +258,13 @@ def test_a_node_that_lost_its_disk_recovers_before_it_votes(cluster: SteppedClus
         node.me, [FrameArrived(cluster.names[1], cluster.incarnations[cluster.names[1]], [(NODE_LEVEL, word)])]
     )
     assert node.identity.wiped
-    assert [(host.group, host.raft.voter_status) for host in node.replicas.all()] == [
+    assert [(host.id, host.raft.voter_status) for host in node.replicas.all()] == [
         (METADATA_GROUP, VoterStatus.RECOVERING)
     ]
     for _ in range(20):  # with perfect links that one recovers at once, and then opens the others
         if len(list(node.replicas.all())) == 1:
             cluster.run(10)
-    partitions = [host for host in node.replicas.all() if host.group != METADATA_GROUP]
+    partitions = [host for host in node.replicas.all() if host.id != METADATA_GROUP]
     assert partitions and all(host.raft.voter_status is VoterStatus.RECOVERING for host in partitions)
     cluster.run(6_000)
     assert all(host.raft.voter_status is VoterStatus.VOTER for host in node.replicas.all())
@@ -286,8 +286,8 @@ def test_a_keyspace_created_after_a_recovery_is_new_to_the_recovered_node(cluste
     cluster.run(100)
     ring = cluster.nodes[cluster.names[0]].ring
     assert ring is not None
-    groups = [partition.group for partition in ring.keyspace("fresh").partitions]
-    hosts = [cluster.nodes[cluster.names[0]].replicas.get(group) for group in groups]
+    partition_ids = [partition.id for partition in ring.keyspace("fresh").partitions]
+    hosts = [cluster.nodes[cluster.names[0]].replicas.get(partition_id) for partition_id in partition_ids]
     assert all(host is not None and host.raft.voter_status is VoterStatus.VOTER for host in hosts)
 
 
@@ -304,12 +304,12 @@ def test_a_follower_far_behind_gets_a_snapshot() -> None:
     for number in range(60):
         cluster.answer(leader, cluster.put(b"key", b"%d" % number * 50))
     cluster.run(2_000)  # the log is kept until the follower counts as down
-    group = cluster.group_of(b"key")
-    host = cluster.nodes[leader].replicas.get(group)  # type: ignore[arg-type]
+    partition_id = cluster.partition_id_of(b"key")
+    host = cluster.nodes[leader].replicas.get(partition_id)  # type: ignore[arg-type]
     assert host is not None and host.raft.log_start.index > 20
     cluster.start(follower)
     cluster.run(4_000)
-    caught_up = cluster.nodes[follower].replicas.get(group)  # type: ignore[arg-type]
+    caught_up = cluster.nodes[follower].replicas.get(partition_id)  # type: ignore[arg-type]
     assert caught_up is not None and caught_up.state is not None
     assert caught_up.state.applied == host.raft.last
     answer = get(cluster, follower, b"key", ReadLevel.FOLLOWER)
@@ -333,7 +333,7 @@ def test_a_damaged_value_is_refused_reported_and_repaired_from_a_replica(cluster
     batch = DiskBatch()
     batch.put(rows[0], damaged)
     cluster.engines[leader].commit(batch)
-    request = ReadRequest(cluster.group_of(b"key"), [b"key"])  # type: ignore[arg-type]
+    request = ReadRequest(cluster.partition_id_of(b"key"), [b"key"])  # type: ignore[arg-type]
     assert code(cluster.answer(leader, request)) == "Corruption"
     assert cluster.nodes[leader].damage
     cluster.run(8_000)
@@ -358,11 +358,11 @@ def test_keyspaces_come_and_go_at_run_time(cluster: SteppedCluster) -> None:
     assert cluster.answer("n1", CreateKeyspaceRequest(settings, if_absent=True)) == AdminResult()
     cluster.run(2_000)
     assert cluster.nodes[cluster.names[0]].ring.keyspace("carts").settings.replicas == 2  # type: ignore[union-attr]
-    group = cluster.group_of(b"k", "carts")
+    partition_id = cluster.partition_id_of(b"k", "carts")
     assert isinstance(cluster.answer("n2", DropKeyspaceRequest("carts")), AdminResult)
     cluster.run(10_000)
     assert code(cluster.answer("n1", DropKeyspaceRequest("carts"))) == "UnknownKeyspace"
-    read = ReadRequest(group, [b"k"])  # type: ignore[arg-type]
+    read = ReadRequest(partition_id, [b"k"])  # type: ignore[arg-type]
     assert code(cluster.answer("n1", read)) == "UnknownKeyspace"
     for engine in cluster.engines.values():
         assert not list(engine.scan(b"d", b"e")), "doomed states are removed"
@@ -370,15 +370,15 @@ def test_keyspaces_come_and_go_at_run_time(cluster: SteppedCluster) -> None:
 
 @pytest.mark.detects("new-groups-are-not-dropped")
 def test_bad_requests_change_nothing(cluster: SteppedCluster) -> None:
-    group = cluster.group_of(b"key")
+    partition_id = cluster.partition_id_of(b"key")
     leader = cluster.leader_of(b"key")
     too_long = cluster.batch([Command(1, Kind.PUT.value, b"key", b"v")])
     cases = {
         "MalformedFrame": msgspec.structs.replace(too_long, commands=b"\xc1garbage"),
-        "KeyTooLarge": _with(cluster, group, b"k" * 481, b"v"),
-        "EmptyKey": _with(cluster, group, b"", b"v"),
-        "ValueTooLarge": _with(cluster, group, b"key", b"v" * ((1 << 20) + 1)),
-        "WrongPartition": _with(cluster, group, _elsewhere(cluster, group), b"v"),
+        "KeyTooLarge": _with(cluster, partition_id, b"k" * 481, b"v"),
+        "EmptyKey": _with(cluster, partition_id, b"", b"v"),
+        "ValueTooLarge": _with(cluster, partition_id, b"key", b"v" * ((1 << 20) + 1)),
+        "WrongPartition": _with(cluster, partition_id, _elsewhere(cluster, partition_id), b"v"),
         "NotReady": msgspec.structs.replace(too_long, group=4711),
     }
     for expected, request in cases.items():
@@ -398,7 +398,7 @@ def _with(cluster: SteppedCluster, group: int, key: bytes, value: bytes):  # typ
 
 
 def _elsewhere(cluster: SteppedCluster, group: int) -> bytes:
-    return next(key for key in (b"x%d" % i for i in range(100)) if cluster.group_of(key) != group)
+    return next(key for key in (b"x%d" % i for i in range(100)) if cluster.partition_id_of(key) != group)
 
 
 def test_a_full_queue_answers_overloaded_with_a_retry_time() -> None:
@@ -444,7 +444,7 @@ def test_a_node_whose_clock_is_far_ahead_takes_no_writes(cluster: SteppedCluster
 def test_leadership_moves_on_request(cluster: SteppedCluster) -> None:
     leader = cluster.leader_of(b"key")
     other = next(name for name in cluster.names if name != leader)
-    request = TransferRequest(cluster.group_of(b"key"), other)  # type: ignore[arg-type]
+    request = TransferRequest(cluster.partition_id_of(b"key"), other)  # type: ignore[arg-type]
     assert cluster.answer("n1", request) == AdminResult()
     cluster.run(500)
     assert cluster.leader_of(b"key") == other
@@ -452,18 +452,18 @@ def test_leadership_moves_on_request(cluster: SteppedCluster) -> None:
 
 def test_a_scan_page_stops_at_its_limits_and_reports_that(cluster: SteppedCluster) -> None:
     keys = [b"p%03d" % i for i in range(200)]
-    group = cluster.group_of(keys[0])
-    mine = sorted(key for key in keys if cluster.group_of(key) == group)
+    partition_id = cluster.partition_id_of(keys[0])
+    mine = sorted(key for key in keys if cluster.partition_id_of(key) == partition_id)
     for key in mine:
         cluster.answer("n1", cluster.put(key, b"v" * 100))
     cluster.answer("n1", cluster.delete(mine[1]))
     left = [mine[0], *mine[2:]]
-    page = cluster.answer("n1", PageRequest(group, b"p", b"q", limit=3))  # type: ignore[arg-type]
+    page = cluster.answer("n1", PageRequest(partition_id, b"p", b"q", limit=3))  # type: ignore[arg-type]
     assert isinstance(page, PageFound) and page.more
     assert [row[0] for row in msgspec.msgpack.decode(page.rows)] == left[:3]
-    small = cluster.answer("n1", PageRequest(group, b"p", b"q", bytes_max=250))  # type: ignore[arg-type]
+    small = cluster.answer("n1", PageRequest(partition_id, b"p", b"q", bytes_max=250))  # type: ignore[arg-type]
     assert isinstance(small, PageFound) and len(msgspec.msgpack.decode(small.rows)) == 3
-    whole = cluster.answer("n1", PageRequest(group, b"p", b"q", keys_only=True))  # type: ignore[arg-type]
+    whole = cluster.answer("n1", PageRequest(partition_id, b"p", b"q", keys_only=True))  # type: ignore[arg-type]
     assert isinstance(whole, PageFound) and not whole.more
     assert [(row[0], row[2]) for row in msgspec.msgpack.decode(whole.rows)] == [(key, b"") for key in left]
 
@@ -539,10 +539,10 @@ def test_a_forwarded_request_fails_if_its_node_restarts_before_it_counts_as_down
 
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_a_forwarded_long_poll_ends_within_twelve_seconds(cluster: SteppedCluster, is_lost: bool) -> None:
-    leader, group = cluster.leader_of(b"key"), cluster.group_of(b"key")
+    leader, partition_id = cluster.leader_of(b"key"), cluster.partition_id_of(b"key")
     follower = next(name for name in cluster.names if name != leader)
-    position = cluster.answer(leader, FeedRequest(group)).position
-    handle = cluster.request(follower, FeedRequest(group, position, wait_ms=60_000), deadline_ms=65_000)
+    position = cluster.answer(leader, FeedRequest(partition_id)).position
+    handle = cluster.request(follower, FeedRequest(partition_id, position, wait_ms=60_000), deadline_ms=65_000)
     if is_lost:
         cluster.inbox.clear()
     cluster.run(12_000)

@@ -69,8 +69,8 @@ def test_a_lost_disk_is_copied_over_a_slow_link():
         cluster.wipe(1)
         cluster.start(1, wait=False)
         cluster.sleep(15)
-        groups = cluster._cluster.machines["n1"].node.replicas
-        assert not any(groups.by_id(each.group).replica.is_recovering for each in db.partitions())
+        replicas = cluster._cluster.machines["n1"].node.replicas
+        assert not any(replicas.by_id(each.group).replica.is_recovering for each in db.partitions())
 
 
 def test_lost_requests_do_not_slow_down_the_rest_of_a_copy():

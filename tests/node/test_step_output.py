@@ -8,7 +8,6 @@ from kvstore.node.storage.state_rows import load_applied
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import load_all_metadata
 from kvstore.storage.journal import PendingRows
 from kvstore.storage.keys import (
     ARCHIVE,
@@ -17,7 +16,6 @@ from kvstore.storage.keys import (
     EDIT_REPLY,
     EXPIRY,
     FLOOR,
-    GROUP_METADATA,
     HARD_STATE,
     HISTORY,
     JOURNAL_POSITION,
@@ -27,10 +25,12 @@ from kvstore.storage.keys import (
     OUTCOME_RUNS,
     PARTITION,
     POSITION,
+    REPLICA_METADATA,
     TRANSACTION,
     VALUE,
 )
 from kvstore.storage.memory_engine import MemoryEngine
+from kvstore.storage.replica_metadata import load_all_metadata
 from tests.support.node.three_nodes import SteppedCluster
 
 
@@ -96,7 +96,7 @@ class Journaled(SteppedCluster):
                 assert applied.index <= place.log_start.index + len(entries), f"group {group}: its log is too short"
 
     def served(self, keys: list[bytes]) -> list[object]:
-        answers = [self.answer(self.leader_of(key), ReadRequest(self.group_of(key), [key])) for key in keys]  # type: ignore[arg-type]
+        answers = [self.answer(self.leader_of(key), ReadRequest(self.partition_id_of(key), [key])) for key in keys]  # type: ignore[arg-type]
         return [answer.versions for answer in answers if isinstance(answer, Found)]
 
 
@@ -142,7 +142,7 @@ def test_a_node_never_misses_what_is_in_the_journal() -> None:
     hot = ({HARD_STATE}, {LOG}, {HARD_STATE, LOG}, {COMMITS[:1]})
     assert ways["journal"] <= {frozenset({*tables, POSITION}) for tables in hot}
     assert not [tables for tables in ways["data file"] if tables <= {HARD_STATE, LOG, POSITION}]
-    assert not [tables for tables in ways["rows"] if tables & {GROUP_METADATA, FLOOR, JOURNAL_POSITION}]
+    assert not [tables for tables in ways["rows"] if tables & {REPLICA_METADATA, FLOOR, JOURNAL_POSITION}]
     everything = {table for kinds in ways.values() for tables in kinds for table in tables}
     states = {META, VALUE, HISTORY, OUTCOME, OUTCOME_RUNS, DELETING, EXPIRY, TRANSACTION, EDIT_REPLY}
-    assert everything == {HARD_STATE, GROUP_METADATA, LOG, FLOOR, POSITION, PARTITION, ARCHIVE, *states}
+    assert everything == {HARD_STATE, REPLICA_METADATA, LOG, FLOOR, POSITION, PARTITION, ARCHIVE, *states}

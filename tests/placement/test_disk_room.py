@@ -87,7 +87,7 @@ def test_random_plans_end_and_overfill_no_disk(seed, has_large_tags):
     cluster = cluster_of(rng.randint(4, 6), *MODES, zones=rng.choice([1, 3]), seed=seed)
     if has_large_tags:
         partitions = [each for keyspace in cluster.metadata.keyspaces for each in keyspace.partitions]
-        cluster.uneven_sizes = {each.group: rng.choice([0, 1, 1, 40]) * MB for each in partitions}
+        cluster.uneven_sizes = {each.id: rng.choice([0, 1, 1, 40]) * MB for each in partitions}
     cluster.load = {1: rng.choice([0, 50_000])}
     cluster.join()
     cluster.room = {name: cluster.held()[name] + rng.choice([0, 15, 45, 300]) * MB for name in cluster.states()}
@@ -104,8 +104,8 @@ def test_random_plans_end_and_overfill_no_disk(seed, has_large_tags):
 def test_a_small_node_does_not_get_the_partition_of_a_large_tag(mode):
     for large in range(8):
         cluster = cluster_of(3, mode)
-        groups = [partition.group for partition in cluster.metadata.keyspaces.get(mode).partitions]
-        cluster.uneven_sizes = dict.fromkeys(groups, MB) | {groups[large]: 73 * MB}
+        partition_ids = [partition.id for partition in cluster.metadata.keyspaces.get(mode).partitions]
+        cluster.uneven_sizes = dict.fromkeys(partition_ids, MB) | {partition_ids[large]: 73 * MB}
         cluster.room[cluster.join()] = 35 * MB
         cluster.settle()
         assert 5 * MB <= cluster.held()["n4"] <= 7 * MB

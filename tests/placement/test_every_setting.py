@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from kvstore.client.results import settings_of
-from kvstore.core.ids import GroupId, KeyspaceId
+from kvstore.core.ids import KeyspaceId, PartitionId
 from kvstore.gateway.http import keyspaces as http
 from kvstore.placement.keyspaces import PUBLIC_SETTINGS, Keyspace, Partition, Settings
 from kvstore.testing import SimCluster
@@ -39,7 +39,7 @@ def test_each_setting_has_an_example_that_is_not_its_default():
 
 
 def test_the_ring_carries_each_setting():
-    partitions = (Partition(GroupId(1), ("n1",)), Partition(GroupId(2), ("n1",)))
+    partitions = (Partition(PartitionId(1), ("n1",)), Partition(PartitionId(2), ("n1",)))
     keyspace = Keyspace(id=KeyspaceId(1), settings=Settings("shop", **ALL), partitions=partitions)
     assert decode_keyspace(encode_keyspace(keyspace, lambda group: None)) == keyspace
 

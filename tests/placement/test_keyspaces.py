@@ -4,14 +4,14 @@ import msgspec
 import pytest
 
 from kvstore.core.errors import InvalidRequest, KvError
-from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.core.ids import KeyspaceId, NodeId, PartitionId
 from kvstore.placement.hashing import partition_of
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings, check_settings
 
 CARTS = Keyspace(
     KeyspaceId(1),
     Settings("carts", partitions=2),
-    (Partition(GroupId(7), (NodeId("n1"), NodeId("n2"))), Partition(GroupId(8), (NodeId("n2"), NodeId("n1")))),
+    (Partition(PartitionId(7), (NodeId("n1"), NodeId("n2"))), Partition(PartitionId(8), (NodeId("n2"), NodeId("n1")))),
 )
 
 WRONG = [

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.errors import UnknownKeyspace
-from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, PartitionId, TimelineId
+from kvstore.core.ids import METADATA_GROUP, ClusterId, KeyspaceId, NodeId, PartitionId, PartitionNumber, TimelineId
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import NodeInfo
@@ -14,7 +14,7 @@ ROWS = ((N1, N2), (N2, N3), (N3, N1), (N1, N3))
 
 
 def keyspace(number: int, name: str, first_group: int) -> Keyspace:
-    partitions = tuple(Partition(GroupId(first_group + i), row) for i, row in enumerate(ROWS))
+    partitions = tuple(Partition(PartitionId(first_group + i), row) for i, row in enumerate(ROWS))
     return Keyspace(KeyspaceId(number), Settings(name, replicas=2, partitions=len(ROWS)), partitions)
 
 
@@ -33,18 +33,18 @@ def test_a_key_has_one_partition_with_its_group_and_replicas() -> None:
         p = CARTS.partition_of(key)
         assert RING.partition_of("carts", key) == CARTS.partitions[p]
         assert RING.replicas_of("carts", key) == ROWS[p]
-        assert RING.partition_of("users", key).group == 5 + p
+        assert RING.partition_of("users", key).id == 5 + p
 
 
 def test_a_group_is_found_again() -> None:
-    assert RING.place_of(GroupId(6)) == Place(USERS, PartitionId(1), USERS.partitions[1])
-    assert RING.place_of(GroupId(0)) is None, "the metadata group is no partition"
-    assert RING.place_of(GroupId(99)) is None
+    assert RING.place_of(PartitionId(6)) == Place(USERS, PartitionNumber(1), USERS.partitions[1])
+    assert RING.place_of(METADATA_GROUP) is None, "the metadata group is no partition"
+    assert RING.place_of(PartitionId(99)) is None
 
 
 def test_a_node_finds_its_groups() -> None:
-    assert RING.groups_on(N2) == [1, 2, 5, 6]
-    assert RING.groups_on(NodeId("stranger")) == []
+    assert RING.partition_ids_on(N2) == [1, 2, 5, 6]
+    assert RING.partition_ids_on(NodeId("stranger")) == []
 
 
 def test_keyspaces_by_name_and_id() -> None:
@@ -61,11 +61,11 @@ def test_an_unknown_keyspace_names_the_known_ones() -> None:
 
 
 def test_where_reports_every_step() -> None:
-    found = RING.where("carts", b"hello, world", {GroupId(1): N3, GroupId(2): N2})
+    found = RING.where("carts", b"hello, world", {PartitionId(1): N3, PartitionId(2): N2})
     assert found.hashed == 0x342FAC623A5EBC8E
     assert (found.partition, found.group, found.leader) == (0, 1, N3)
     assert [node.zone for node in found.replicas] == ["a", "b"]
-    assert str(RING.where("carts", b"hello, world", {GroupId(1): N2})) == (
+    assert str(RING.where("carts", b"hello, world", {PartitionId(1): N2})) == (
         "'hello, world' hash=0x342fac623a5ebc8e p00 group=1 n1 n2*"
     )
     assert RING.where("users", b"hello, world").leader is None
@@ -90,7 +90,7 @@ def test_a_ring_that_contradicts_itself_is_not_built() -> None:
         ring(CARTS, keyspace(2, "carts", 5))
     with pytest.raises(AssertionError, match="same id"):
         ring(CARTS, keyspace(1, "users", 5))
-    with pytest.raises(AssertionError, match="share a group"):
+    with pytest.raises(AssertionError, match="have the same id"):
         ring(CARTS, keyspace(2, "users", 4))
 
 

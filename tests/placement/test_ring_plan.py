@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.core.ids import KeyspaceId, NodeId, PartitionId
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.ring_plan import NodeLoad, ReplicaMove, RingPlan, plan_rows
@@ -249,7 +249,7 @@ def keyspaces(nodes: list[NodeInfo], count: int, partitions: int = 8) -> list[Ke
 
 
 def keyspace(number: int, rows: tuple[tuple[NodeId, ...], ...]) -> Keyspace:
-    partitions = tuple(Partition(GroupId(1 + number * len(rows) + i), row) for i, row in enumerate(rows))
+    partitions = tuple(Partition(PartitionId(1 + number * len(rows) + i), row) for i, row in enumerate(rows))
     return Keyspace(KeyspaceId(number), Settings(f"k{number}", partitions=len(rows)), partitions)
 
 

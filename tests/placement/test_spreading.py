@@ -45,7 +45,7 @@ class Model:
                     self.policy.on_usage(self.now_s * 1_000, node, NodeUsage(5_000, used, idle, counts))
             step = self.policy.next_step(self.now_s * 1_000, self.state.ring(), self.state.trial)
             if isinstance(step, PartitionMove):
-                self.state = handed_over(self.state, step.partition.group, step.target)
+                self.state = handed_over(self.state, step.partition.id, step.target)
             elif step != self.state.trial:
                 self.trials += [self.now_s] if self.state.trial is None else []
                 self.state = apply_change(self.state, SetTrial(step))

@@ -24,7 +24,7 @@ def cluster_of(nodes, *, others=0, **options):
 
 
 def groups(cluster):
-    return len({each.carrier for each in cluster.ring.keyspace("orders").partitions})
+    return len({each.shared_group for each in cluster.ring.keyspace("orders").partitions})
 
 
 def grow(cluster, count=1):

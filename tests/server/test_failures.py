@@ -49,7 +49,7 @@ def is_flushed(cluster: InProcessCluster, name: str) -> bool:
 
 
 def state_of(cluster: InProcessCluster, name: str):  # type: ignore[no-untyped-def]
-    host = cluster.runtimes[name].node.replicas.partition(cluster.group_of(b"key"))
+    host = cluster.runtimes[name].node.replicas.partition(cluster.partition_id_of(b"key"))
     assert host is not None
     return host.state
 
@@ -69,11 +69,11 @@ async def with_rotten_value(cluster: InProcessCluster, name: str) -> None:
 
 async def make_leader(cluster: InProcessCluster, name: str) -> None:
     """Request it until it holds: a replica that is not up to date, or not yet known to be up, is skipped."""
-    group = cluster.group_of(b"key")
+    partition_id = cluster.partition_id_of(b"key")
     async with asyncio.timeout(TIMEOUT_S):
-        while cluster.runtimes[name].node.leader_of(group) != name:
+        while cluster.runtimes[name].node.leader_of(partition_id) != name:
             with contextlib.suppress(grpc.aio.AioRpcError):
-                await cluster.admin(name).TransferLeader(admin_pb2.TransferLeaderRequest(group=group, to=name))
+                await cluster.admin(name).TransferLeader(admin_pb2.TransferLeaderRequest(group=partition_id, to=name))
             await asyncio.sleep(0.1)
 
 
@@ -98,7 +98,7 @@ async def test_a_damaged_value_on_a_follower_is_never_returned_and_is_repaired_b
 
 
 def damaged(cluster: InProcessCluster, name: str) -> bool:
-    host = cluster.runtimes[name].node.replicas.get(cluster.group_of(b"key"))
+    host = cluster.runtimes[name].node.replicas.get(cluster.partition_id_of(b"key"))
     assert host is not None
     return host.raft.damaged
 
@@ -106,11 +106,11 @@ def damaged(cluster: InProcessCluster, name: str) -> bool:
 async def test_a_client_gets_the_value_even_if_the_leader_has_a_damaged_one(cluster: InProcessCluster) -> None:
     name = cluster.leader_of(b"key")
     await with_rotten_value(cluster, name)
-    group = cluster.group_of(b"key")
+    partition_id = cluster.partition_id_of(b"key")
     await make_leader(cluster, name)
     async with AsyncClient(f"kv://{cluster.config(name).listen.client}", timeout=30) as db:  # type: ignore[union-attr]
         seen = []
-        while len(seen) < 2 or cluster.runtimes[name].node.leader_of(group) == name:
+        while len(seen) < 2 or cluster.runtimes[name].node.leader_of(partition_id) == name:
             try:
                 seen.append(await db.get("key"))
             except errors.Corruption:
@@ -129,8 +129,8 @@ async def test_damage_is_not_sent_in_a_snapshot(tmp_path: Path) -> None:
         kv = cluster.kv()
         for value in (b"old", b"precious"):
             await kv.Put(pb.PutRequest(key=b"key", value=value))
-        leader, group = cluster.leader_of(b"key"), cluster.group_of(b"key")
-        near = [key for key in (b"k%d" % i for i in range(2_000)) if cluster.group_of(key) == group][:100]
+        leader, partition_id = cluster.leader_of(b"key"), cluster.partition_id_of(b"key")
+        near = [key for key in (b"k%d" % i for i in range(2_000)) if cluster.partition_id_of(key) == partition_id][:100]
         for key in near:
             await kv.Put(pb.PutRequest(key=key, value=b"v"))
         await until(
@@ -151,8 +151,8 @@ async def test_damage_is_not_sent_in_a_snapshot(tmp_path: Path) -> None:
 
 def has_it(cluster: InProcessCluster, name: str) -> bool:
     node = cluster.runtimes[name].node
-    host = node.replicas.partition(cluster.group_of(b"key"))
-    if host is None or host.state is None or host.group_metadata.is_recovering:
+    host = node.replicas.partition(cluster.partition_id_of(b"key"))
+    if host is None or host.state is None or host.replica_metadata.is_recovering:
         return False
     try:
         return host.state.rows.read(b"key") is not None
@@ -165,7 +165,7 @@ def has_it(cluster: InProcessCluster, name: str) -> bool:
 
 @pytest.mark.parametrize("what", ["its log", "its ballot"])
 async def test_a_node_with_a_damaged_hard_state_recovers_from_the_others(cluster: InProcessCluster, what: str) -> None:
-    group = cluster.one.node.replicas.raft_group(cluster.group_of(b"key")).group
+    group = cluster.one.node.replicas.raft_group(cluster.partition_id_of(b"key")).id
     await cluster.stop("n2")
     start, end = log_range(group) if what == "its log" else (hard_state_key(group), hard_state_key(group) + b"\0")
     rot(cluster.folder / "n2", start, end)
@@ -177,7 +177,7 @@ async def test_a_node_with_a_damaged_hard_state_recovers_from_the_others(cluster
     await cluster.ready()
     host = cluster.runtimes["n2"].node.replicas.get(group)
     assert host is not None
-    await until(lambda: not host.group_metadata.is_recovering, "it never became a voter again")
+    await until(lambda: not host.replica_metadata.is_recovering, "it never became a voter again")
     await cluster.kv().Put(pb.PutRequest(key=b"key", value=b"new", acks=pb.ACKS_ALL))
     found = await cluster.kv("n2").Get(pb.GetRequest(key=b"key"))
     assert found.record.value == b"new"
@@ -186,7 +186,7 @@ async def test_a_node_with_a_damaged_hard_state_recovers_from_the_others(cluster
 async def test_a_node_that_cannot_read_its_metadata_gets_it_from_a_peer(cluster: InProcessCluster) -> None:
     host = cluster.runtimes["n2"].node.replicas.get(METADATA_GROUP)
     assert host is not None
-    row = meta_key(host.group_metadata.data_id)
+    row = meta_key(host.replica_metadata.data_id)
     await cluster.stop("n2")
     rot(cluster.folder / "n2", row, row + b"\0")
     await cluster.start("n2")
@@ -200,7 +200,7 @@ async def test_a_single_node_that_cannot_read_its_metadata_does_not_start_and_re
     async with running_cluster(tmp_path, 1, storage=StorageConfig(flush_interval_ms=10)) as cluster:
         host = cluster.runtimes["n1"].node.replicas.metadata_group
         await until(lambda: host.state.flushed.index > 0, "the metadata is flushed")
-        row = meta_key(host.group_metadata.data_id)
+        row = meta_key(host.replica_metadata.data_id)
         await cluster.stop("n1")
         rot(cluster.folder / "n1", row, row + b"\0")
         for _ in range(2):
@@ -250,7 +250,7 @@ async def test_a_full_cluster_accepts_only_deletes_reports_that_and_recovers(tmp
 def facts(runtime: NodeRuntime) -> tuple[object, ...]:
     """Return the state of a full node, for the message of a failed test."""
     node, groups = runtime.node, list(runtime.node.replicas.all())
-    behind = [(host.group, host.raft.last.index - host.raft.commit) for host in groups if host.raft.is_leader]
+    behind = [(host.id, host.raft.last.index - host.raft.commit) for host in groups if host.raft.is_leader]
     size = runtime.engine.size_bytes(), runtime.engine.is_full()
     return (
         size,

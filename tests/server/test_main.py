@@ -95,8 +95,10 @@ async def test_a_clean_shutdown_hands_every_leadership_over_first(tmp_path: Path
         others = [runtime for name, runtime in cluster.runtimes.items() if name != leader]
         await cluster.runtimes[leader].transfer_leaderships()
         assert cluster.runtimes[leader].node.leads_nothing
-        group = cluster.group_of(b"key")
-        await until(lambda: any(runtime.node.leader_of(group) not in (None, leader) for runtime in others), "no heir")
+        partition_id = cluster.partition_id_of(b"key")
+        await until(
+            lambda: any(runtime.node.leader_of(partition_id) not in (None, leader) for runtime in others), "no heir"
+        )
         await cluster.stop(leader)
         survivor = next(iter(cluster.runtimes))
         await until(lambda: cluster.runtimes[survivor].node.is_ready, "the others never got ready")

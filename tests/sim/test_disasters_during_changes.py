@@ -11,13 +11,13 @@ from kvstore.node.members import disaster_recovery
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.recovery_plan import Loss
 from kvstore.server.admin.recovery import Recovery
-from kvstore.storage.group_metadata import load_metadata
+from kvstore.storage.replica_metadata import load_metadata
 from kvstore.testing import SimCluster
 
 VALUES = {f"key {number}".encode(): b"%d" % number for number in range(10)}
 
 
-def groups_of(cluster, name):
+def replicas_on(cluster, name):
     return cluster._machine(name).node.replicas
 
 
@@ -41,9 +41,9 @@ def filled(cluster, **settings):
 
 def move_until(cluster, db, group, after, step):
     """Begin a change, and return when the leader of group 0 has this step."""
-    groups = groups_of(cluster, groups_of(cluster, "n1").metadata_group.raft.leader)
+    replicas = replicas_on(cluster, replicas_on(cluster, "n1").metadata_group.raft.leader)
     db.cluster.move(group, after)
-    cluster.run(until(lambda: any(each.present_step.name == step for each in groups.metadata.changes)))
+    cluster.run(until(lambda: any(each.present_step.name == step for each in replicas.metadata.changes)))
 
 
 def check_values(cluster):
@@ -68,8 +68,8 @@ def interrupt(monkeypatch, db, *lost):
 def test_a_partition_is_adopted_before_its_source_continues_on_another_node(monkeypatch):
     with SimCluster(5, seed=1) as cluster:
         _, partition = filled(cluster, replicas=5)
-        groups = groups_of(cluster, "n1")
-        leaders = {groups.metadata_group.raft.leader, partition.replicas[0]}
+        replicas = replicas_on(cluster, "n1")
+        leaders = {replicas.metadata_group.raft.leader, partition.replicas[0]}
         first, second, to = [name for name in cluster.nodes if name not in leaders][:3]
         hand_over = cluster.run(hand_over_until_decided(cluster, partition.group, to, first))
         lost = [name for name in cluster.nodes if name not in (first, second)]
@@ -80,7 +80,7 @@ def test_a_partition_is_adopted_before_its_source_continues_on_another_node(monk
         def state_of(host, real=disaster_recovery._state_of):
             """The logs are equal. Report one of each group as longer."""
             state = real(host)
-            is_longer = newest.get(host.group) == host.raft.me
+            is_longer = newest.get(host.id) == host.raft.me
             return replace(state, last=state.last._replace(index=state.last.index + is_longer))
 
         monkeypatch.setattr(disaster_recovery, "_state_of", state_of)
@@ -91,10 +91,10 @@ def test_a_partition_is_adopted_before_its_source_continues_on_another_node(monk
 
 async def hand_over_until_decided(cluster, partition, to, observer):
     task = asyncio.create_task(cluster.async_client().hand_over(partition, to))
-    groups = groups_of(cluster, observer)
-    await until(lambda: groups.hand_over and groups.hand_over.stage == Stage.ADOPTING)
+    replicas = replicas_on(cluster, observer)
+    await until(lambda: replicas.hand_over and replicas.hand_over.stage == Stage.ADOPTING)
     task.cancel()
-    return groups.hand_over
+    return replicas.hand_over
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_the_new_replica_continues_if_the_former_one_is_lost(mode):
         db, partition = filled(cluster, mode=mode, replicas=1)
         new, other = [name for name in cluster.nodes if name != partition.replicas[0]]
         move_until(cluster, db, partition.group, [new], "copying")
-        cluster.run(until(lambda: not groups_of(cluster, new).by_id(partition.group).group_metadata.is_recovering))
+        cluster.run(until(lambda: not replicas_on(cluster, new).by_id(partition.group).replica_metadata.is_recovering))
         cluster.kill(partition.replicas[0], other)
         cluster.sleep(2)
         cluster.client().cluster.recover(partition.replicas[0], other)
@@ -135,7 +135,7 @@ def test_the_new_replica_continues_if_the_former_one_is_lost(mode):
 def test_a_switch_to_a_dead_node_ends():
     with SimCluster(4, seed=3, replicas=1) as cluster:
         db, partition = filled(cluster, replicas=1)
-        leader = groups_of(cluster, "n1").metadata_group.raft.leader
+        leader = replicas_on(cluster, "n1").metadata_group.raft.leader
         new = next(name for name in cluster.nodes if name not in (leader, *partition.replicas))
         move_until(cluster, db, partition.group, [new], "switching")
         cluster.kill(new, partition.replicas[0])  # before the joint configuration is logged
@@ -144,7 +144,7 @@ def test_a_switch_to_a_dead_node_ends():
         db.cluster.leave(new)
         db.cluster.commit(force=True)
         cluster.sleep(3)
-        assert not groups_of(cluster, leader).metadata.changes
+        assert not replicas_on(cluster, leader).metadata.changes
         assert db.keyspace("data").partitions()[0].replicas == partition.replicas
         assert db.keyspace("data").get_many(VALUES) == VALUES
 
@@ -165,7 +165,7 @@ def test_a_change_is_cancelled_if_its_result_would_have_no_living_majority():
 def test_a_forced_voter_does_not_continue_the_change_that_removes_it(monkeypatch, step):
     with SimCluster(3, seed=4) as cluster:
         db, _ = filled(cluster)
-        survivor = groups_of(cluster, "n1").metadata_group.raft.leader
+        survivor = replicas_on(cluster, "n1").metadata_group.raft.leader
         lost = [name for name in cluster.nodes if name != survivor]
         move_until(cluster, db, METADATA_GROUP, lost, step)
         cluster.kill(*lost)
@@ -199,8 +199,8 @@ def test_a_replica_that_is_newer_than_the_metadata_on_disk_is_deleted_after_its_
     with SimCluster(4, seed=6, replicas=1) as cluster:
         db, partition = filled(cluster, replicas=4)
         node, rest = partition.replicas[3], partition.replicas[:3]
-        group = groups_of(cluster, node).metadata.keyspaces.carrier_of(partition.group)
-        assert groups_of(cluster, node).metadata_group.state.on_disk.next_group <= group
+        group = replicas_on(cluster, node).metadata.keyspaces.shared_group_of(partition.group)
+        assert replicas_on(cluster, node).metadata_group.state.on_disk.next_group <= group
         cluster.kill(node)
         cluster.sleep(2)
         db.cluster.move(group, rest)

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.faults import (
     ClientWeather,
     ClockDrift,
@@ -40,15 +40,15 @@ class Lab:
         ring = self.cluster.ring
         assert ring is not None
         (keyspace,) = ring.keyspaces
-        self.group: GroupId = keyspace.partitions[0].group
+        self.partition_id: PartitionId = keyspace.partitions[0].id
         self.key = next(key for key in (b"%d" % number for number in range(99)) if keyspace.partition_of(key) == 0)
-        assert self.cluster.run_for(5 * SECOND, lambda: self.cluster.leader_of(self.group) is not None)
+        assert self.cluster.run_for(5 * SECOND, lambda: self.cluster.leader_of(self.partition_id) is not None)
         self.client = RawClient(self.cluster, "client", self.leader.name, RawClientBehavior(stays_at_home=True))
         assert isinstance(self.write(), Written)
 
     @property
     def leader(self) -> Machine:
-        leader = self.cluster.leader_of(self.group)
+        leader = self.cluster.leader_of(self.partition_id)
         assert leader is not None
         return self.cluster.machines[leader]
 
@@ -61,7 +61,7 @@ class Lab:
     def request(self) -> WriteRequest:
         self.sequence += 1
         return WriteRequest(
-            self.group, encode(batch_of(1, 0, [Command(self.sequence, Kind.PUT, self.key, self.value)]))
+            self.partition_id, encode(batch_of(1, 0, [Command(self.sequence, Kind.PUT, self.key, self.value)]))
         )
 
     def begin_write(self) -> tuple[RawCall, list[Answer | None]]:
@@ -157,7 +157,7 @@ def test_a_follower_with_a_full_disk_takes_no_majority_down_and_catches_up(lab: 
 def lag_of(lab: Lab, follower: Machine) -> int:
     """Entries of the leader that a follower has not on disk."""
     assert lab.leader.node is not None
-    host = lab.leader.node.replicas.raft_group(lab.group)
+    host = lab.leader.node.replicas.raft_group(lab.partition_id)
     assert host is not None
     return host.raft.last.index - next(each.match for each in host.raft.followers() if each.peer == follower.name)
 

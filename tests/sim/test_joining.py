@@ -35,7 +35,7 @@ def wait(sim, holds):
 
 def serves(machine):
     node = machine.node
-    return node is not None and node.is_ready and not node.replicas.metadata_group.group_metadata.is_recovering
+    return node is not None and node.is_ready and not node.replicas.metadata_group.replica_metadata.is_recovering
 
 
 def started(nodes=3, seed=0):

@@ -159,7 +159,7 @@ def test_a_wiped_machine_comes_back_as_another_incarnation_and_recovers() -> Non
     assert node is not None and node.identity.wiped
     assert cluster.run_for(
         20 * SECOND,
-        lambda: bool(node.replicas.ring) and all(not h.group_metadata.is_recovering for h in node.replicas.all()),
+        lambda: bool(node.replicas.ring) and all(not h.replica_metadata.is_recovering for h in node.replicas.all()),
     )
 
 

@@ -6,14 +6,14 @@ import pytest
 
 from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, Term
+from kvstore.core.ids import Index, ReplicaSetId, Term
 from kvstore.core.log_entries import Entry
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import LOG, log_key
 from kvstore.storage.memory_engine import MemoryEngine
 
-GROUP, LAST_GROUP = GroupId(7), GroupId((1 << 32) - 1)
+GROUP, LAST_GROUP = ReplicaSetId(7), ReplicaSetId((1 << 32) - 1)
 
 
 def entry(index: int, term: int = 1, payload: bytes = b"") -> Entry:
@@ -29,25 +29,25 @@ def engine() -> MemoryEngine:
     """With a log of entries 1 to 9 in groups around ours, so that nothing may spill over."""
     engine, batch = MemoryEngine(), DiskBatch()
     for group in (6, 7, 8, LAST_GROUP):
-        entry_log.append(batch, GroupId(group), entries(1, 9), None)
+        entry_log.append(batch, ReplicaSetId(group), entries(1, 9), None)
     engine.commit(batch)
     return engine
 
 
-def load(engine: MemoryEngine, after: int = 0, group: GroupId = GROUP) -> list[Entry]:
+def load(engine: MemoryEngine, after: int = 0, group: ReplicaSetId = GROUP) -> list[Entry]:
     return entry_log.load(engine, group, Index(after))
 
 
 def assert_the_others_are_whole(engine: MemoryEngine) -> None:
     for group in (6, 8, LAST_GROUP):
-        assert load(engine, 0, GroupId(group)) == entries(1, 9)
+        assert load(engine, 0, ReplicaSetId(group)) == entries(1, 9)
 
 
 def test_what_was_appended_is_loaded(engine: MemoryEngine) -> None:
     assert load(engine) == entries(1, 9)
     assert load(engine, after=4) == entries(5, 9)
     assert load(engine, after=9) == []
-    assert load(engine, group=GroupId(99)) == []
+    assert load(engine, group=ReplicaSetId(99)) == []
 
 
 def test_empty_payloads_and_large_terms(engine: MemoryEngine) -> None:
@@ -91,7 +91,7 @@ def test_resetting_drops_it_all_also_for_the_last_group_there_can_be(engine: Mem
         entry_log.reset(batch, group)
         engine.commit(batch)
         assert load(engine, group=group) == []
-    assert load(engine, group=GroupId(8)) == entries(1, 9)
+    assert load(engine, group=ReplicaSetId(8)) == entries(1, 9)
 
 
 def test_a_missing_row_is_named(engine: MemoryEngine) -> None:

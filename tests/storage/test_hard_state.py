@@ -8,14 +8,14 @@ from hypothesis import strategies as st
 
 from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, NodeId, Term
+from kvstore.core.ids import NodeId, ReplicaSetId, Term
 from kvstore.core.log_entries import INITIAL_HARD_STATE, HardState
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.entry_log import load_hard_state, put_hard_state
 from kvstore.storage.keys import HARD_STATE, hard_state_key
 from kvstore.storage.memory_engine import MemoryEngine
 
-GROUP = GroupId(3)
+GROUP = ReplicaSetId(3)
 HARD_STATES = st.builds(HardState, st.integers(0, (1 << 64) - 1), st.none() | st.text(max_size=64))
 
 
@@ -30,7 +30,7 @@ def engine_with(*hard_states: HardState) -> MemoryEngine:
 
 def test_a_group_that_never_voted() -> None:
     assert load_hard_state(MemoryEngine(), GROUP) == INITIAL_HARD_STATE
-    assert load_hard_state(engine_with(HardState(Term(1), NodeId("n1"))), GroupId(4)) == INITIAL_HARD_STATE
+    assert load_hard_state(engine_with(HardState(Term(1), NodeId("n1"))), ReplicaSetId(4)) == INITIAL_HARD_STATE
 
 
 @given(HARD_STATES, HARD_STATES)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, Term
+from kvstore.core.ids import Index, ReplicaSetId, Term
 from kvstore.core.log_entries import Entry, HardState
 from kvstore.storage import entry_log, journal
 from kvstore.storage.engine import DiskBatch, Operation
@@ -17,7 +17,7 @@ from kvstore.storage.journal import JournalPosition, encode_record, load_positio
 from kvstore.storage.keys import JOURNAL_POSITION, hard_state_key, log_key, log_range, meta_key
 from kvstore.storage.memory_engine import MemoryEngine
 
-G = GroupId(1)
+G = ReplicaSetId(1)
 SALT = 0xA5A5_1234
 SIZE = 4_096
 

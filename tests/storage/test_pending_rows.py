@@ -3,13 +3,13 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, ReplicaSetId
 from kvstore.storage.engine import DiskBatch, Operation
 from kvstore.storage.journal import PendingRows
 from kvstore.storage.keys import hard_state_key, log_key, log_range
 from kvstore.storage.memory_engine import MemoryEngine
 
-GROUPS = [GroupId(1), GroupId(2), GroupId(0x6C6C6C6C)]
+GROUPS = [ReplicaSetId(1), ReplicaSetId(2), ReplicaSetId(0x6C6C6C6C)]
 KEYS = [*map(hard_state_key, GROUPS), *(log_key(group, Index(index)) for group in GROUPS for index in range(6))]
 VALUES = st.binary(max_size=3)
 

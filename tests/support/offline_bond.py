@@ -63,7 +63,7 @@ class Bond:
         """None deletes the key."""
         self.sequence += 1
         command = Command(self.sequence, (Kind.DELETE if value is None else Kind.PUT).value, key, value or b"")
-        request = WriteRequest(machine.node.ring.partition_of("notes", key).group, encode(batch_of(7, 0, [command])))
+        request = WriteRequest(machine.node.ring.partition_of("notes", key).id, encode(batch_of(7, 0, [command])))
         machine.request(self.cluster.new_handle(), request, 1_000, lambda answer: None)
 
     def records(self, machine: Machine) -> list[dict[bytes, bytes]]:
@@ -71,7 +71,7 @@ class Bond:
         node = machine.node
         if node is None or node.ring is None:
             return []
-        hosts = [node.replicas.multileader_partition(part.group) for part in node.ring.keyspace("notes").partitions]
+        hosts = [node.replicas.multileader_partition(part.id) for part in node.ring.keyspace("notes").partitions]
         return [dict(host.state.page(b"", b"", 10_000, 1 << 30)[0]) for host in hosts if host is not None]
 
     def is_even(self) -> bool:

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.core.log_entries import batches_of
 from kvstore.node.effects import Forward
 from kvstore.node.requests.messages import WriteRequest, Written
@@ -17,13 +17,13 @@ def test_a_batch_with_unknown_fields_reaches_every_log_without_them() -> None:
     request = cluster.put(b"key", b"value")
     newer = msgspec.msgpack.encode([*msgspec.msgpack.decode(request.commands), [], "a field of tomorrow"])
     forward = Forward(1, 5_000, WriteRequest(request.group, newer))
-    [frame] = FrameReader().feed(encode_frame([(GroupId(0), forward)]))
+    [frame] = FrameReader().feed(encode_frame([(METADATA_GROUP, forward)]))
     [(_, received)] = decode_messages(frame)
     assert received == forward
     follower = next(name for name in cluster.names if name != cluster.leader_of(b"key"))
     assert isinstance(cluster.answer(NodeId(follower), forward.request), Written)
     cluster.run(1_000)
-    group = cluster.nodes[follower].replicas.raft_group(request.group).group
+    group = cluster.nodes[follower].replicas.raft_group(request.group).id
     for engine in cluster.engines.values():
         entries = load(engine, group, 0)
         assert request.commands in [batch for entry in entries if entry.payload for batch in batches_of(entry.payload)]

@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from kvstore.core.errors import MalformedFrame
-from kvstore.core.ids import GroupId, Incarnation, NodeId, Term
+from kvstore.core.ids import Incarnation, NodeId, ReplicaSetId, Term
 from kvstore.node.effects import Addressed
 from kvstore.replication.leaderless.messages import Store
 from kvstore.replication.raft.messages import TimeoutNow, VoteReply
@@ -27,7 +27,7 @@ from tests.support.wire.messages import ADDRESSED
 
 TICKS = st.lists(st.lists(ADDRESSED, max_size=4), max_size=4)
 SLOW = settings(suppress_health_check=[HealthCheck.too_slow])
-ONE: list[Addressed] = [(GroupId(3), VoteReply(Term(2), True))]
+ONE: list[Addressed] = [(ReplicaSetId(3), VoteReply(Term(2), True))]
 
 
 @SLOW
@@ -47,7 +47,7 @@ def test_any_cutting_of_the_stream_gives_the_same_frames(ticks: list[list[Addres
 @pytest.mark.detects("frames-are-checked")
 def test_any_flipped_bit_is_malformed_or_nothing(data: st.DataObject) -> None:
     """Nothing: a larger length makes the reader wait for more. What never comes out is a frame."""
-    frame = bytearray(encode_frame([*ONE, (GroupId(9), TimeoutNow(Term(77)))]))
+    frame = bytearray(encode_frame([*ONE, (ReplicaSetId(9), TimeoutNow(Term(77)))]))
     frame[data.draw(st.integers(0, len(frame) - 1))] ^= 1 << data.draw(st.integers(0, 7))
     try:
         received = FrameReader().feed(bytes(frame))
@@ -59,7 +59,7 @@ def test_any_flipped_bit_is_malformed_or_nothing(data: st.DataObject) -> None:
 @given(st.data())
 def test_a_frame_with_a_damaged_length_is_not_waited_for(data: st.DataObject) -> None:
     """The peer would lose megabytes: its next frames begin where the rest of the damaged frame should be."""
-    frame = encode_frame([*ONE, (GroupId(9), TimeoutNow(Term(77)))])
+    frame = encode_frame([*ONE, (ReplicaSetId(9), TimeoutNow(Term(77)))])
     damaged = bytearray(frame)
     damaged[data.draw(st.integers(0, 3))] ^= 1 << data.draw(st.integers(0, 7))
     reader = FrameReader()
@@ -72,7 +72,7 @@ def test_a_frame_with_a_damaged_length_is_not_waited_for(data: st.DataObject) ->
 
 def test_a_long_frame_is_inspected_and_waited_for() -> None:
     newer = pb.Frame.FromString(b"\x18\x05" + b"\xa2\x06\x03new").SerializeToString()  # numbers, and field 100
-    ticks = [(GroupId(i), VoteReply(Term(1 << i), True)) for i in range(60)]
+    ticks = [(ReplicaSetId(i), VoteReply(Term(1 << i), True)) for i in range(60)]
     body = encode_frame(ticks)[HEAD.size :] + newer
     reader, stream = FrameReader(), HEAD.pack(len(body), crc32(body)) + body
     received = [frame for at in range(0, len(stream), 7) for frame in reader.feed(stream[at : at + 7])]
@@ -113,7 +113,7 @@ def test_the_longest_frame_is_waited_for() -> None:
 
 def test_a_step_that_is_more_than_a_frame_may_hold_is_cut_into_several() -> None:
     """A reader would end the connection because of it, and the next one too: the peers would never reconnect."""
-    ticks: list[Addressed] = [(GroupId(i), VoteReply(Term(i), True)) for i in range(100)]
+    ticks: list[Addressed] = [(ReplicaSetId(i), VoteReply(Term(i), True)) for i in range(100)]
     cut = encode_frames(ticks, bytes_max=64)
     assert len(cut) > 5 and all(len(frame) <= 64 + HEAD.size for frame in cut)
     reader = FrameReader()
@@ -140,5 +140,5 @@ def test_a_message_of_a_newer_version_is_skipped_and_the_others_are_read() -> No
 
 def test_a_message_that_fits_into_no_frame_is_dropped_alone(monkeypatch):
     monkeypatch.setattr("kvstore.wire.frames.FRAME_BYTES_MAX", 100)
-    small, large = (GroupId(1), Store(1, [(b"k", b"v")])), (GroupId(1), Store(2, [(b"k", bytes(100))]))
+    small, large = (ReplicaSetId(1), Store(1, [(b"k", b"v")])), (ReplicaSetId(1), Store(2, [(b"k", bytes(100))]))
     assert encode_frames([small, large, small], 50) == [encode_frame([small, small])]

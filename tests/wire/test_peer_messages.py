@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvstore.core.errors import MalformedFrame
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.node.effects import Forward, PeerMessage
 from kvstore.node.requests.messages import ReadRequest
 from kvstore.v1 import peer_pb2 as pb
@@ -30,7 +30,7 @@ def test_there_is_a_strategy_for_every_message_and_a_field_for_it() -> None:
 @settings(max_examples=30, suppress_health_check=[HealthCheck.too_slow])
 @given(data=st.data())
 def test_every_message_round_trips(kind: type[Any], data: st.DataObject) -> None:
-    addressed = (GroupId(7), data.draw(BY_KIND[kind]))
+    addressed = (PartitionId(7), data.draw(BY_KIND[kind]))
     frames = FrameReader().feed(encode_frame([addressed]))
     assert [decode_messages(frame) for frame in frames] == [[addressed]]
 
@@ -115,6 +115,6 @@ def test_a_forward_without_a_request_is_malformed() -> None:
 
 def test_a_deadline_beyond_what_fits_becomes_the_longest_that_does() -> None:
     wire = pb.Addressed()
-    put_message(wire, Forward(1, 1 << 40, ReadRequest(GroupId(1), [])))
+    put_message(wire, Forward(1, 1 << 40, ReadRequest(PartitionId(1), [])))
     forward = decode_message(wire)
     assert isinstance(forward, Forward) and forward.deadline_ms == (1 << 32) - 1

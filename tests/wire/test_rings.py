@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
+from kvstore.core.ids import ClusterId, KeyspaceId, NodeId, PartitionId, TimelineId
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
@@ -21,13 +21,13 @@ SETTINGS = st.builds(
 
 @st.composite
 def rings(draw: st.DrawFn) -> Ring:
-    keyspaces, group = [], 1
+    keyspaces, partition_id = [], 1
     for number, settings in enumerate(draw(st.lists(SETTINGS, max_size=3, unique_by=lambda one: one.name)), 1):
         partitions = []
         for _ in range(settings.partitions):
             replicas = draw(st.permutations([node.id for node in NODES]))[: settings.replicas]
-            partitions.append(Partition(GroupId(group), tuple(replicas)))
-            group += 1
+            partitions.append(Partition(PartitionId(partition_id), tuple(replicas)))
+            partition_id += 1
         keyspaces.append(Keyspace(KeyspaceId(number), settings, tuple(partitions)))
     epoch, timeline = draw(st.integers(1, 1 << 40)), draw(st.integers(1, (1 << 32) - 1))
     return Ring(epoch=epoch, cluster=ClusterId("demo"), timeline=TimelineId(timeline), nodes=NODES, keyspaces=keyspaces)

@@ -41,9 +41,9 @@ def _skipping(is_skipped: Callable[[bytes, bytes | None], bool]) -> Callable[[Me
 
 
 def _open_unfenced(original: Method) -> Method:
-    def open_replica(self: ReplicaLifecycle, batch: DiskBatch, group: Any, *others: Any) -> None:
-        original(self, batch, group, *others)
-        if (parent := self._replicas.causal_partition(group)) is not None:
+    def open_replica(self: ReplicaLifecycle, batch: DiskBatch, partition_id: Any, *others: Any) -> None:
+        original(self, batch, partition_id, *others)
+        if (parent := self._replicas.causal_partition(partition_id)) is not None:
             parent.follow_split(None, is_sealed=False)
 
     return open_replica
@@ -53,8 +53,8 @@ def _lift_by_timer(original: Method) -> Method:
     def step(self: SplitMember, out: StepOutput, *, is_heartbeat: bool) -> None:
         original(self, out, is_heartbeat=is_heartbeat)
         since: dict[SplitPosition, Millis] = vars(self).setdefault("since", {})
-        for group, copy in self._copies.by_parent.items():
-            parent = self._replicas.causal_partition(group)
+        for partition_id, copy in self._copies.by_parent.items():
+            parent = self._replicas.causal_partition(partition_id)
             waited_ms = out.now.monotonic - since.setdefault(copy.record.position, out.now.monotonic)
             if parent is not None and parent.is_fenced and waited_ms > FENCE_MS:
                 parent.follow_split(None, is_sealed=False)
@@ -63,9 +63,9 @@ def _lift_by_timer(original: Method) -> Method:
 
 
 def _keep_actor(original: Method) -> Method:
-    def open_replica(self: ReplicaLifecycle, batch: DiskBatch, group: Any, *others: Any) -> None:
-        original(self, batch, group, *others)
-        if isinstance(opened := self._replicas.by_id(group), LeaderlessPartition):
+    def open_replica(self: ReplicaLifecycle, batch: DiskBatch, partition_id: Any, *others: Any) -> None:
+        original(self, batch, partition_id, *others)
+        if isinstance(opened := self._replicas.by_id(partition_id), LeaderlessPartition):
             actors = vars(self).setdefault("actors", {})
             first_actor = actors.setdefault(opened.keyspace.name, opened.replica.actor)
             if opened.keyspace.ancestors:

@@ -20,7 +20,7 @@ def _ignore_end(partitions_in: Callable[..., Sequence[int]]) -> Callable[..., Se
 
 
 def _ignore_partitions(check: Callable[..., None]) -> Callable[..., None]:
-    return lambda self, timeline, keyspace, groups: check(self, timeline, keyspace, ())
+    return lambda self, timeline, keyspace, partition_ids: check(self, timeline, keyspace, ())
 
 
 def _ignore_hash_tags(check: Callable[..., None]) -> Callable[..., None]:

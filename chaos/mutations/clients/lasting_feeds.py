@@ -7,12 +7,12 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.client.aio.group_leases import PartitionAssignment
 from kvstore.client.recipes.mirror_state import MirrorState
 from kvstore.core.change_feed import RecentWrites
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.node.feeds.reader_hold import ReaderHold
 from kvstore.node.leaderless.retained_log import RetainedLog
 
 
-async def _write_no_start(self: PartitionAssignment, group: GroupId) -> None:
+async def _write_no_start(self: PartitionAssignment, partition_id: PartitionId) -> None:
     return
 
 

@@ -79,7 +79,9 @@ RULES = (
     Rule(
         "backup-closes-its-instant",
         "A backup reads each log until no write or transaction can take effect before its instant.",
-        wrap_with(BackupApi, "_mark_at_leader", lambda mark: lambda self, group, _, ms: mark(self, group, 0, ms)),
+        wrap_with(
+            BackupApi, "_mark_at_leader", lambda mark: lambda self, partition_id, _, ms: mark(self, partition_id, 0, ms)
+        ),
     ),
     Rule(
         "backup-closes-clocks",

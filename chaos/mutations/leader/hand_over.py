@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wrap_with
 from kvstore.core.hybrid_clock import HybridClock
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.log_entries import AdoptPartition, Seal
 from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.partition_group import PartitionGroup
@@ -26,15 +26,15 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive
 
 
-def _write_while_sealing(self: PartitionChanges, partition: GroupId, state: PartitionState | None) -> bool:
+def _write_while_sealing(self: PartitionChanges, partition: PartitionId, state: PartitionState | None) -> bool:
     return state is not None
 
 
-def _ignore_seal(self: PartitionGroup, partition: GroupId) -> object:
+def _ignore_seal(self: PartitionGroup, partition: PartitionId) -> object:
     return self._state.partition(partition) if isinstance(self._state, SharedState) else self._state
 
 
-def _unflushed_seal(self: PartitionGroup, partition: GroupId) -> Seal | None:
+def _unflushed_seal(self: PartitionGroup, partition: PartitionId) -> Seal | None:
     return self.seals().get(partition)
 
 
@@ -56,7 +56,7 @@ def _without_offset(open_state: Callable[..., PartitionState]) -> Callable[..., 
 
 def _lose_archived_writes(add: Callable[..., None]) -> Callable[..., None]:
     def broken(
-        self: FeedArchive, batch: DiskBatch, partition: GroupId, after: int, upto: int, writes: Any = ()
+        self: FeedArchive, batch: DiskBatch, partition: PartitionId, after: int, upto: int, writes: Any = ()
     ) -> None:
         add(self, batch, partition, after, upto, writes[:-1])
 
@@ -77,7 +77,7 @@ RULES = (
     Rule(
         "no-reads-after-the-seal",
         "A replica that has applied a seal serves no reads of the partition.",
-        replace_with(LeaderPartitionReads, "state", property(lambda self: _ignore_seal(self.carrier, self.group))),
+        replace_with(LeaderPartitionReads, "state", property(lambda self: _ignore_seal(self.raft_group, self.id))),
     ),
     Rule(
         "seal-on-disk",

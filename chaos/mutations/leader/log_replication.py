@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.ids import Index, Millis, ReplicaSetId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.replicas.log_compaction import LogCompaction
 from kvstore.node.step_output import StepOutput
@@ -16,8 +16,8 @@ from kvstore.replication.raft.log import Log
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import GroupMetadata
 from kvstore.storage.memory_engine import MemoryEngine
+from kvstore.storage.replica_metadata import ReplicaMetadata
 
 
 def _commit_older_terms(advance: Callable[..., None]) -> Callable[..., None]:
@@ -74,14 +74,16 @@ def _accept_any_previous(has: Callable[..., bool]) -> Callable[..., bool]:
 
 
 def _keep_conflicting_suffix(append: Callable[..., None]) -> Callable[..., None]:
-    def broken(batch: DiskBatch, group: GroupId, entries: Iterable[Entry], truncate_from: Index | None) -> None:
-        append(batch, group, entries, None)
+    def broken(
+        batch: DiskBatch, replica_set_id: ReplicaSetId, entries: Iterable[Entry], truncate_from: Index | None
+    ) -> None:
+        append(batch, replica_set_id, entries, None)
 
     return broken
 
 
-def _keep_log_start(self: GroupMetadata, mark: LogPosition) -> GroupMetadata:
-    return GroupMetadata(self.staging, self.log_start, self.voter_status)
+def _keep_log_start(self: ReplicaMetadata, mark: LogPosition) -> ReplicaMetadata:
+    return ReplicaMetadata(self.staging, self.log_start, self.voter_status)
 
 
 def _compact_unflushed(self: LogCompaction, out: StepOutput, *, whole: bool = False) -> None:
@@ -152,7 +154,7 @@ RULES = (
     Rule(
         "image-has-its-mark",
         "An installed snapshot replaces the log up to the snapshot's last entry.",
-        replace_with(GroupMetadata, "with_installed_snapshot", _keep_log_start),
+        replace_with(ReplicaMetadata, "with_installed_snapshot", _keep_log_start),
     ),
     Rule(
         "image-is-an-instant",

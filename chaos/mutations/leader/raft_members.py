@@ -17,7 +17,7 @@ from kvstore.replication.raft.configuration_log import ConfigurationLog
 from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.leader import LeaderState
 from kvstore.replication.raft.replica import RaftReplica
-from kvstore.storage.group_metadata import GroupMetadata
+from kvstore.storage.replica_metadata import ReplicaMetadata
 
 
 def _reached_by_new_voters(self: Configuration, values: Mapping[NodeId, int]) -> int:
@@ -112,8 +112,8 @@ def _answer_while_uncommitted(on_recovery_query: Callable[..., None]) -> Callabl
     return broken
 
 
-def _create_voter(create_row: Callable[..., GroupMetadata]) -> Callable[..., GroupMetadata]:
-    def broken(*args: Any) -> GroupMetadata:
+def _create_voter(create_row: Callable[..., ReplicaMetadata]) -> Callable[..., ReplicaMetadata]:
+    def broken(*args: Any) -> ReplicaMetadata:
         created = create_row(*args)
         return created.with_voter_status(VoterStatus.VOTER) if created.joined else created
 
@@ -152,7 +152,7 @@ RULES = (
     Rule(
         "configuration-is-stored",
         "The configuration at the start of a log is stored with it.",
-        replace_with(GroupMetadata, "with_configuration", lambda self, configuration: self),
+        replace_with(ReplicaMetadata, "with_configuration", lambda self, configuration: self),
     ),
     Rule(
         "change-after-own-entry",

@@ -6,7 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_true, wrap_with
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.state import joint_transactions, shared_entry
@@ -48,8 +48,8 @@ def _discard_for_any_snapshot(discard: Callable[..., bool]) -> Callable[..., boo
 
 
 def _apply_again(partition: Callable[..., Any]) -> Callable[..., Any]:
-    def broken(self: SharedState, number: GroupId) -> PartitionState | None:
-        state: PartitionState | None = partition(self, number)
+    def broken(self: SharedState, partition_id: PartitionId) -> PartitionState | None:
+        state: PartitionState | None = partition(self, partition_id)
         if state is not None and state.has_applied(self.applied.index + 1):
             state.rows.applied = LogPosition(self.applied.term, Index(self.applied.index + state.offset))
         return state

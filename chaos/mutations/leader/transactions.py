@@ -10,6 +10,7 @@ from kvstore.client.transactions import attempt, requests
 from kvstore.client.transactions.requests import SharedCall, TransactionEnd
 from kvstore.core.commands import Result, Status, StoredValue
 from kvstore.core.errors import TransactionConflict
+from kvstore.core.ids import PartitionId
 from kvstore.core.transaction_messages import DecisionQuery, LockRequest, LogBatch, PrepareRequest
 from kvstore.node.leader.group.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.group.proposals import Proposals
@@ -50,8 +51,8 @@ def _lock_only_writes(add: Callable[..., None]) -> Callable[..., None]:
 
 
 def _decide_before_anchor(on_share: Callable[..., list[LogRequest]]) -> Callable[..., list[LogRequest]]:
-    def broken(self: Coordinator, group: int, result: Result) -> list[LogRequest]:
-        requests = on_share(self, group, result)
+    def broken(self: Coordinator, partition_id: PartitionId, result: Result) -> list[LogRequest]:
+        requests = on_share(self, partition_id, result)
         return requests + self.notify(self._prepared_at + 1) if self.phase is Phase.DECIDING else requests
 
     return broken

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from operator import attrgetter
 
 from chaos.simulation.checks.oracle import Violation
-from kvstore.core.ids import GroupId, Index, NodeId
+from kvstore.core.ids import Index, NodeId, RaftGroupId
 from kvstore.core.log_entries import CONFIGURATION_MARK, Entry
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.configuration_log import LoggedConfiguration, decode_configuration
@@ -23,9 +23,9 @@ class ConfigurationInvariants:
     """The committed configurations of all groups that had a change."""
 
     def __init__(self) -> None:
-        self._committed: dict[GroupId, list[LoggedConfiguration]] = {}
+        self._committed: dict[RaftGroupId, list[LoggedConfiguration]] = {}
 
-    def add_committed(self, group: GroupId, entries: Iterable[Entry]) -> None:
+    def add_committed(self, group: RaftGroupId, entries: Iterable[Entry]) -> None:
         """Add entries that no node has applied before. Raises Violation."""
         for entry in entries:
             if not entry.payload.startswith(CONFIGURATION_MARK):

@@ -6,7 +6,7 @@ from typing import Final
 from chaos.nemesis.limits import has_all_replicas
 from chaos.simulation.checks.oracle import Violation
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import Incarnation, NodeId
+from kvstore.core.ids import Incarnation, NodeId, ReplicaSetId
 from kvstore.core.voter_status import VoterStatus
 from kvstore.faults.units import MILLI, Micros
 from kvstore.node.requests.messages import Answer, Failure
@@ -60,14 +60,14 @@ def _check_readiness(machine: Machine) -> None:
     if node is None or node.ring is None or not node.is_ready:
         return
     causal = (*node.replicas.leaderless_partitions(), *node.replicas.multileader_partitions())
-    recovering = [host.group for host in causal if host.replica.is_recovering]
-    recovering += [
-        host.group for host in node.replicas.raft_groups() if host.raft.voter_status is not VoterStatus.VOTER
-    ]
-    for group in recovering:
-        replicas = node.ring.replica_set(group)
+    recovering: list[ReplicaSetId] = [host.id for host in causal if host.replica.is_recovering]
+    recovering += [host.id for host in node.replicas.raft_groups() if host.raft.voter_status is not VoterStatus.VOTER]
+    for replica_set_id in recovering:
+        replicas = node.ring.replica_set(replica_set_id)
         if replicas is not None and replicas.change is None and machine.name in replicas.replicas:
-            raise Violation("ready nodes have their data", f"{machine.name} is ready, but still copies group {group}")
+            raise Violation(
+                "ready nodes have their data", f"{machine.name} is ready, but still copies group {replica_set_id}"
+            )
 
 
 def was_flipped(machine: Machine, key: bytes) -> bool:

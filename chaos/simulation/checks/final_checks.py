@@ -21,7 +21,7 @@ from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from chaos.simulation.traffic import Traffic
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.errors import KvError
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId
 from kvstore.faults import Crash, Heal, Restart, SplitKeyspace, WipeDisk
 from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.node.leader.serving.partition import LeaderPartition
@@ -31,8 +31,8 @@ from kvstore.node.requests.messages import AdminResult, Answer
 from kvstore.placement.cluster_plan import ClearPlan, ClusterPlan, ShowPlan
 from kvstore.placement.nodes import MembershipState
 from kvstore.sim.machine import Machine
-from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import STATE_TABLES
+from kvstore.storage.replica_metadata import load_all_metadata, load_partitions
 
 RETRY_INTERVAL_S = 0.05
 EXPIRING_KEY = "brief"
@@ -124,14 +124,16 @@ class FinalChecks:
     # --- progress -----------------------------------------------------------------------------------------------------
 
     def _check_progress(self, when: str) -> None:
-        """Wait until every group has accepted a write and answered a read. Raises Violation after the timeout."""
+        """Wait until every partition has accepted a write and answered a read. Raises Violation after the timeout."""
         traffic = self._traffic
         if not self._run_for(self.timeout, lambda: traffic.is_set_up):
             raise Violation("progress", f"{when}: the keyspace could not be created")
         traffic.reconnect_if_stranded()
-        waiting = {f"group {group} {kind}" for group in traffic.groups for kind in ("write", "read")}
-        for group in traffic.groups:
-            traffic.start(self._probe(group, self._key_of(group, "probe"), waiting))
+        waiting = {
+            f"group {partition_id} {kind}" for partition_id in traffic.partition_ids for kind in ("write", "read")
+        }
+        for partition_id in traffic.partition_ids:
+            traffic.start(self._probe(partition_id, self._key_of(partition_id, "probe"), waiting))
         if not self._run_for(self.timeout, lambda: not waiting):
             failed = f"{', '.join(sorted(waiting))} did not succeed ({self._last_error})"
             raise Violation("progress", f"{when}: {failed}; {self._describe_cluster()}")
@@ -194,13 +196,13 @@ class FinalChecks:
             self._cluster.ask_leader(METADATA_GROUP, PlanRequest(ClearPlan()))
         return [] if plan.is_settled else [f"moves are due: {plan.running + plan.moves}, {plan.waits_for}"]
 
-    async def _probe(self, group: GroupId, key: str, waiting: set[str]) -> None:
-        """Write and then read a key of the group, until both succeed."""
+    async def _probe(self, partition_id: PartitionId, key: str, waiting: set[str]) -> None:
+        """Write and then read a key of the partition, until both succeed."""
         db = self._traffic.admin.keyspace(KEYSPACE)
         await self._until_done(lambda: self._write_probe(db, key))
-        waiting.discard(f"group {group} write")
+        waiting.discard(f"group {partition_id} write")
         await self._until_done(lambda: db.exists(key))
-        waiting.discard(f"group {group} read")
+        waiting.discard(f"group {partition_id} read")
 
     async def _until_done(self, request: Callable[[], Awaitable[object]]) -> None:
         """Repeat a request until it succeeds."""
@@ -213,13 +215,13 @@ class FinalChecks:
                 await asyncio.sleep(RETRY_INTERVAL_S)
 
     async def _write_probe(self, db: AsyncSpace[bytes], key: str) -> None:
-        """Send a write that every healthy group accepts."""
+        """Send a write that every healthy partition accepts."""
         await db.put(key, b"probe", acks=None if self._config.is_causal else "majority")
 
-    def _key_of(self, group: GroupId, role: str) -> str:
-        """Return a key of the group that begins with this word."""
+    def _key_of(self, partition_id: PartitionId, role: str) -> str:
+        """Return a key of the partition that begins with this word."""
         keys = (f"{role}{number}" for number in range(200))
-        return next(key for key in keys if self._traffic.group_of(key) == group)
+        return next(key for key in keys if self._traffic.partition_id_of(key) == partition_id)
 
     # --- agreement ----------------------------------------------------------------------------------------------------
 
@@ -248,7 +250,7 @@ class FinalChecks:
         assert machine.node is not None, "the node is up"
         for host in machine.node.replicas.raft_groups():
             state = host.state
-            length = self._invariants.oracle.log(host.group).length
+            length = self._invariants.oracle.log(host.id).length
             if state is None or host.raft.damaged or not state.applied.index == length == host.raft.last.index:
                 return False
         return True
@@ -349,12 +351,12 @@ class FinalChecks:
 
             for group in node.replicas.raft_groups():
                 applied = f"applied={group.state.applied}" if group.state is not None else "no state"
-                parts.append(f"[{group.group}] {group.raft} {applied}")
+                parts.append(f"[{group.id}] {group.raft} {applied}")
             for partition in node.replicas.leaderless_partitions():
                 recovering = " recovering" if partition.replica.is_recovering else ""
-                parts.append(f"[{partition.group}] {machine.name} log={partition.replica.last}{recovering}")
+                parts.append(f"[{partition.id}] {machine.name} log={partition.replica.last}{recovering}")
             for leader in node.replicas.multileader_partitions():
-                parts.append(f"[{leader.group}] {machine.name} {leader.replica}")
+                parts.append(f"[{leader.id}] {machine.name} {leader.replica}")
         return "; ".join(parts)
 
 
@@ -381,7 +383,7 @@ class LeaderFinalChecks(FinalChecks):
         """Return whether the machine's partitions of the keyspace have applied the last change of its settings."""
         assert machine.node is not None and self._invariants.placement.ring is not None, "the keyspace exists"
         revision = self._invariants.placement.ring.keyspace(KEYSPACE).revision
-        hosts = map(machine.node.replicas.partition, self._traffic.groups) if revision else ()
+        hosts = map(machine.node.replicas.partition, self._traffic.partition_ids) if revision else ()
         states = [host.state for host in hosts if isinstance(host, LeaderPartition)]
         return all(state is not None and state.revision == revision for state in states)
 
@@ -391,12 +393,12 @@ class LeaderFinalChecks(FinalChecks):
 
     def _check_power_cut(self) -> None:
         """Check also that values written before the power cut expire, although no client accesses them any more."""
-        groups = self._traffic.groups if self._config.load.expiring_per_mille else []
-        for group in groups:
-            self._write_expiring(group)
+        partition_ids = self._traffic.partition_ids if self._config.load.expiring_per_mille else []
+        for partition_id in partition_ids:
+            self._write_expiring(partition_id)
         self._run_until(lambda: all(map(_is_flushed, self._cluster.in_service())))
         super()._check_power_cut()
-        briefs = {group: self._key_of(group, EXPIRING_KEY) for group in groups}
+        briefs = {partition_id: self._key_of(partition_id, EXPIRING_KEY) for partition_id in partition_ids}
         if not self._run_until(lambda: not any(map(self._still_exists, briefs, briefs.values())), self._clock_lag()):
             raise Violation(
                 "expired values are removed", f"a value exists after its expiry; {self._describe_cluster()}"
@@ -414,9 +416,9 @@ class LeaderFinalChecks(FinalChecks):
             ahead = max(ahead, *(state.rows.log_time - wall for state in states if state is not None), 0)
         return ahead * MILLI
 
-    def _write_expiring(self, group: GroupId) -> None:
+    def _write_expiring(self, partition_id: PartitionId) -> None:
         db = self._traffic.admin.keyspace(KEYSPACE)
-        key = self._key_of(group, EXPIRING_KEY)
+        key = self._key_of(partition_id, EXPIRING_KEY)
 
         async def write() -> None:
             with suppress(KvError):
@@ -425,12 +427,12 @@ class LeaderFinalChecks(FinalChecks):
         self._traffic.start(write())
         self._run_for(self.timeout, lambda: self._traffic.is_idle)
 
-    def _still_exists(self, group: GroupId, key: str) -> bool:
-        """Return whether a replica still returns the expiring value of the group."""
+    def _still_exists(self, partition_id: PartitionId, key: str) -> bool:
+        """Return whether a replica still returns the expiring value of the partition."""
         states = [
             host.state
             for machine in self._cluster.up()
-            if machine.node is not None and isinstance(host := machine.node.replicas.get(group), LeaderPartition)
+            if machine.node is not None and isinstance(host := machine.node.replicas.get(partition_id), LeaderPartition)
         ]
         return any(state is None or state.rows.read(key.encode()) is not None for state in states)
 
@@ -447,7 +449,7 @@ def _is_flushed(machine: Machine) -> bool:
 
 
 def _has_no_orphaned_rows(machine: Machine) -> bool:
-    """Return whether every row on the disk belongs to a state that a group uses."""
+    """Return whether every row on the disk belongs to a state that a replica set uses."""
     engine = machine.disk.engine
     known = {stored.data_id for _, stored in load_all_metadata(engine)}
     known |= {row.data_id for _, row in load_partitions(engine)}

@@ -14,7 +14,7 @@ from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.checks.leaderless_disk_state import DiskView
 from chaos.simulation.checks.oracle import Violation
 from kvstore.core.commands import decode_results
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.core.intents import PUBLISHED, last_commit_of
 from kvstore.core.transaction_messages import CommitRequest, PrepareRequest, decode_any
 from kvstore.faults.units import Micros
@@ -29,14 +29,14 @@ CHECK: Final = "published intents are on disk"
 class IntentInvariants:
     """Follows the committed writes to the hidden keyspaces of intents."""
 
-    def __init__(self, invariants: Invariants, disk_of: Callable[[NodeId, GroupId], DiskView]) -> None:
+    def __init__(self, invariants: Invariants, disk_of: Callable[[NodeId, PartitionId], DiskView]) -> None:
         self._invariants = invariants
         self._disk_of = disk_of
         self._ring: Ring | None = None
-        self.owners: dict[GroupId, Keyspace] = {}
+        self.owners: dict[PartitionId, Keyspace] = {}
         """By partition of intents: the leaderless keyspace to which they are published."""
-        self._writes_seen: Counter[GroupId] = Counter()
-        self._applied_at: defaultdict[tuple[GroupId, bytes], dict[int, Micros]] = defaultdict(dict)
+        self._writes_seen: Counter[PartitionId] = Counter()
+        self._applied_at: defaultdict[tuple[PartitionId, bytes], dict[int, Micros]] = defaultdict(dict)
         """By partition and key: when the intent with each stamp was first applied, in the order of the log."""
 
     def observe(self, now: Micros) -> None:
@@ -46,41 +46,41 @@ class IntentInvariants:
             self._ring = ring
             self.owners = _owners_in(ring)
 
-        for group in self.owners:
-            writes = self._invariants.oracle.writes_to(group)
-            for write in writes[self._writes_seen[group] :]:
-                applied_at = self._applied_at[group, write.key]
+        for partition_id in self.owners:
+            writes = self._invariants.oracle.writes_to(partition_id)
+            for write in writes[self._writes_seen[partition_id] :]:
+                applied_at = self._applied_at[partition_id, write.key]
                 if write.value is None:
-                    self._check_published(group, write.key, max(applied_at))
+                    self._check_published(partition_id, write.key, max(applied_at))
                 else:
                     applied_at[write.stamp] = now
-            self._writes_seen[group] = len(writes)
+            self._writes_seen[partition_id] = len(writes)
 
     def check_commit(self, request: WriteRequest, answer: Written) -> None:
         """Check the intents of a commit whose answer says that they are published. Raises Violation."""
         match batch := decode_any(request.commands):
             case CommitRequest():
-                shares = {GroupId(group): decode_any(share) for group, share in batch.shares}
+                shares = {PartitionId(partition_id): decode_any(share) for partition_id, share in batch.shares}
             case PrepareRequest():
                 shares = {request.group: batch}
             case _:
                 return
 
         (result,) = decode_results(answer.results)
-        for group, share in shares.items():
+        for partition_id, share in shares.items():
             assert isinstance(share, PrepareRequest), "the node has accepted the commit"
-            if result.context == PUBLISHED and group in self.owners:
+            if result.context == PUBLISHED and partition_id in self.owners:
                 for command in share.commands:
-                    self._check_published(group, command.key, result.stamp)
+                    self._check_published(partition_id, command.key, result.stamp)
 
     def check_read(self, request: ReadRequest, answer: Found) -> None:
         """Check a linearizable read, which publishes the intents that it finds and returns none. Raises Violation."""
-        oracle = self._invariants.oracle.group(request.group)
+        oracle = self._invariants.oracle.partition(request.group)
         for key in request.keys:
             if (row := oracle.read(key, answer.receipt.index)) is not None:
                 self._check_published(request.group, key, row[0])
 
-    def _check_published(self, intents: GroupId, key: bytes, stamp: int) -> None:
+    def _check_published(self, intents: PartitionId, key: bytes, stamp: int) -> None:
         """Check that a majority has an intent of the key with this stamp or a later one."""
         since = next((at for each, at in self._applied_at[intents, key].items() if each >= stamp), None)
         if since is None:
@@ -88,11 +88,13 @@ class IntentInvariants:
 
         invariants = self._invariants
         owner = self.owners[intents]
-        partition = owner.partitions[owner.partition_of(key)].group
-        groups = list(invariants.placement.splits.lineage(partition))
+        partition = owner.partitions[owner.partition_of(key)].id
+        partition_ids = list(invariants.placement.splits.lineage(partition))
 
         # The replicas may have changed since the publication, so a majority of any of these sets will do.
-        history = [each for group in groups for each in invariants.placement.sets_since(group, since)]
+        history = [
+            each for partition_id in partition_ids for each in invariants.placement.sets_since(partition_id, since)
+        ]
         sets = [set(each.replicas) for each in history]
         sets += [set(each.change.after) for each in history if each.change]
 
@@ -100,7 +102,10 @@ class IntentInvariants:
             return any(len(disks & replicas) >= majority(len(replicas)) for replicas in sets)
 
         def has_intent(name: NodeId) -> bool:
-            return any(last_commit_of(self._disk_of(name, group).versions_of(key)) >= stamp for group in groups)
+            return any(
+                last_commit_of(self._disk_of(name, partition_id).versions_of(key)) >= stamp
+                for partition_id in partition_ids
+            )
 
         nodes = set.union(*sets)
         have = set(filter(has_intent, nodes))
@@ -115,9 +120,9 @@ class IntentInvariants:
         invariants.excused.add(Excused(Reason.LOST_COPY, what))
 
 
-def _owners_in(ring: Ring) -> dict[GroupId, Keyspace]:
-    owners: dict[GroupId, Keyspace] = {}
+def _owners_in(ring: Ring) -> dict[PartitionId, Keyspace]:
+    owners: dict[PartitionId, Keyspace] = {}
     for owner in ring.keyspaces:
         if (intents := ring.keyspaces.intents_of(owner)) is not None:
-            owners |= {partition.group: owner for partition in intents.partitions}
+            owners |= {partition.id: owner for partition in intents.partitions}
     return owners

@@ -28,14 +28,14 @@ from chaos.checkers.excuses import Excused, Reason
 from chaos.simulation.checks.configuration_invariants import ConfigurationInvariants
 from chaos.simulation.checks.disk_losses import DiskLosses
 from chaos.simulation.checks.membership_invariants import PlacementHistory, possible_voters
-from chaos.simulation.checks.oracle import GroupOracle, Oracle, Violation
+from chaos.simulation.checks.oracle import LogOracle, Oracle, Violation
 from chaos.simulation.checks.read_invariants import SnapshotReadInvariants, check_feed
 from chaos.simulation.checks.spanning import by_partition, by_transaction
 from chaos.simulation.checks.split_invariants import check_sealed_copies
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
 from kvstore.core.commands import Status, decode_results
 from kvstore.core.errors import Corruption, RequestFailed
-from kvstore.core.ids import METADATA_GROUP, GroupId, Index, NodeId
+from kvstore.core.ids import METADATA_GROUP, Index, NodeId, PartitionId, RaftGroupId, ReplicaSetId, level1_partition
 from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import (
     CommitBatch,
@@ -78,9 +78,9 @@ from kvstore.replication.quorum import majority
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
-from kvstore.storage import entry_log, group_metadata
-from kvstore.storage.group_metadata import NO_DATA, GroupMetadata
+from kvstore.storage import entry_log, replica_metadata
 from kvstore.storage.keys import log_key
+from kvstore.storage.replica_metadata import NO_DATA, ReplicaMetadata
 
 RESTORED_STATE = "restored state matches the log"
 OUTCOMES_CHECKED = 20
@@ -94,7 +94,7 @@ class ObservedReplica:
 
     __slots__ = ("applied", "consistent_from", "data", "joined", "state", "term")
 
-    def __init__(self, stored: GroupMetadata, state: object, applied: int) -> None:
+    def __init__(self, stored: ReplicaMetadata, state: object, applied: int) -> None:
         self.data = stored.data_id
         self.joined = stored.joined
         self.state = state
@@ -116,8 +116,8 @@ class Invariants:
         self.losses: DiskLosses
         self.excused: set[Excused] = set()
 
-        self.acknowledged: dict[GroupId, list[tuple[Micros, int]]] = {}
-        """By group: (time, largest index acknowledged by then)."""
+        self.acknowledged: dict[PartitionId, list[tuple[Micros, int]]] = {}
+        """By partition: (time, largest index acknowledged by then)."""
         self.snapshot_reads = SnapshotReadInvariants(self.oracle)
         self.asked_at: dict[int, Micros] = {}
         self.steps = 0
@@ -133,10 +133,10 @@ class Invariants:
         """Publishes the events of a step before its effects are carried out, so that a fault can interrupt the step."""
         self._step_events: list[StepEvent] = []
 
-        self._observed: dict[tuple[NodeId, GroupId], ObservedReplica] = {}
-        self._leaders: dict[tuple[GroupId, int], tuple[str, str]] = {}
+        self._observed: dict[tuple[NodeId, RaftGroupId], ObservedReplica] = {}
+        self._leaders: dict[tuple[RaftGroupId, int], tuple[str, str]] = {}
         """By group and term: the leader's replica, and its process unless that was the only voter."""
-        self._promoted: set[tuple[NodeId, GroupId, int]] = set()
+        self._promoted: set[tuple[NodeId, RaftGroupId, int]] = set()
         """Replicas that came by a change, and have been voters on their disks."""
 
     def set_cluster(self, cluster: Simulator) -> None:
@@ -156,13 +156,13 @@ class Invariants:
         # wiped.
         if not is_lost and machine.node is not None and not machine.node.identity.wiped:
             for host in self._hosts(machine):
-                replica = (machine.name, host.group, host.group_metadata.joined)
+                replica = (machine.name, host.id, host.replica_metadata.joined)
                 if host.raft.voter_status is VoterStatus.VOTER:
                     self._promoted.add(replica)
-                elif replica in self._promoted or not host.group_metadata.joined:
+                elif replica in self._promoted or not host.replica_metadata.joined:
                     raise Violation(
                         "no recovery from an intact disk",
-                        f"group {host.group}: {machine.name} takes its log for damaged",
+                        f"group {host.id}: {machine.name} takes its log for damaged",
                     )
         self.steps += 1
         self.placement.observe(machine)
@@ -215,10 +215,10 @@ class Invariants:
             if not isinstance(host, RaftGroup):
                 continue
             state = host.state
-            last = seen.get((name, host.group))
-            if last is not None and last.joined != host.group_metadata.joined:  # it has left the group, and returned
+            last = seen.get((name, host.id))
+            if last is not None and last.joined != host.replica_metadata.joined:  # it has left the group, and returned
                 last = None
-                del seen[name, host.group]
+                del seen[name, host.id]
 
             if state is None:
                 # A step can apply entries, respond, and then find damage: what it applied is committed all the same.
@@ -241,17 +241,17 @@ class Invariants:
         if last is not None:
             self.installs += 1
 
-        oracle = self.oracle.log(host.group)
-        begun = state.flushed.index if last is None or last.data != host.group_metadata.data_id else last.applied
+        oracle = self.oracle.log(host.id)
+        begun = state.flushed.index if last is None or last.data != host.replica_metadata.data_id else last.applied
         if begun > oracle.length:
             raise Violation(
                 "state is within the committed log",
-                f"group {host.group}: {machine.name} has a state at {begun}, but the log ends at {oracle.length}",
+                f"group {host.id}: {machine.name} has a state at {begun}, but the log ends at {oracle.length}",
             )
         if last is not None and not machine.has_bit_rot:
             _check_snapshot_on_disk(machine, oracle, min(begun, host.raft.log_start.index))
 
-        seen = ObservedReplica(host.group_metadata, state, begun)
+        seen = ObservedReplica(host.replica_metadata, state, begun)
         seen.consistent_from = begun
         if isinstance(state, PartitionState) and not machine.has_bit_rot:
             # An interrupted flush has written some rows too early: the rows match the index again when it has been
@@ -268,7 +268,7 @@ class Invariants:
         if seen.consistent_from == begun == state.applied.index:
             self._check_state(machine, host, RESTORED_STATE)
         seen.term = last.term if last is not None else 0
-        self._observed[machine.name, host.group] = seen
+        self._observed[machine.name, host.id] = seen
         return seen
 
     def _check_entries(self, machine: Machine, host: RaftGroup, last: ObservedReplica, applied: int) -> None:
@@ -276,25 +276,25 @@ class Invariants:
         if applied < last.applied:
             raise Violation(
                 "applied index never falls",
-                f"group {host.group}: {machine.name} went from {last.applied} to {applied}",
+                f"group {host.id}: {machine.name} went from {last.applied} to {applied}",
             )
         log = host.raft.log
-        oracle = self.oracle.log(host.group)
+        oracle = self.oracle.log(host.id)
         if log.start.index > last.applied:
             raise Violation(
                 "nothing unapplied is compacted",
-                f"group {host.group}: {machine.name} applied {last.applied}, its log starts at {log.start}",
+                f"group {host.id}: {machine.name} applied {last.applied}, its log starts at {log.start}",
             )
         entries: list[Entry] = log.between(Index(last.applied), Index(applied))
         if len(entries) != applied - last.applied:
             raise Violation(
-                "only the log is applied", f"group {host.group}: {machine.name} applied {applied}, log {log.last}"
+                "only the log is applied", f"group {host.id}: {machine.name} applied {applied}, log {log.last}"
             )
 
         # The oracle compares the entries that it has, and takes the others as committed from now on.
         known = oracle.length
         prepared = oracle.prepared
-        partition = machine.node.replicas.partition(host.group) if machine.node is not None else None
+        partition = machine.node.replicas.partition(level1_partition(host.id)) if machine.node is not None else None
         if isinstance(partition, LeaderPartition) and not oracle.revision:
             oracle.history = partition.history
         for entry in entries:
@@ -302,9 +302,9 @@ class Invariants:
         self._check_configurations(host.raft, entries[len(entries) - (oracle.length - known) :], Index(applied))
 
         if oracle.length > known:
-            self._step_events.append(StepEvent("entry committed", machine.name, host.group))
+            self._step_events.append(StepEvent("entry committed", machine.name, host.id))
             if oracle.prepared > prepared:
-                self._step_events.append(StepEvent("transaction prepared", machine.name, host.group))
+                self._step_events.append(StepEvent("transaction prepared", machine.name, host.id))
             self._check_later_leaders(host.raft)
 
         if last.applied < last.consistent_from <= applied:
@@ -329,13 +329,13 @@ class Invariants:
 
     def _check_leader(self, machine: Machine, host: RaftGroup) -> None:
         raft = host.raft
-        group = host.group
+        group = host.id
         name = machine.name
 
         # The only voter of a group leads before its vote is on disk, so after a crash it may lead the same term again.
         # This is safe: committing needs its disk, so nothing is committed in between, and no other node has seen the
         # term.
-        replica = f"{name} (of change {host.group_metadata.joined})" if host.group_metadata.joined else name
+        replica = f"{name} (of change {host.replica_metadata.joined})" if host.replica_metadata.joined else name
         me = f"{replica} in incarnation {machine.starts}"
         first, other = self._leaders.setdefault((group, raft.term), (replica, replica if len(raft.voters) == 1 else me))
         if first != replica or other not in (replica, me):
@@ -378,10 +378,10 @@ class Invariants:
         if machine.has_bit_rot:
             return
         if isinstance(host.state, PartitionState):
-            check_state(self.oracle.group(host.group), host.state, machine.name, check)
+            check_state(self.oracle.partition(level1_partition(host.id)), host.state, machine.name, check)
         elif isinstance(host.state, SharedState):
             for partition, state in _partition_states(host.state):
-                check_state(self.oracle.group(partition), state, machine.name, check)
+                check_state(self.oracle.partition(partition), state, machine.name, check)
 
     def check_states(self, machine: Machine) -> None:
         """Check that every partition on the machine has exactly the state committed up to its applied index."""
@@ -402,7 +402,7 @@ class Invariants:
         elif isinstance(answer, OutcomeFound) and isinstance(request, OutcomeRequest):
             self._check_outcome(request, answer)
         elif isinstance(answer, FeedFound) and isinstance(request, FeedRequest):
-            check_feed(self.oracle.group(request.group), machine.name, request, answer)
+            check_feed(self.oracle.partition(request.group), machine.name, request, answer)
         elif isinstance(answer, Written | Found | OutcomeFound | FeedFound):
             raise Violation("responses match requests", f"{machine.name} answers {request} with {answer}")
 
@@ -411,7 +411,7 @@ class Invariants:
             return
 
         receipt = answer.receipt
-        oracle = self.oracle.group(request.group)
+        oracle = self.oracle.partition(request.group)
         batch = decode_any(request.commands)
         if isinstance(batch, CommitBatch):
             for part, its_answer in by_transaction(self.oracle, request, answer):
@@ -450,13 +450,13 @@ class Invariants:
         if not acknowledged or receipt.index > acknowledged[-1][1]:
             acknowledged.append((machine.now, receipt.index))
 
-    def _has_dropped_state(self, name: NodeId, group: GroupId) -> bool:
-        """Return whether the node dropped its state of the group, because the group was deleted or its rows are
+    def _has_dropped_state(self, name: NodeId, replica_set_id: ReplicaSetId) -> bool:
+        """Return whether the node dropped its state of the replica, because that was deleted or its rows are
         damaged. That may happen in the same step that applied what it responds with; the last entries were then
         not observed.
         """
         machine = self.machines[name]
-        host = machine.node.replicas.get(group) if machine.node is not None else None
+        host = machine.node.replicas.get(replica_set_id) if machine.node is not None else None
         return machine.has_bit_rot or host is None or host.state is None
 
     def _check_durable(self, machine: Machine, request: WriteRequest, receipt: Receipt, asked_at: Micros) -> None:
@@ -466,8 +466,8 @@ class Invariants:
         place = self._place_of(request.group)
         if place is None:  # the keyspace was dropped, so its logs may be deleted
             return
-        log, index = self.oracle.group(request.group).locate(receipt.index)
-        sets = self.placement.sets_since(log.group, asked_at)
+        log, index = self.oracle.partition(request.group).locate(receipt.index)
+        sets = self.placement.sets_since(log.id, asked_at)
         nodes = {name: self.machines[name] for replicas in sets for name in replicas.nodes}
         term = log.entries[index - 1][0]
         throughout = set.intersection(*(voters for replicas in sets for voters in possible_voters(replicas)))
@@ -476,7 +476,7 @@ class Invariants:
             is_quorum = any(len(disks & voters) >= majority(len(voters)) for voters in possible_voters(sets[-1]))
             return is_quorum and (request.acks != Acks.ALL or throughout <= disks)
 
-        have = {name for name, each in nodes.items() if is_on_disk(each, log.group, index, term)}
+        have = {name for name, each in nodes.items() if is_on_disk(each, log.id, index, term)}
         if is_enough(have):
             return
         if not is_enough(have | {name for name, each in nodes.items() if self._may_have_lost(each, asked_at)}):
@@ -485,19 +485,19 @@ class Invariants:
                 f"group {request.group}: {machine.name} acknowledges entry {receipt.index}, "
                 f"which is on the disks of {sorted(have)}, of {sets[-1].change or list(sets[-1].replicas)}",
             )
-        self.excused.add(Excused(Reason.LOST_COPY, f"entry {index} of group {log.group}"))
+        self.excused.add(Excused(Reason.LOST_COPY, f"entry {index} of group {log.id}"))
 
     def _may_have_lost(self, machine: Machine, since: Micros) -> bool:
         """Return whether a disk may lack entries that it has acknowledged. Any damaged row can cost a whole log."""
         return machine.has_bit_rot or self.losses.overlaps(machine, since)
 
-    def _place_of(self, group: GroupId) -> Place | None:
+    def _place_of(self, partition_id: PartitionId) -> Place | None:
         rings = [machine.node.ring for machine in self.machines.values() if machine.node and machine.node.ring]
-        return max(rings, key=lambda ring: ring.epoch).place_of(group) if rings else None
+        return max(rings, key=lambda ring: ring.epoch).place_of(partition_id) if rings else None
 
     def _check_read(self, machine: Machine, request: ReadRequest, answer: Found, asked_at: Micros) -> None:
         receipt = answer.receipt
-        oracle = self.oracle.group(request.group)
+        oracle = self.oracle.partition(request.group)
         if request.level == ReadLevel.SNAPSHOT and not request.as_of:
             self._check_new_snapshot(request, receipt, asked_at)
 
@@ -526,7 +526,7 @@ class Invariants:
     def _check_new_snapshot(self, request: ReadRequest, receipt: Receipt, asked_at: Micros) -> None:
         """Check that a new snapshot includes what was acknowledged before the request arrived."""
         required = self._acknowledged_by(request.group, asked_at)
-        if required and receipt.stamp < (latest := self.oracle.group(request.group).stamp_at(required)):
+        if required and receipt.stamp < (latest := self.oracle.partition(request.group).stamp_at(required)):
             raise Violation(
                 "snapshots are fresh",
                 f"group {request.group}: {receipt.node} begins a snapshot at {receipt.stamp}, but a write at "
@@ -555,8 +555,8 @@ class Invariants:
                 f"but {required} was acknowledged before the read arrived",
             )
 
-    def _acknowledged_by(self, group: GroupId, at: Micros) -> int:
-        acknowledged = self.acknowledged.get(group)
+    def _acknowledged_by(self, partition_id: PartitionId, at: Micros) -> int:
+        acknowledged = self.acknowledged.get(partition_id)
         if not acknowledged:
             return 0
         place = bisect_right(acknowledged, at, key=itemgetter(0))
@@ -579,7 +579,7 @@ class Invariants:
 
     def _check_outcome(self, request: OutcomeRequest, answer: OutcomeFound) -> None:
         found: list[int] | None = msgspec.msgpack.decode(answer.outcome)
-        expected = self.oracle.group(request.group).answers.get((request.client, request.sequence))
+        expected = self.oracle.partition(request.group).answers.get((request.client, request.sequence))
         if (None if found is None else (found[0], found[1])) != expected:
             raise Violation(
                 "outcomes are retained",
@@ -588,7 +588,7 @@ class Invariants:
             )
 
 
-def has_entry(raft: RaftReplica, oracle: GroupOracle, index: int) -> bool:
+def has_entry(raft: RaftReplica, oracle: LogOracle, index: int) -> bool:
     """Return whether the replica's log or state has the entry that was committed at this index (0: none)."""
     if index <= raft.log_start.index:
         return True
@@ -600,35 +600,35 @@ def _check_log_end(machine: Machine, host: RaftGroup) -> None:
     if machine.node is None or machine.node.batches_open or machine.has_bit_rot:
         return
     last = host.raft.last
-    if machine.disk.engine.get(log_key(host.group, Index(last.index + 1))) is not None:
+    if machine.disk.engine.get(log_key(host.id, Index(last.index + 1))) is not None:
         raise Violation(
             "conflicting entries are deleted",
-            f"group {host.group}: the log of {machine.name} ends at {last}, but its disk has later entries",
+            f"group {host.id}: the log of {machine.name} ends at {last}, but its disk has later entries",
         )
 
 
-def _check_snapshot_on_disk(machine: Machine, oracle: GroupOracle, index: int) -> None:
+def _check_snapshot_on_disk(machine: Machine, oracle: LogOracle, index: int) -> None:
     """Check that the disk has the entry up to which an installed snapshot is acknowledged."""
-    if index and not is_on_disk(machine, oracle.group, index, oracle.entries[index - 1][0]):
+    if index and not is_on_disk(machine, oracle.id, index, oracle.entries[index - 1][0]):
         raise Violation(
             "acknowledged is on disk",
-            f"group {oracle.group}: {machine.name} has installed a snapshot at {index}, but its disk lacks that entry",
+            f"group {oracle.id}: {machine.name} has installed a snapshot at {index}, but its disk lacks that entry",
         )
 
 
-def check_partitions(oracle: GroupOracle, state: SharedState, name: str) -> None:
+def check_partitions(oracle: LogOracle, state: SharedState, name: str) -> None:
     """Check that a group that has applied the same entries has the same partitions and the same time."""
     partitions = {partition for partition, row in state.partitions.rows.items() if not row.dropped_at}
     opened = state.partitions.opened
     if (partitions, opened, state.stamp) != (set(oracle.carried), oracle.opened, oracle.next_stamp):
         raise Violation(
             "members agree on partitions",
-            f"group {oracle.group}: {name} at {state.applied} has {sorted(partitions)} up to {opened} and stamp "
+            f"group {oracle.id}: {name} at {state.applied} has {sorted(partitions)} up to {opened} and stamp "
             f"{state.stamp}, the log {sorted(oracle.carried)} up to {oracle.opened} and stamp {oracle.next_stamp}",
         )
 
 
-def _partition_states(state: SharedState) -> Iterator[tuple[GroupId, PartitionState]]:
+def _partition_states(state: SharedState) -> Iterator[tuple[PartitionId, PartitionState]]:
     """Yield the partitions of a group. Those that the node has not opened yet are opened for the check only."""
     for partition, row in state.partitions.rows.items():
         if row.dropped_at or row.data_id == NO_DATA:
@@ -641,7 +641,7 @@ def _partition_states(state: SharedState) -> Iterator[tuple[GroupId, PartitionSt
         yield partition, found
 
 
-def check_state(oracle: GroupOracle, state: PartitionState, name: str, check: str) -> None:
+def check_state(oracle: LogOracle, state: PartitionState, name: str, check: str) -> None:
     """Check that a partition's rows are those of the oracle at its applied index. Raises Violation."""
     if state.seal is not None:
         return  # its position may be one that the next group uses, too; the rows are checked there
@@ -649,19 +649,19 @@ def check_state(oracle: GroupOracle, state: PartitionState, name: str, check: st
         _check_outcomes(oracle, state, name)
         rows, _ = state.rows.page(b"", b"", 0, 1 << 40, False)
     except Corruption as error:
-        raise Violation(check, f"group {oracle.group}: {name} cannot read its state: {error}") from error
+        raise Violation(check, f"group {oracle.id}: {name} cannot read its state: {error}") from error
     expected = oracle.rows(state.applied.index)
     if rows != expected:
         wrong = [row for row in rows if row not in expected][:3]
         missing = [row for row in expected if row not in rows][:3]
         raise Violation(
             check,
-            f"group {oracle.group}: the state of {name} at {state.applied} is not what was committed: "
+            f"group {oracle.id}: the state of {name} at {state.applied} is not what was committed: "
             f"has {wrong}, lacks {missing}",
         )
 
 
-def _check_outcomes(oracle: GroupOracle, state: PartitionState, name: str) -> None:
+def _check_outcomes(oracle: LogOracle, state: PartitionState, name: str) -> None:
     """Check that a state has the outcomes of the latest operations that it has applied."""
     applied = ((operation, at) for operation, at in reversed(oracle.answered_at.items()) if at <= state.applied.index)
     for (client, sequence), at in islice(applied, OUTCOMES_CHECKED):
@@ -671,25 +671,26 @@ def _check_outcomes(oracle: GroupOracle, state: PartitionState, name: str) -> No
         if is_recent and (found is None or found[:2] != expected):
             raise Violation(
                 "outcomes are retained",
-                f"group {oracle.group}: the state of {name} at {state.applied} has {found} for operation "
+                f"group {oracle.id}: the state of {name} at {state.applied} has {found} for operation "
                 f"{client}-{sequence}, but entry {at} decided {expected}",
             )
 
 
-def is_on_disk(machine: Machine, group: GroupId, index: int, term: int) -> bool:
+def is_on_disk(machine: Machine, replica_set_id: ReplicaSetId, index: int, term: int) -> bool:
     """Return whether the machine's disk has that entry, or a state that includes it, after the worst possible crash."""
     try:
-        return _is_stored(machine, group, index, term)
+        return _is_stored(machine, replica_set_id, index, term)
     except Corruption:
         return False
 
 
-def _is_stored(machine: Machine, group: GroupId, index: int, term: int) -> bool:
+def _is_stored(machine: Machine, replica_set_id: ReplicaSetId, index: int, term: int) -> bool:
     engine = machine.disk.engine
-    row = engine.get(log_key(group, Index(index)))
+    row = engine.get(log_key(replica_set_id, Index(index)))
     if row is not None:
-        return entry_log.decode_row(log_key(group, Index(index)), row).term == term
-    stored = group_metadata.load_metadata(engine, group)
-    if stored is None and machine.node is not None and machine.node.replicas.get(group) is not None:
-        return machine.node.replicas.by_id(group) is None  # its partition was handed over, which needed every disk
+        return entry_log.decode_row(log_key(replica_set_id, Index(index)), row).term == term
+    stored = replica_metadata.load_metadata(engine, replica_set_id)
+    if stored is None and machine.node is not None and machine.node.replicas.get(replica_set_id) is not None:
+        # its partition was handed over, which needed every disk
+        return machine.node.replicas.by_id(replica_set_id) is None
     return stored is not None and (stored.log_start.index >= index or stored.voter_status == VoterStatus.EMPTIED)

@@ -1,25 +1,25 @@
-"""Reads a leaderless group from a machine's disk: rows and log merged, as its node would load them at a start."""
+"""Reads a leaderless partition from a machine's disk: rows and log merged, as its node would load them at a start."""
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, joined, merged
 from kvstore.core.checksummed import verified_body
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, NodeId
+from kvstore.core.ids import Index, NodeId, PartitionId
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leaderless.log import read_step
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
-from kvstore.storage import entry_log, group_metadata
-from kvstore.storage.keys import GROUP_METADATA, log_key, log_range, value_prefix
+from kvstore.storage import entry_log, replica_metadata
+from kvstore.storage.keys import REPLICA_METADATA, log_key, log_range, value_prefix
 
 
 class DiskView:
-    """The records of a group on one machine's disk. Each call reads only the part of the log that is new."""
+    """The records of a partition on one machine's disk. Each call reads only the part of the log that is new."""
 
-    def __init__(self, machine: Machine, group: GroupId) -> None:
+    def __init__(self, machine: Machine, partition_id: PartitionId) -> None:
         self._machine = machine
-        self._group = group
+        self._partition_id = partition_id
         self._replica = (machine.wipes, 0, 0)
-        """Distinguishes the replicas that the machine had of this group: lost disks, data id, and change."""
+        """Distinguishes the replicas that the machine had of this partition: lost disks, data id, and change."""
         self._upto = Index(0)
         self._logged: dict[bytes, Versions] = {}
 
@@ -38,7 +38,7 @@ class DiskView:
 
     def _read_new_entries(self) -> None:
         machine = self._machine
-        stored = group_metadata.load_metadata(machine.disk.engine, self._group)
+        stored = replica_metadata.load_metadata(machine.disk.engine, self._partition_id)
         replica = (machine.wipes, stored.data_id if stored else 0, stored.joined if stored else 0)
         if replica != self._replica:
             self._replica = replica
@@ -46,8 +46,8 @@ class DiskView:
             self._logged.clear()
         if stored is not None and stored.voter_status == VoterStatus.HINTS_ONLY:
             return
-        end = log_range(self._group)[1]
-        for key, row in machine.disk.engine.scan(log_key(self._group, Index(self._upto + 1)), end):
+        end = log_range(self._partition_id)[1]
+        for key, row in machine.disk.engine.scan(log_key(self._partition_id, Index(self._upto + 1)), end):
             entry = entry_log.decode_row(key, row)
             self._upto = entry.index
             step = read_step(entry.payload)
@@ -66,7 +66,7 @@ class DiskView:
             return EMPTY_VERSIONS
 
     def _prefix(self) -> bytes:
-        stored = group_metadata.load_metadata(self._machine.disk.engine, self._group)
+        stored = replica_metadata.load_metadata(self._machine.disk.engine, self._partition_id)
         return value_prefix(stored.data_id) if stored is not None else b""
 
 
@@ -81,37 +81,41 @@ def others_have_all(cluster: Simulator, node: NodeId) -> bool:
     False if the node keeps hints for a replica that is down: they may be the only copy.
     """
     ring = cluster.ring
-    groups = [group for group in ring.groups_on(node) if is_leaderless(cluster, group)] if ring is not None else []
-    if ring is None:  # no running node knows yet which groups are on this disk
-        places = cluster.machines[node].disk.engine.scan(GROUP_METADATA, _prefix_end(GROUP_METADATA))
+    partition_ids = (
+        [partition_id for partition_id in ring.partition_ids_on(node) if is_leaderless(cluster, partition_id)]
+        if ring is not None
+        else []
+    )
+    if ring is None:  # no running node knows yet which partitions are on this disk
+        places = cluster.machines[node].disk.engine.scan(REPLICA_METADATA, _prefix_end(REPLICA_METADATA))
         return not any(True for _ in places)  # damaged ones count, too
     if all(keyspace.settings.mode != "leaderless" for keyspace in ring.keyspaces):
         return True
     if any(
         stored.voter_status == VoterStatus.HINTS_ONLY
-        for _, stored in group_metadata.load_all_metadata(cluster.machines[node].disk.engine)
+        for _, stored in replica_metadata.load_all_metadata(cluster.machines[node].disk.engine)
     ):
         return False
-    return all(_others_have(cluster, node, group) for group in groups)
+    return all(_others_have(cluster, node, partition_id) for partition_id in partition_ids)
 
 
-def is_leaderless(cluster: Simulator, group: GroupId) -> bool:
-    """Return whether the group is a partition of a leaderless keyspace."""
-    place = cluster.ring.place_of(group) if cluster.ring is not None else None
+def is_leaderless(cluster: Simulator, partition_id: PartitionId) -> bool:
+    """Return whether the partition belongs to a leaderless keyspace."""
+    place = cluster.ring.place_of(partition_id) if cluster.ring is not None else None
     return place is not None and place.keyspace.settings.mode == "leaderless"
 
 
-def replicas_of(cluster: Simulator, group: GroupId) -> tuple[NodeId, ...]:
-    place = cluster.ring.place_of(group) if cluster.ring is not None else None
+def replicas_of(cluster: Simulator, partition_id: PartitionId) -> tuple[NodeId, ...]:
+    place = cluster.ring.place_of(partition_id) if cluster.ring is not None else None
     return place.partition.replicas if place is not None else ()
 
 
-def _others_have(cluster: Simulator, node: NodeId, group: GroupId) -> bool:
-    mine = DiskView(cluster.machines[node], group).all_versions()
+def _others_have(cluster: Simulator, node: NodeId, partition_id: PartitionId) -> bool:
+    mine = DiskView(cluster.machines[node], partition_id).all_versions()
     contexts: dict[bytes, dict[int, int]] = {key: {} for key in mine}
-    for other in replicas_of(cluster, group):
+    for other in replicas_of(cluster, partition_id):
         if other != node:
-            for key, versions in DiskView(cluster.machines[other], group).all_versions().items():
+            for key, versions in DiskView(cluster.machines[other], partition_id).all_versions().items():
                 if key in contexts:
                     contexts[key] = joined(contexts[key], versions.context)
     return all(covers(contexts[key], each.dot) for key, versions in mine.items() for each in versions.siblings)

@@ -19,7 +19,7 @@ from chaos.workloads.crdt import MergedValues
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.causality import Versions, decode, encode, may_expire
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.faults.units import MILLI, SECOND
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.causal.merkle_tree import StateTree
@@ -41,16 +41,18 @@ class LeaderlessConvergence(FinalChecks):
         if self._config.alters_quorums:
             return 0
         keyspace = self._config.keyspace
-        counts = [self._fewest_replicas(group) or keyspace.replicas for group in self._traffic.groups]
+        counts = [
+            self._fewest_replicas(partition_id) or keyspace.replicas for partition_id in self._traffic.partition_ids
+        ]
         fewest = min(counts, default=keyspace.replicas)  # the keyspace may not exist yet
         keyspace = replace(keyspace, replicas=fewest)
         return min((len(self._cluster.names) - 1) // 2, max(0, fewest - max(keyspace.r, keyspace.w)))
 
-    def _fewest_replicas(self, group: GroupId) -> int:
-        """Return the size of a group. During a change, requests need their quorum of both sets."""
-        replicas = self._cluster.ring.replica_set(group) if self._cluster.ring is not None else None
+    def _fewest_replicas(self, partition_id: PartitionId) -> int:
+        """Return the size of a partition. During a change, requests need their quorum of both sets."""
+        replicas = self._cluster.ring.replica_set(partition_id) if self._cluster.ring is not None else None
         if replicas is None or replicas.change is None:
-            return len(replicas_of(self._cluster, group))
+            return len(replicas_of(self._cluster, partition_id))
         return min(len(replicas.change.before), len(replicas.change.after))
 
     def _replace_bad_disks(self) -> None:
@@ -101,19 +103,23 @@ class LeaderlessConvergence(FinalChecks):
         """Return whether the metadata group is up to date, no hints are left, and replicas have equal records."""
         if not super()._has_converged() or any(self._hints(machine) for machine in self._cluster.up()):
             return False
-        return all(len({*self._records(group).values()}) == 1 for group in self._traffic.groups)
+        return all(len({*self._records(partition_id).values()}) == 1 for partition_id in self._traffic.partition_ids)
 
     def _hints(self, machine: Machine) -> int:
         """Return how many hints a node without a replica keeps for replicas that were down."""
         return sum(machine.node.replicas.hint_stores.hints().values()) if machine.node is not None else 0
 
-    def _records(self, group: GroupId) -> dict[str, Records]:
+    def _records(self, partition_id: PartitionId) -> dict[str, Records]:
         """Return all records, by replica."""
         found: dict[str, Records] = {}
         outside = {name: machine for name, machine in self._cluster.offline_leaders.items() if machine.keyspace}
-        for name in (*replicas_of(self._cluster, group), *outside):
+        for name in (*replicas_of(self._cluster, partition_id), *outside):
             node = (outside.get(name) or self._cluster.machines[name]).node
-            own = outside[name].own_group(self._traffic.groups.index(group)) if name in outside else group
+            own = (
+                outside[name].own_partition_id(self._traffic.partition_ids.index(partition_id))
+                if name in outside
+                else partition_id
+            )
             host = node.replicas.causal_partition(own) if node is not None and own is not None else None
             if host is None:
                 found[name] = ((b"no replica is here", name.encode()),)
@@ -126,7 +132,9 @@ class LeaderlessConvergence(FinalChecks):
         return found
 
     def _check_replicas(self, when: str) -> None:
-        verdict = convergence.check({group: self._records(group) for group in self._traffic.groups})
+        verdict = convergence.check(
+            {partition_id: self._records(partition_id) for partition_id in self._traffic.partition_ids}
+        )
         self._traffic.require_valid(CheckResult(check="convergence", verdict=verdict))
         self._check_trees(when)
         self._check_placement_of_keys()
@@ -137,17 +145,17 @@ class LeaderlessConvergence(FinalChecks):
         raise NotImplementedError
 
     def _check_placement_of_keys(self) -> None:
-        for group in self._traffic.groups:
-            for key, _ in next(iter(self._records(group).values())):
-                if self._traffic.group_of(key.decode()) != group:
-                    raise Violation(ONE_OWNER, f"group {group} has {key!r}, which belongs to another partition")
+        for partition_id in self._traffic.partition_ids:
+            for key, _ in next(iter(self._records(partition_id).values())):
+                if self._traffic.partition_id_of(key.decode()) != partition_id:
+                    raise Violation(ONE_OWNER, f"group {partition_id} has {key!r}, which belongs to another partition")
 
     def _check_trees(self, when: str) -> None:
         """Check that each Merkle tree, updated with every change, equals a tree built now."""
-        for group in self._traffic.groups:
-            for name in replicas_of(self._cluster, group):
+        for partition_id in self._traffic.partition_ids:
+            for name in replicas_of(self._cluster, partition_id):
                 node = self._cluster.machines[name].node
-                host = node.replicas.causal_partition(group) if node is not None else None
+                host = node.replicas.causal_partition(partition_id) if node is not None else None
                 counted = host.state.tree if host is not None else None
                 if host is None or not isinstance(counted, StateTree) or not counted.is_complete:
                     continue
@@ -158,14 +166,14 @@ class LeaderlessConvergence(FinalChecks):
                 if fresh.root != counted.tree.root:
                     raise Violation(
                         "Merkle trees match the records",
-                        f"{when}: group {group}: not on {name}",
+                        f"{when}: group {partition_id}: not on {name}",
                     )
 
     def _known(self, keys: Iterable[str]) -> dict[str, Versions]:
         """Return the versions of each of these keys, now that all replicas agree."""
         records: dict[bytes, bytes] = {}
-        for group in self._traffic.groups:
-            records |= dict(next(iter(self._records(group).values())))
+        for partition_id in self._traffic.partition_ids:
+            records |= dict(next(iter(self._records(partition_id).values())))
         return {key: decode(records[key.encode()]) for key in keys if key.encode() in records}
 
 
@@ -248,12 +256,12 @@ class MergedValueFinalChecks(LeaderlessConvergence):
             self._traffic.require_valid(workload.check_final(histories, final))
 
     def _replicas_of(self, key: str) -> tuple[NodeId, ...]:
-        return replicas_of(self._cluster, self._traffic.group_of(key))
+        return replicas_of(self._cluster, self._traffic.partition_id_of(key))
 
     def _value_on(self, workload: MergedValues, name: NodeId, key: str) -> Value | None:
         """Return the value that a replica computes from its record."""
         node = self._cluster.machines[name].node
-        host = node.replicas.causal_partition(self._traffic.group_of(key)) if node is not None else None
+        host = node.replicas.causal_partition(self._traffic.partition_id_of(key)) if node is not None else None
         assert host is not None, "all are up at the end"
         record = host.state.record(key.encode())
         if record and host.merger is not None:

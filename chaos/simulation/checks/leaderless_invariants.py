@@ -1,4 +1,4 @@
-"""Invariants of leaderless groups: an acknowledged write is on W disks, and responses fit their requests.
+"""Invariants of leaderless partitions: an acknowledged write is on W disks, and responses fit their requests.
 
 A value with a time to live is returned until it has expired by the coordinator's clock, and not afterwards.
 
@@ -20,7 +20,7 @@ from kvstore.core.commands import Status, decode_batch, decode_results
 from kvstore.core.crdt.state import EMPTY_EXPIRES
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.ids import ClientId, GroupId, NodeId, OperationId
+from kvstore.core.ids import ClientId, NodeId, OperationId, PartitionId
 from kvstore.faults.units import Micros
 from kvstore.node.effects import Effects
 from kvstore.node.requests.messages import (
@@ -45,13 +45,13 @@ _FOUND = msgspec.msgpack.Decoder(list[bytes | None])
 
 
 class LeaderlessInvariants(Invariants):
-    """Adds the invariants of leaderless groups to `Invariants`."""
+    """Adds the invariants of leaderless partitions to `Invariants`."""
 
     def __init__(self) -> None:
         super().__init__()
         self.cluster: Simulator
         self._tombstones: TombstoneInvariants
-        self._views: dict[tuple[NodeId, GroupId], DiskView] = {}
+        self._views: dict[tuple[NodeId, PartitionId], DiskView] = {}
         self._intents = IntentInvariants(self, self._view)
         self.alters_quorums = False
         self._first_answers: dict[bytes, Written] = {}
@@ -67,8 +67,8 @@ class LeaderlessInvariants(Invariants):
 
     def stepped(self, machine: Machine, effects: Effects) -> None:
         self.placement.observe(machine)
-        for group, step in logged_steps(machine, effects.batch) if effects.batch is not None else ():
-            self._tombstones.check_step(machine, group, step)
+        for partition_id, step in logged_steps(machine, effects.batch) if effects.batch is not None else ():
+            self._tombstones.check_step(machine, partition_id, step)
             for sibling in (each for _, record in step.records for each in decode(record).siblings):
                 self.logged_at.setdefault(sibling, machine.now)
         super().stepped(machine, effects)
@@ -76,9 +76,9 @@ class LeaderlessInvariants(Invariants):
 
     def replied(self, machine: Machine, request: Request, answer: Answer, asked_at: Micros) -> None:
         if request.group in self.placement.splits.switched_at:
-            self.placement.splits.check_late_answer(request.group, answer, asked_at)
+            self.placement.splits.check_late_answer(PartitionId(request.group), answer, asked_at)
             return
-        if not is_leaderless(self.cluster, request.group):
+        if not is_leaderless(self.cluster, PartitionId(request.group)):
             super().replied(machine, request, answer, asked_at)
             return
 
@@ -122,10 +122,12 @@ class LeaderlessInvariants(Invariants):
             )
 
     @staticmethod
-    def _check_expiry(machine: Machine, group: GroupId, key: bytes, returned: Versions, receipt: Receipt) -> None:
+    def _check_expiry(
+        machine: Machine, partition_id: PartitionId, key: bytes, returned: Versions, receipt: Receipt
+    ) -> None:
         """Check that no expired value is returned, and that no value is returned as deleted too early."""
         wall = max(machine.wall_at(machine.stepped_at), wall_of(Stamp(receipt.stamp)))
-        host = machine.node.replicas.leaderless_partition(group) if machine.node is not None else None
+        host = machine.node.replicas.leaderless_partition(partition_id) if machine.node is not None else None
         try:
             known = {each.dot: each for each in host.state.known(key).siblings} if host is not None else {}
         except Corruption:  # the coordinator's own row is damaged; the response comes from other replicas
@@ -151,16 +153,16 @@ class LeaderlessInvariants(Invariants):
             if sibling.value is None and really.value is not None and not is_over:
                 raise Violation("no early expiry", f"{machine.name} hides {key!r} at {wall}: {really}")
 
-    def _quorums_of(self, group: GroupId) -> tuple[int, int]:
-        """Return the smallest (R, W) that the group's keyspace may have had; 0: a majority."""
-        place = self.cluster.ring.place_of(group) if self.cluster.ring is not None else None
+    def _quorums_of(self, partition_id: PartitionId) -> tuple[int, int]:
+        """Return the smallest (R, W) that the partition's keyspace may have had; 0: a majority."""
+        place = self.cluster.ring.place_of(partition_id) if self.cluster.ring is not None else None
         assert place is not None, "the group is in the ring"
         if self.alters_quorums and (created := place.keyspace.created) is not None:
             return 1, created.write_quorum  # see `alterations.py`
         return place.keyspace.settings.read_quorum, place.keyspace.settings.write_quorum
 
-    def _is_sloppy(self, group: GroupId) -> bool:
-        place = self.cluster.ring.place_of(group) if self.cluster.ring is not None else None
+    def _is_sloppy(self, partition_id: PartitionId) -> bool:
+        place = self.cluster.ring.place_of(partition_id) if self.cluster.ring is not None else None
         return place is not None and place.keyspace.settings.sloppy
 
     @staticmethod
@@ -196,7 +198,7 @@ class LeaderlessInvariants(Invariants):
 
     def _check_on_disks(
         self,
-        group: GroupId,
+        partition_id: PartitionId,
         replicas: tuple[NodeId, ...],
         operation: tuple[int, int, int],
         key: bytes,
@@ -206,7 +208,7 @@ class LeaderlessInvariants(Invariants):
     ) -> None:
         """Check one write; `operation` is (client, sequence, stamp). A write that has been replaced already passes."""
         node = self.machines[NodeId(coordinator)].node
-        host = node.replicas.leaderless_partition(group) if node is not None else None
+        host = node.replicas.leaderless_partition(partition_id) if node is not None else None
         try:
             known = host.state.known(key) if host is not None else EMPTY_VERSIONS
         except Corruption:
@@ -215,12 +217,15 @@ class LeaderlessInvariants(Invariants):
         dots = [each.dot for each in known.siblings if (*each.operation, each.stamp) == operation]
         # Two tries may have the same stamp by chance: then the acknowledgement refers to one of them.
         found = [
-            [name for name in replicas if covers(self._view(name, group).versions_of(key).context, dot)] for dot in dots
+            [name for name in replicas if covers(self._view(name, partition_id).versions_of(key).context, dot)]
+            for dot in dots
         ]
         have = max(found, key=len, default=list(replicas))
         if host is not None:
             rounds = host.replica.gc_epochs.collected
-            have += [name for name in replicas if name not in have and self._has_collected(name, group, key, rounds)]
+            have += [
+                name for name in replicas if name not in have and self._has_collected(name, partition_id, key, rounds)
+            ]
         if len(have) >= needed:
             return
 
@@ -229,25 +234,26 @@ class LeaderlessInvariants(Invariants):
         if len(have) + sum(self.losses.overlaps(each, asked_at) or was_flipped(each, key) for each in others) < needed:
             raise Violation(
                 "acknowledged is on disk",
-                f"group {group}: {coordinator} acknowledges {operation} on {key!r}, which requires {needed} disks; "
+                f"group {partition_id}: {coordinator} acknowledges {operation} on {key!r}, "
+                f"which requires {needed} disks; "
                 f"it is on those of {have}, of {list(replicas)}",
             )
         self.excused.add(Excused(Reason.LOST_COPY, f"{operation} on {key!r}"))
 
-    def _has_collected(self, name: NodeId, group: GroupId, key: bytes, rounds: int) -> bool:
+    def _has_collected(self, name: NodeId, partition_id: PartitionId, key: bytes, rounds: int) -> bool:
         """Return whether a replica has completed a collection of tombstones that the coordinator does not know of,
         and has no record of the key: then all replicas had its tombstone on disk.
         """
         node = self.machines[name].node
-        host = node.replicas.leaderless_partition(group) if node is not None else None
+        host = node.replicas.leaderless_partition(partition_id) if node is not None else None
         if host is None or was_flipped(self.machines[name], key):
             return False
         return host.replica.gc_epochs.collected > rounds and not host.state.record(key)
 
-    def _view(self, name: NodeId, group: GroupId) -> DiskView:
-        view = self._views.get((name, group))
+    def _view(self, name: NodeId, partition_id: PartitionId) -> DiskView:
+        view = self._views.get((name, partition_id))
         if view is None:
-            view = self._views[name, group] = DiskView(self.machines[name], group)
+            view = self._views[name, partition_id] = DiskView(self.machines[name], partition_id)
         return view
 
 

@@ -1,4 +1,4 @@
-"""Invariant of last writer wins in multileader groups: no value disappears without a trace.
+"""Invariant of last writer wins in multileader partitions: no value disappears without a trace.
 
 At the end every value is still there, was overwritten by a leader that had seen it, or is in a ledger of dropped
 values. Ledgers are not replicated, so an entry may be lost with its disk, and a full disk takes none.

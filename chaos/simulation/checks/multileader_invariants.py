@@ -1,4 +1,4 @@
-"""Invariants of multileader groups, checked at every step: a commit is applied after its causes, and only once.
+"""Invariants of multileader partitions, checked at every step: a commit is applied after its causes, and only once.
 
 The causes of a commit are not taken from its own metadata: they are everything that its leader had applied when the
 commit was made. The rows that a leader reads from its disk at a start must be exactly the result of the writes that it
@@ -29,7 +29,7 @@ from kvstore.core.crdt.deltas import EMPTY_CONTEXT, without
 from kvstore.core.crdt.deltas import decode as decode_delta
 from kvstore.core.crdt.maps import Fields, merged_fields
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import ClientId, GroupId, Index, NodeId, OperationId
+from kvstore.core.ids import ClientId, Index, NodeId, OperationId, PartitionId
 from kvstore.faults.units import Micros
 from kvstore.node.effects import Effects
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -52,7 +52,7 @@ STEPS = 1_000_000
 
 
 class KnownCommit:
-    """A commit. `bit` is its place in the set of all commits of its group, `causes` a set of such bits."""
+    """A commit. `bit` is its place in the set of all commits of its partition, `causes` a set of such bits."""
 
     __slots__ = ("bit", "causes", "causes_elsewhere", "changes")
 
@@ -60,25 +60,25 @@ class KnownCommit:
         self.bit = bit
         self.causes = causes
         self.changes = changes
-        self.causes_elsewhere: dict[GroupId, int] = {}
+        self.causes_elsewhere: dict[PartitionId, int] = {}
         """What its leader had applied in other partitions."""
 
 
 class Leader:
     """What was observed of one leader since its node started."""
 
-    __slots__ = ("applied", "checked_upto", "group", "host")
+    __slots__ = ("applied", "checked_upto", "host", "partition_id")
 
-    def __init__(self, host: MultileaderPartition, group: GroupId, applied: int) -> None:
-        """`group` is the cluster's number of the partition. An offline leader has numbers of its own."""
+    def __init__(self, host: MultileaderPartition, partition_id: PartitionId, applied: int) -> None:
+        """`partition_id` is that of the cluster. An offline leader has ids of its own."""
         self.host = host
-        self.group = group
+        self.partition_id = partition_id
         self.applied = applied
         self.checked_upto = host.replica.persisted
 
 
 class CommitIndex:
-    """All commits of one group."""
+    """All commits of one partition."""
 
     def __init__(self) -> None:
         self.commits: dict[tuple[int, int], KnownCommit] = {}
@@ -138,14 +138,14 @@ class CommitIndex:
 
 
 class MultileaderInvariants(Invariants):
-    """Adds the invariants of multileader groups to `Invariants`."""
+    """Adds the invariants of multileader partitions to `Invariants`."""
 
     def __init__(self) -> None:
         super().__init__()
         self.cluster: Simulator
-        self._commits: dict[GroupId, CommitIndex] = {}
-        self._open_leaders: dict[tuple[NodeId, GroupId], Leader] = {}
-        self._just_applied: list[tuple[GroupId, KnownCommit]] = []
+        self._commits: dict[PartitionId, CommitIndex] = {}
+        self._open_leaders: dict[tuple[NodeId, PartitionId], Leader] = {}
+        self._just_applied: list[tuple[PartitionId, KnownCommit]] = []
         self._ledgers = LedgerInvariants()
         self._executed_on: dict[tuple[OperationId, NodeId], set[int]] = {}
         """By operation and node: the numbers of the node's disks on which it was executed."""
@@ -168,16 +168,16 @@ class MultileaderInvariants(Invariants):
         self._ledgers.observe(machine, effects)
         super().stepped(machine, effects)
 
-    def check_leaders(self, machine: Machine, in_cluster: Callable[[GroupId], GroupId] | None = None) -> None:
+    def check_leaders(self, machine: Machine, in_cluster: Callable[[PartitionId], PartitionId] | None = None) -> None:
         """Check everything that the machine's leaders have logged since the last call. `in_cluster` translates the
-        group numbers of an offline leader.
+        partition ids of an offline leader.
         """
         assert machine.node is not None, "a machine without a node does not step"
         for host in machine.node.replicas.multileader_partitions():
-            group = host.group if in_cluster is None else in_cluster(host.group)
-            leader = self._open_leaders.get((machine.name, group))
+            partition_id = host.id if in_cluster is None else in_cluster(host.id)
+            leader = self._open_leaders.get((machine.name, partition_id))
             if leader is None or leader.host is not host:
-                leader = self._observe_leader(machine, host, group)
+                leader = self._observe_leader(machine, host, partition_id)
             log = host.replica.log
             if log.last > leader.checked_upto:
                 for index, step in log.after(leader.checked_upto, STEPS):
@@ -187,22 +187,24 @@ class MultileaderInvariants(Invariants):
 
     def _count_early_commits(self, machine: Machine) -> None:
         """Count the commits that a step has applied before their causes in another partition of the same node."""
-        for group, known in self._just_applied:
+        for partition_id, known in self._just_applied:
             for other, causes in known.causes_elsewhere.items():
                 leader = self._open_leaders.get((machine.name, other))
                 if leader is not None and causes & ~leader.applied and _is_open(machine, leader):
-                    self.excused.add(Excused(Reason.OTHER_PARTITION, f"commit {known.bit.bit_length()} of {group}"))
+                    self.excused.add(
+                        Excused(Reason.OTHER_PARTITION, f"commit {known.bit.bit_length()} of {partition_id}")
+                    )
         self._just_applied.clear()
 
-    def _commits_of(self, group: GroupId) -> CommitIndex:
-        if group not in self._commits:
-            child = self.placement.splits.children.get(group)
-            self._commits[group] = self._commits_of(child.parent).inherited_by(child) if child else CommitIndex()
-        return self._commits[group]
+    def _commits_of(self, partition_id: PartitionId) -> CommitIndex:
+        if partition_id not in self._commits:
+            child = self.placement.splits.children.get(partition_id)
+            self._commits[partition_id] = self._commits_of(child.parent).inherited_by(child) if child else CommitIndex()
+        return self._commits[partition_id]
 
-    def _observe_leader(self, machine: Machine, host: MultileaderPartition, group: GroupId) -> Leader:
+    def _observe_leader(self, machine: Machine, host: MultileaderPartition, partition_id: PartitionId) -> Leader:
         """Start to observe a leader that was opened from its disk, and check its rows."""
-        commits = self._commits_of(group)
+        commits = self._commits_of(partition_id)
         replica = host.replica
         vector = replica.log.at(replica.persisted).vector
         actor = replica.actor
@@ -213,7 +215,7 @@ class MultileaderInvariants(Invariants):
             applied_by = [
                 name
                 for (name, _), other in self._open_leaders.items()
-                if other.group == group and name != machine.name and other.applied & lost.bit
+                if other.partition_id == partition_id and name != machine.name and other.applied & lost.bit
             ]
             if applied_by and self.losses.is_recovering(machine):
                 continue  # an older disk was restored: it gets what it lost from other leaders
@@ -221,11 +223,11 @@ class MultileaderInvariants(Invariants):
             if applied_by:
                 raise Violation(
                     "only durable commits are replicated",
-                    f"group {group}: {applied_by[0]} has commit {origin:x}:{last}, "
+                    f"group {partition_id}: {applied_by[0]} has commit {origin:x}:{last}, "
                     f"which {machine.name} lost in a crash",
                 )
 
-        leader = self._open_leaders[machine.name, group] = Leader(host, group, commits.covered(vector))
+        leader = self._open_leaders[machine.name, partition_id] = Leader(host, partition_id, commits.covered(vector))
         if not replica.is_recovering and replica.persisted == replica.log.last and not machine.has_bit_rot:
             self._check_rows(machine, leader)
         return leader
@@ -233,8 +235,8 @@ class MultileaderInvariants(Invariants):
     def _check_rows(self, machine: Machine, leader: Leader) -> None:
         """Check that the rows are the result of the commits that count as applied."""
         host = leader.host
-        group = leader.group
-        expected = self._commits[group].records_after(leader.applied, host.replica.settings.policy)
+        partition_id = leader.partition_id
+        expected = self._commits[partition_id].records_after(leader.applied, host.replica.settings.policy)
         found: dict[bytes, bytes] = {}
         start = b""
         more = True
@@ -246,13 +248,13 @@ class MultileaderInvariants(Invariants):
         if keys:
             raise Violation(
                 "restored state matches applied commits",
-                f"group {group}: {machine.name} has other versions of {sorted(keys)[:3]} than it has applied",
+                f"group {partition_id}: {machine.name} has other versions of {sorted(keys)[:3]} than it has applied",
             )
 
     def _check_step(self, machine: Machine, leader: Leader, index: Index, step: LoggedStep) -> None:
         host = leader.host
-        group = leader.group
-        commits = self._commits[group]
+        partition_id = leader.partition_id
+        commits = self._commits[partition_id]
         if step.whole_from == index:  # it received the state of another leader, and then these commits
             mine = (commits.commits.get((logged.origin, logged.last)) for logged in step.commits)
             leader.applied |= commits.covered(step.vector) & ~sum(known.bit for known in mine if known is not None)
@@ -262,33 +264,33 @@ class MultileaderInvariants(Invariants):
             if known is None and logged.origin == step.actor:
                 # The commit is new, so its causes are all that its leader has applied.
                 known = commits.add(logged, leader.applied)
-                self._record_execution(machine, group, known)
+                self._record_execution(machine, partition_id, known)
                 if any(not includes(step.vector, change.context) for change in known.changes):
                     raise Violation(
                         "writes follow reads",
-                        f"group {group}: {machine.name} accepts a write whose context it does not have",
+                        f"group {partition_id}: {machine.name} accepts a write whose context it does not have",
                     )
             if known is None:
                 raise Violation(
                     "only what was written is applied",
-                    f"group {group}: {machine.name} applies {logged.origin:x}:{logged.last}",
+                    f"group {partition_id}: {machine.name} applies {logged.origin:x}:{logged.last}",
                 )
 
-            what = f"group {group}: {machine.name} applies {logged.origin:x}:{logged.last} in entry {index}"
+            what = f"group {partition_id}: {machine.name} applies {logged.origin:x}:{logged.last} in entry {index}"
             if known.bit & leader.applied:
                 raise Violation("exactly once", f"{what}, which it has applied already")
             if known.causes & ~leader.applied and not host.replica.is_recovering:
                 raise Violation("causal order", f"{what} before its causes")
 
             leader.applied |= known.bit
-            self._just_applied.append((group, known))
+            self._just_applied.append((partition_id, known))
             if host.replica.settings.policy is LAST_WRITER_WINS and not host.replica.is_recovering:
                 self._check_winners(machine, leader, known)
 
-    def _record_execution(self, machine: Machine, group: GroupId, known: KnownCommit) -> None:
+    def _record_execution(self, machine: Machine, partition_id: PartitionId, known: KnownCommit) -> None:
         """Record where and when a new commit was made."""
         for (name, other), leader in self._open_leaders.items():
-            if name == machine.name and other != group and _is_open(machine, leader):
+            if name == machine.name and other != partition_id and _is_open(machine, leader):
                 known.causes_elsewhere[other] = leader.applied
         for sibling in (change.sibling for change in known.changes):
             operation = OperationId(ClientId(sibling.client), sibling.sequence)
@@ -297,7 +299,7 @@ class MultileaderInvariants(Invariants):
 
     def _check_winners(self, machine: Machine, leader: Leader, known: KnownCommit) -> None:
         for change in known.changes:
-            winner = self._commits[leader.group].last_write(change.key, leader.applied)
+            winner = self._commits[leader.partition_id].last_write(change.key, leader.applied)
             if winner is change.sibling or change.sibling.value is None:
                 continue
             try:
@@ -308,13 +310,13 @@ class MultileaderInvariants(Invariants):
                 self.excused.add(Excused(Reason.DAMAGED_ROW, repr(change.key)))
             elif is_kept:
                 what = f"{machine.name} keeps {change.sibling.dot} of {change.key!r}, but has applied {winner.dot}"
-                raise Violation("deleted values stay deleted", f"group {leader.group}: {what}")
+                raise Violation("deleted values stay deleted", f"group {leader.partition_id}: {what}")
 
     # --- responses ----------------------------------------------------------------------------------------------------
 
     def replied(self, machine: Machine, request: Request, answer: Answer, asked_at: Micros) -> None:
         if request.group in self.placement.splits.switched_at:
-            self.placement.splits.check_late_answer(request.group, answer, asked_at)
+            self.placement.splits.check_late_answer(PartitionId(request.group), answer, asked_at)
             return
         place = self.cluster.ring.place_of(request.group) if self.cluster.ring is not None else None
         if place is None or place.keyspace.settings.mode != "multileader":
@@ -330,21 +332,21 @@ class MultileaderInvariants(Invariants):
 
     def _check_stored(self, request: WriteRequest, answer: Written, needed: int, asked_at: Micros) -> None:
         receipt = answer.receipt
-        group = request.group
+        partition_id = request.group
         batch = batch_of(request)
-        commits = self._commits[group]
+        commits = self._commits[partition_id]
         results = decode_results(answer.results)
         if all(result.status != Status.WRITTEN for result in results):
             return
 
-        sets = self.placement.sets_since(group, asked_at)
+        sets = self.placement.sets_since(partition_id, asked_at)
         needed = min(needed, *(len(each.replicas) for each in sets))
         if receipt.on_disk < needed:
             raise Violation("responses have a quorum", f"{receipt} has fewer than {needed} acknowledgements")
 
         # A disk that was lost since the request began may have had the write.
         lost = {name for each in sets for name in each.nodes if self.losses.overlaps(self.machines[name], asked_at)}
-        vectors = {name: self._applied_on_disk(self.machines[name], group) for name in sets[-1].nodes}
+        vectors = {name: self._applied_on_disk(self.machines[name], partition_id) for name in sets[-1].nodes}
         promised = min(receipt.on_disk, len(sets[-1].replicas))
         for command, result in zip(batch.commands, results, strict=True):
             dots = commits.operations.get((batch.client, command.sequence, result.stamp), [])
@@ -354,15 +356,16 @@ class MultileaderInvariants(Invariants):
             if len(have | lost) < promised:
                 raise Violation(
                     "acknowledged is on disk",
-                    f"group {group}: {receipt.node} acknowledges {command.key!r} on {receipt.on_disk} disks, but "
+                    f"group {partition_id}: {receipt.node} acknowledges {command.key!r} on {receipt.on_disk} disks, "
+                    "but "
                     f"it is on {sorted(have)}",
                 )
             if len(have) < promised:
                 self.excused.add(Excused(Reason.LOST_COPY, f"{dots[0]} of {command.key!r}"))
 
-    def _applied_on_disk(self, machine: Machine, group: GroupId) -> Context:
+    def _applied_on_disk(self, machine: Machine, partition_id: PartitionId) -> Context:
         """Return the vector on a disk. Until the switch is on that disk, a child has the vector of its parent."""
-        vectors = (applied_on_disk(machine, each) for each in self.placement.splits.lineage(group))
+        vectors = (applied_on_disk(machine, each) for each in self.placement.splits.lineage(partition_id))
         return next(filter(None, vectors), {})
 
     def executed_again_after_disk_loss(self) -> set[OperationId]:
@@ -375,15 +378,17 @@ class MultileaderInvariants(Invariants):
 
     def check_ledgers(self) -> None:
         """Check that the values which last writer wins has dropped are in a ledger."""
-        for group, commits in self._commits.items():
-            if group in self.placement.splits.switched_at:
+        for partition_id, commits in self._commits.items():
+            if partition_id in self.placement.splits.switched_at:
                 continue  # its children have inherited its commits
-            for changes in _by_key(commits.changes_in(self._applied_anywhere(group))).values():
+            for changes in _by_key(commits.changes_in(self._applied_anywhere(partition_id))).values():
                 self.excused.update(self._ledgers.check_key(changes, self.machines))
 
-    def _applied_anywhere(self, group: GroupId) -> int:
+    def _applied_anywhere(self, partition_id: PartitionId) -> int:
         """Return the commits that some leader has, as bits. A crash may have undone the first ones of an actor."""
-        return reduce(or_, (leader.applied for leader in self._open_leaders.values() if leader.group == group), 0)
+        return reduce(
+            or_, (leader.applied for leader in self._open_leaders.values() if leader.partition_id == partition_id), 0
+        )
 
     def _check_returned(self, request: ReadRequest, answer: Found, asked_at: Micros) -> None:
         """Check that a read returns only versions on the leader's disk, which a crash cannot take back."""
@@ -393,18 +398,18 @@ class MultileaderInvariants(Invariants):
         if len(found) != len(request.keys) or digest_sizes != [DIGEST_BYTES] * request.digests:
             raise Violation("responses match requests", f"{answer.receipt.node} answers {request} with {answer}")
 
-        group = request.group
+        partition_id = request.group
         node = self.machines[NodeId(answer.receipt.node)]
-        has_left = any(node.name not in each.nodes for each in self.placement.sets_since(group, asked_at))
+        has_left = any(node.name not in each.nodes for each in self.placement.sets_since(partition_id, asked_at))
         if has_left or self.losses.overlaps(node, asked_at):
             return  # another node may pass an answer on after the replica is deleted
-        vector = self._applied_on_disk(node, group)
+        vector = self._applied_on_disk(node, partition_id)
         for record in records:
             siblings: tuple[Sibling, ...] = decode(record).siblings if record else ()
             lost = [sibling.dot for sibling in siblings if not covers(vector, sibling.dot)]
             if lost:
                 raise Violation(
-                    "reads return durable values", f"group {group}: {node.name} returns {lost}, not on its disk"
+                    "reads return durable values", f"group {partition_id}: {node.name} returns {lost}, not on its disk"
                 )
 
 

@@ -9,20 +9,20 @@ What a snapshot read returns for a timestamp is correct, and no later write chan
 
 from bisect import bisect_right
 
-from chaos.simulation.checks.oracle import AppliedWrite, GroupOracle, Oracle, Violation
+from chaos.simulation.checks.oracle import AppliedWrite, LogOracle, Oracle, Violation
 from kvstore.core.change_feed import COMMANDS_OF_NEXT, FeedChange, decode_changes
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.requests.messages import FeedFound, FeedRequest
 
 
-def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: FeedFound) -> None:
+def check_feed(oracle: LogOracle, node: str, request: FeedRequest, answer: FeedFound) -> None:
     """Check that a leader returned exactly what was committed. Raises Violation.
 
     The feed may contain a delete in a transaction that found nothing.
     """
     if not oracle.retains_feed:
-        raise Violation("cursors are retained", f"group {oracle.group}: {node} returns a cursor before RetainFeeds")
+        raise Violation("cursors are retained", f"group {oracle.id}: {node} returns a cursor before RetainFeeds")
     if not request.after:
         return
 
@@ -30,7 +30,7 @@ def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: Fee
     if request.expirations:
         for change in filter(_is_expiration, changes):
             if not oracle.has_expired(change.key, change.stamp, change.expires):
-                raise Violation("no early expiry", f"group {oracle.group}: {node} reports the expiration {change}")
+                raise Violation("no early expiry", f"group {oracle.id}: {node} reports the expiration {change}")
         changes = [change for change in changes if not _is_expiration(change)]
 
     begin = _command_before(request.after)
@@ -53,7 +53,7 @@ def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: Fee
         more = [one for one in received if one not in expected]
         raise Violation(
             "change feed matches the log",
-            f"group {oracle.group}: {node} returns {len(received)} writes from {begin} to {end}, "
+            f"group {oracle.id}: {node} returns {len(received)} writes from {begin} to {end}, "
             f"the log has {len(expected)}; missing {missing[:3]}, too many {more[:3]}",
         )
 
@@ -72,8 +72,8 @@ def _command_of(wrote: AppliedWrite) -> tuple[int, int]:
     return wrote.entry, wrote.part
 
 
-SnapshotRead = tuple[GroupId, bytes, int, tuple[int | bytes, ...] | None]
-"""(group, key, timestamp, returned version)."""
+SnapshotRead = tuple[PartitionId, bytes, int, tuple[int | bytes, ...] | None]
+"""(partition, key, timestamp, returned version)."""
 
 
 class SnapshotReadInvariants:
@@ -83,9 +83,9 @@ class SnapshotReadInvariants:
         self._oracle = oracle
         self._reads: list[SnapshotRead] = []
 
-    def add(self, group: GroupId, key: bytes, as_of: int, version: tuple[int | bytes, ...] | None) -> None:
+    def add(self, partition_id: PartitionId, key: bytes, as_of: int, version: tuple[int | bytes, ...] | None) -> None:
         """Record and check a result. Raises Violation."""
-        self._reads.append((group, key, as_of, version))
+        self._reads.append((partition_id, key, as_of, version))
         self._check(self._reads[-1])
 
     def check_all(self) -> None:
@@ -94,10 +94,10 @@ class SnapshotReadInvariants:
             self._check(read)
 
     def _check(self, read: SnapshotRead) -> None:
-        group, key, as_of, version = read
-        expected = self._oracle.group(group).read_at(key, as_of)
+        partition_id, key, as_of, version = read
+        expected = self._oracle.partition(partition_id).read_at(key, as_of)
         if expected != version:
             raise Violation(
                 "snapshot reads are repeatable",
-                f"group {group}: {key!r} was {version} at {as_of}, the log has {expected}",
+                f"group {partition_id}: {key!r} was {version} at {as_of}, the log has {expected}",
             )

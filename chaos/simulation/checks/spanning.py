@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from chaos.simulation.checks.oracle import Oracle
 from kvstore.core.commands import CommandBatch, PutBatch, WriteBatch, decode_batch, decode_results
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.transaction_messages import CommitBatch, CommitRequest, decode_any, decode_commit_results
 from kvstore.node.requests.messages import Found, ReadRequest, WriteRequest, Written
 from kvstore.placement.keyspace_table import Place
@@ -38,19 +38,19 @@ def by_partition(
     results: list[Any] = decode_results(answer.results) if isinstance(answer, Written) else decode(answer.versions)
 
     # The places in the request of each partition's keys. With locks, a result is a pair whose second part is the row.
-    positions: defaultdict[GroupId, list[int]] = defaultdict(list)
+    positions: defaultdict[PartitionId, list[int]] = defaultdict(list)
     has_locks = isinstance(request, ReadRequest) and bool(request.lock)
     for position, key in enumerate(keys):
         if has_locks:
             if results[position] is None:
                 continue  # the client sends it again
             _, results[position] = results[position]
-        positions[place.keyspace.partitions[place.keyspace.partition_of(key)].group].append(position)
+        positions[place.keyspace.partitions[place.keyspace.partition_of(key)].id].append(position)
 
     # Each partition counts the same log entry under a position of its own.
-    log, index = oracle.group(request.group).locate(answer.receipt.index)
+    log, index = oracle.partition(request.group).locate(answer.receipt.index)
     for partition, some in positions.items():
-        receipt = replace(answer.receipt, group=partition, index=oracle.group(partition).position_of(log, index))
+        receipt = replace(answer.receipt, group=partition, index=oracle.partition(partition).position_of(log, index))
         found = encode([results[position] for position in some])
         if isinstance(request, ReadRequest):
             own = replace(request, group=partition, keys=[keys[position] for position in some], spans=False)
@@ -67,8 +67,8 @@ def by_transaction(oracle: Oracle, request: WriteRequest, answer: Written) -> It
     for shares, result in zip(batch.transactions, decode_commit_results(answer.results), strict=True):
         if result is not None:
             anchor, first = next(iter(shares.items()))
-            log, index = oracle.group(GroupId(answer.receipt.group)).locate(answer.receipt.index)
-            receipt = replace(answer.receipt, group=anchor, index=oracle.group(anchor).position_of(log, index))
+            log, index = oracle.partition(PartitionId(answer.receipt.group)).locate(answer.receipt.index)
+            receipt = replace(answer.receipt, group=anchor, index=oracle.partition(anchor).position_of(log, index))
             commit = CommitRequest(
                 first.client, 0, first.sequence, [(each, encode(share)) for each, share in shares.items()]
             )

@@ -16,7 +16,7 @@ from chaos.simulation.checks.disk_losses import was_flipped
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.spanning import batch_of
 from kvstore.core.commands import Status, decode_results
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.faults.units import Micros
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.metadata.state import Metadata
@@ -24,8 +24,8 @@ from kvstore.node.requests.messages import Answer, Found, WriteRequest, Written
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.split import Split
 from kvstore.sim.machine import Machine
-from kvstore.storage.group_metadata import load_all_metadata, load_metadata
 from kvstore.storage.keys import VALUE, log_range, table_range
+from kvstore.storage.replica_metadata import load_all_metadata, load_metadata
 from kvstore.storage.split_records import load_split_records
 
 NEVER_BOTH: Final = "a parent and its child never both serve"
@@ -38,7 +38,7 @@ SPLIT_ENDED: Final = "split ended"
 class Child(NamedTuple):
     """A partition that a split has made."""
 
-    parent: GroupId
+    parent: PartitionId
     keyspace: Keyspace
     number: int
 
@@ -47,7 +47,7 @@ class Child(NamedTuple):
 
 
 class Acknowledgement(NamedTuple):
-    group: GroupId
+    partition_id: PartitionId
     stamp: int
 
 
@@ -60,8 +60,8 @@ class SplitHistory:
         """When a split last began, reached another stage or ended."""
         self.counts: Counter[str] = Counter()
         """How many splits were begun, retried, switched and cancelled."""
-        self.children: dict[GroupId, Child] = {}
-        self.switched_at: dict[GroupId, Micros] = {}
+        self.children: dict[PartitionId, Child] = {}
+        self.switched_at: dict[PartitionId, Micros] = {}
         """By parent."""
         self._acknowledged: dict[tuple[int, int, int], Acknowledgement] = {}
         """The first one for each incarnation of a node, client and sequence number."""
@@ -76,7 +76,7 @@ class SplitHistory:
             self.counts["retried"] += split.attempt - self.running.attempt
         self.running = split
         for keyspace in metadata.keyspaces:
-            if keyspace.ancestors and keyspace.partitions[0].group not in self.children:
+            if keyspace.ancestors and keyspace.partitions[0].id not in self.children:
                 self._add_switch(keyspace, now)
         self.counts["begun"] = metadata.next_split - 1
         self.counts["cancelled"] = self.counts["begun"] - self.counts["switched"] - (split is not None)
@@ -85,14 +85,14 @@ class SplitHistory:
         self.counts["switched"] += 1
         former = keyspace.ancestors[-1]
         for number, partition in enumerate(keyspace.partitions):
-            parent = GroupId(former.first_partition + number * former.partitions // len(keyspace.partitions))
-            self.children[partition.group] = Child(parent, keyspace, number)
+            parent = PartitionId(former.first_partition + number * former.partitions // len(keyspace.partitions))
+            self.children[partition.id] = Child(parent, keyspace, number)
             self.switched_at[parent] = now
 
-    def lineage(self, group: GroupId) -> list[GroupId]:
+    def lineage(self, partition_id: PartitionId) -> list[PartitionId]:
         """Return a partition, its parent, the parent of that, and so on."""
-        child = self.children.get(group)
-        return [group] if child is None else [group, *self.lineage(child.parent)]
+        child = self.children.get(partition_id)
+        return [partition_id] if child is None else [partition_id, *self.lineage(child.parent)]
 
     def event_of(self, machine: Machine) -> str:
         """Return the name of the event if the node has applied another stage since the last call, else nothing."""
@@ -103,7 +103,7 @@ class SplitHistory:
         self._known_to[machine.name] = split
         return SPLIT_ENDED if split is None else f"split {split.stage.name.lower()}"
 
-    def check_late_answer(self, parent: GroupId, answer: Answer, asked_at: Micros) -> None:
+    def check_late_answer(self, parent: PartitionId, answer: Answer, asked_at: Micros) -> None:
         """Check an answer that leaves after the switch. A slow node may still pass on one from before the fence."""
         if isinstance(answer, Written | Found) and asked_at > self.switched_at[parent]:
             late_us = asked_at - self.switched_at[parent]
@@ -118,7 +118,7 @@ class SplitHistory:
         another node may execute it again.
         """
         host = machine.node.replicas.causal_partition(request.group) if machine.node is not None else None
-        if host is None or host.group_metadata.joined or answer.receipt.node != machine.name:
+        if host is None or host.replica_metadata.joined or answer.receipt.node != machine.name:
             return
         batch = batch_of(request)
         for command, result in zip(batch.commands, decode_results(answer.results), strict=True):
@@ -126,8 +126,8 @@ class SplitHistory:
                 continue
             operation = (machine.incarnation, batch.client, command.sequence)
             first = self._acknowledged.setdefault(operation, Acknowledgement(request.group, result.stamp))
-            if first.group != request.group and first.stamp != result.stamp:
-                what = f"{machine.name} writes {command.key!r} again, as it did in group {first.group}"
+            if first.partition_id != request.group and first.stamp != result.stamp:
+                what = f"{machine.name} writes {command.key!r} again, as it did in group {first.partition_id}"
                 raise Violation("exactly once", f"group {request.group}: {what}")
 
     def remains_on(self, machine: Machine) -> Iterator[str]:
@@ -141,7 +141,7 @@ class SplitHistory:
                 yield f"{machine.name} has the row or log entries of group {parent}"
         for host in machine.node.replicas.all() if machine.node is not None else ():
             if isinstance(host, CausalPartition) and host.is_fenced:
-                yield f"{machine.name} has a fence for group {host.group}"
+                yield f"{machine.name} has a fence for group {host.id}"
 
 
 def check_sealed_copies(machine: Machine) -> None:

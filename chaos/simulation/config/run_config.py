@@ -184,7 +184,7 @@ class RunConfig:
     hand_over_pause_ms: int = 0
     """Mean time between two requests for a hand-over; 0: none."""
     move_pause_ms: int = 0
-    """Mean time between two requests to change the replicas of a group; 0: none."""
+    """Mean time between two requests to change the members of a replica set; 0: none."""
     member_pause_ms: int = 0
     """Mean time between two requests that a node join, leave, be replaced or drained; 0: none."""
     members_min: int = 0
@@ -194,7 +194,7 @@ class RunConfig:
     alters_quorums: bool = False
     """Leaderless: whether these changes include R and W."""
     replicas_min: int = 0
-    """The fewest replicas that these changes leave to a group."""
+    """The fewest replicas that these changes leave to a replica set."""
     extra_leaders: int = 0
     """How many more leaders than at its creation these changes may give to a multileader partition."""
     partitions_max: int = 0

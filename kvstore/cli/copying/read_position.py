@@ -9,16 +9,16 @@ from collections import defaultdict
 from kvstore.client.results import Event
 from kvstore.core.causality import decode_context
 from kvstore.core.change_feed import COMMANDS_OF_NEXT, Cursor, session_position
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.session_token import SessionState
 
 
 class ReadPosition:
     def __init__(self, start: Cursor) -> None:
         self._session = SessionState(start.timeline)
-        self._uncovered: defaultdict[GroupId, list[bytes]] = defaultdict(list)
-        for (group, _), position in start.positions.items():
-            self._session.record_position(group, session_position(position, "multileader"))
+        self._uncovered: defaultdict[PartitionId, list[bytes]] = defaultdict(list)
+        for (partition_id, _), position in start.positions.items():
+            self._session.record_position(partition_id, session_position(position, "multileader"))
 
     @property
     def token(self) -> str:
@@ -27,13 +27,13 @@ class ReadPosition:
     def advance(self, event: Event[bytes]) -> list[bytes]:
         """Return the keys that can be read now. A position covers the changes of a log entry only after its last."""
         assert event.version is not None and event.place is not None, "it is the event of a key"
-        group = event.version.group
-        position = event.place().positions[group, ""]
-        self._uncovered[group].append(event.key)
+        partition_id = PartitionId(event.version.group)
+        position = event.place().positions[partition_id, ""]
+        self._uncovered[partition_id].append(event.key)
         if -COMMANDS_OF_NEXT in decode_context(position):
             return []
-        self._session.record_position(group, session_position(position, "multileader"))
-        return self._uncovered.pop(group)
+        self._session.record_position(partition_id, session_position(position, "multileader"))
+        return self._uncovered.pop(partition_id)
 
     def pop_uncovered(self) -> list[bytes]:
         """Return the keys of entries whose last change has not come, as after a split."""

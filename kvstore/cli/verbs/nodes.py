@@ -174,7 +174,8 @@ def accept_older(context: Context, parsed: Parsed) -> CliResult:
     accepted = accept_older_data(Path(folder))
     message = f"{folder}: {format_count(len(accepted), 'replica')} will vote and serve with the present data"
     return ReportResult(
-        blocks=[StyledLine(message)], document={"dir": folder, "groups": [int(group) for group in accepted]}
+        blocks=[StyledLine(message)],
+        document={"dir": folder, "groups": [int(replica_set_id) for replica_set_id in accepted]},
     )
 
 

@@ -31,7 +31,7 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.core.change_feed import ByPartition, Positions
 from kvstore.core.errors import PreconditionFailed
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.ranges import range_after
 from kvstore.core.versions import Version
 from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
@@ -101,34 +101,34 @@ class PartitionAssignment:
         rows_of: Callable[[int], AsyncDataSpace[bytes]],
         route: Route,
         clock: Callable[[], float],
-        groups: list[GroupId],
+        partition_ids: list[PartitionId],
         me: str,
         lease_s: float,
         handled: Callable[[], ByPartition],
-        here: Callable[[GroupId], Awaitable[Positions]],
-        present: Callable[[GroupId], Awaitable[Positions]],
+        here: Callable[[PartitionId], Awaitable[Positions]],
+        present: Callable[[PartitionId], Awaitable[Positions]],
     ) -> None:
         self._rows_of = rows_of
         self._rows = rows_of(route.info.id)
         self._route = route
         self._timeline: int = route.timeline
         self._present_position = present
-        self.restarted: set[GroupId] = set()
+        self.restarted: set[PartitionId] = set()
         """Partitions that were taken at their end, because their positions were from before a recovery."""
-        self.unreported: dict[GroupId, int] = {}
+        self.unreported: dict[PartitionId, int] = {}
         """Their rows keep the old timeline until the event about that is handled, so that a successor gets it again."""
         self._clock = clock
-        self._groups = groups
+        self._partition_ids = partition_ids
         self._consumer = me
         self._lease_s = lease_s
         self._handled_positions = handled
         self._start_position = here
-        self.owned: dict[GroupId, Renewal] = {}
-        self._observed: dict[GroupId, ObservedLease] = {}
-        self._releasing: dict[GroupId, tuple[Positions, Version]] = {}
+        self.owned: dict[PartitionId, Renewal] = {}
+        self._observed: dict[PartitionId, ObservedLease] = {}
+        self._releasing: dict[PartitionId, tuple[Positions, Version]] = {}
         """Partitions that were given up, with their positions and the version of the row, until the row is written."""
 
-    async def renew(self, take: Callable[[ByPartition], None], leave: Callable[[set[GroupId]], None]) -> None:
+    async def renew(self, take: Callable[[ByPartition], None], leave: Callable[[set[PartitionId]], None]) -> None:
         """Renew the owned partitions, hand over those assigned to others, and take those assigned to this consumer.
         Raises KvError.
 
@@ -136,85 +136,95 @@ class PartitionAssignment:
         """
         await self._rows.put(f"member/{self._consumer}", b"", ttl=self._lease_s)
         found = await _read_rows(self._rows)
-        records = {group: found.get(f"partition/{group}") for group in self._groups}
-        leases = records | await self._inherited_rows([group for group in self._groups if records[group] is None])
+        records = {partition_id: found.get(f"partition/{partition_id}") for partition_id in self._partition_ids}
+        leases = records | await self._inherited_rows(
+            [partition_id for partition_id in self._partition_ids if records[partition_id] is None]
+        )
 
         # Each consumer deals the partitions out among the sorted members, so all that see the same members agree.
         members = sorted({key.removeprefix("member/") for key in found if key.startswith("member/")} | {self._consumer})
-        ours = self._groups[members.index(self._consumer) :: len(members)]
+        ours = self._partition_ids[members.index(self._consumer) :: len(members)]
 
         handled = self._handled_positions()
-        kept = {group: self.owned[group] for group in ours if group in self.owned}
-        taken: dict[GroupId, tuple[Positions, Renewal]] = {}
+        kept = {partition_id: self.owned[partition_id] for partition_id in ours if partition_id in self.owned}
+        taken: dict[PartitionId, tuple[Positions, Renewal]] = {}
 
-        async def claim(group: GroupId, record: Record[bytes] | None) -> None:
-            self.unreported.pop(group, None)
-            if timeline := self._other_timeline(leases[group]):
-                positions = await self._present_position(group)
-                self.restarted.add(group)
-                self.unreported[group] = timeline
+        async def claim(partition_id: PartitionId, record: Record[bytes] | None) -> None:
+            self.unreported.pop(partition_id, None)
+            if timeline := self._other_timeline(leases[partition_id]):
+                positions = await self._present_position(partition_id)
+                self.restarted.add(partition_id)
+                self.unreported[partition_id] = timeline
             else:
-                positions = self._positions_in(group, leases[group]) or await self._start_position(group)
+                positions = self._positions_in(partition_id, leases[partition_id]) or await self._start_position(
+                    partition_id
+                )
 
             before = None if record is None else record.version
-            if renewal := await self._write(group, self._consumer, positions, before):
-                taken[group] = positions, renewal
+            if renewal := await self._write(partition_id, self._consumer, positions, before):
+                taken[partition_id] = positions, renewal
 
-        async def rewrite(group: GroupId) -> None:
-            before = self._own_version(records[group]) or kept[group].version
-            renewal = await self._write(group, self._consumer, handled.get(group, {}), before)
+        async def rewrite(partition_id: PartitionId) -> None:
+            before = self._own_version(records[partition_id]) or kept[partition_id].version
+            renewal = await self._write(partition_id, self._consumer, handled.get(partition_id, {}), before)
             if renewal is None:
-                self.owned.pop(group, None)
-            elif group in self.owned:  # else it became overdue meanwhile
-                self.owned[group] = renewal
+                self.owned.pop(partition_id, None)
+            elif partition_id in self.owned:  # else it became overdue meanwhile
+                self.owned[partition_id] = renewal
 
-        given_up = {group: positions for group, (positions, _) in self._releasing.items()}
+        given_up = {partition_id: positions for partition_id, (positions, _) in self._releasing.items()}
         if released := self.owned.keys() - kept:  # first: a successor may claim a row while other writes are open
-            given_up |= {group: handled.get(group, {}) for group in released}
+            given_up |= {partition_id: handled.get(partition_id, {}) for partition_id in released}
             self.owned = dict(kept)
             leave(released)
 
         # The rows of all others are observed, so that the lease of a failed consumer ends with its membership.
-        free = {group for group in self._groups if group not in kept and self._is_free(group, leases[group])}
+        free = {
+            partition_id
+            for partition_id in self._partition_ids
+            if partition_id not in kept and self._is_free(partition_id, leases[partition_id])
+        }
         claimed = free.intersection(ours)
         self._releasing = {
-            group: (positions, version)
-            for group, positions in given_up.items()
-            if group not in claimed and (version := self._own_version(records[group]))
+            partition_id: (positions, version)
+            for partition_id, positions in given_up.items()
+            if partition_id not in claimed and (version := self._own_version(records[partition_id]))
         }
 
-        claims = (claim(group, records[group]) for group in ours if group in claimed)
-        starts = map(self._write_start, sorted(group for group in free - claimed if leases[group] is None))
+        claims = (claim(partition_id, records[partition_id]) for partition_id in ours if partition_id in claimed)
+        starts = map(
+            self._write_start, sorted(partition_id for partition_id in free - claimed if leases[partition_id] is None)
+        )
         try:
             await complete_all([*map(rewrite, kept), *map(self._write_release, self._releasing), *claims, *starts])
         finally:
             if lost := kept.keys() - self.owned:
                 leave(lost)
             if taken:  # they count as owned only together with their positions, which `release` writes
-                self.owned.update({group: renewal for group, (_, renewal) in taken.items()})
-                take({group: positions for group, (positions, _) in taken.items()})
+                self.owned.update({partition_id: renewal for partition_id, (_, renewal) in taken.items()})
+                take({partition_id: positions for partition_id, (positions, _) in taken.items()})
 
-    async def _write_start(self, group: GroupId) -> None:
+    async def _write_start(self, partition_id: PartitionId) -> None:
         """Store where a new group begins in the partition of another consumer, which may claim it only later."""
-        await self._write(group, "", await self._start_position(group), None)
+        await self._write(partition_id, "", await self._start_position(partition_id), None)
 
-    async def _inherited_rows(self, groups: list[GroupId]) -> dict[GroupId, Record[bytes]]:
+    async def _inherited_rows(self, partition_ids: list[PartitionId]) -> dict[PartitionId, Record[bytes]]:
         """Return for each of these partitions the row of its latest ancestor that has one."""
         inherited = {}
-        for generation, ancestor in enumerate(self._route.ancestors if groups else ()):
+        for generation, ancestor in enumerate(self._route.ancestors if partition_ids else ()):
             found = await _read_rows(self._rows_of(ancestor.id))
-            for group in groups:
-                parent = self._route.former_groups(group)[generation]
+            for partition_id in partition_ids:
+                parent = self._route.former_partition_ids(partition_id)[generation]
                 if (record := found.get(f"partition/{parent}")) is not None:
-                    inherited[group] = record
+                    inherited[partition_id] = record
         return inherited
 
-    def pop_overdue(self) -> set[GroupId]:
+    def pop_overdue(self) -> set[PartitionId]:
         """Give up the partitions that could not be renewed for a lease: another consumer may own them by now."""
         now = self._clock()
-        overdue = {group for group, renewal in self.owned.items() if now >= renewal.began + self._lease_s}
-        for group in overdue:
-            del self.owned[group]
+        overdue = {partition_id for partition_id, renewal in self.owned.items() if now >= renewal.began + self._lease_s}
+        for partition_id in overdue:
+            del self.owned[partition_id]
         return overdue
 
     def seconds_until_overdue(self) -> float | None:
@@ -225,7 +235,9 @@ class PartitionAssignment:
     def give_up(self) -> None:
         """Stop owning the partitions, and keep their present positions for `release`."""
         handled = self._handled_positions()
-        self._releasing |= {group: (handled.get(group, {}), each.version) for group, each in self.owned.items()}
+        self._releasing |= {
+            partition_id: (handled.get(partition_id, {}), each.version) for partition_id, each in self.owned.items()
+        }
         self.owned.clear()
 
     async def release(self) -> None:
@@ -234,21 +246,21 @@ class PartitionAssignment:
         await complete_all(map(self._write_release, self._releasing))
         await self._rows.delete(f"member/{self._consumer}")
 
-    async def _write_release(self, group: GroupId) -> None:
-        await self._write(group, "", *self._releasing[group])
-        del self._releasing[group]
+    async def _write_release(self, partition_id: PartitionId) -> None:
+        await self._write(partition_id, "", *self._releasing[partition_id])
+        del self._releasing[partition_id]
 
     def _own_version(self, record: Record[bytes] | None) -> Version | None:
         """Return the version of a row that names this consumer. Its last write may have had no response."""
         return record.version if record is not None and self._owner(record) == self._consumer else None
 
-    def _is_free(self, group: GroupId, record: Record[bytes] | None) -> bool:
+    def _is_free(self, partition_id: PartitionId, record: Record[bytes] | None) -> bool:
         if record is None or self._owner(record) in ("", self._consumer):
             return True
-        seen = self._observed.get(group)
+        seen = self._observed.get(partition_id)
         now = self._clock()
         if seen is None or seen.version != record.version:
-            self._observed[group] = seen = ObservedLease(record.version, now)
+            self._observed[partition_id] = seen = ObservedLease(record.version, now)
         return now - seen.since >= self._lease_s
 
     def _other_timeline(self, record: Record[bytes] | None) -> int:
@@ -261,24 +273,28 @@ class PartitionAssignment:
         return _LEASE_DECODER.decode(record.value).owner if record.value is not None else ""
 
     @staticmethod
-    def _positions_in(group: GroupId, record: Record[bytes] | None) -> Positions:
+    def _positions_in(partition_id: PartitionId, record: Record[bytes] | None) -> Positions:
         claim = (
             _LEASE_DECODER.decode(record.value)
             if record is not None and record.value is not None
             else PartitionLease("", [])
         )
         scanned = [] if claim.scanned is None else [(SCANNED, claim.scanned)]
-        return {(group, node): position for node, position in claim.positions + scanned}
+        return {(partition_id, node): position for node, position in claim.positions + scanned}
 
-    async def _write(self, group: GroupId, owner: str, positions: Positions, before: Version | None) -> Renewal | None:
+    async def _write(
+        self, partition_id: PartitionId, owner: str, positions: Positions, before: Version | None
+    ) -> Renewal | None:
         """Write a partition's row. Returns None if another consumer has changed it."""
         began = self._clock()
-        timeline = self.unreported.get(group, self._timeline)
+        timeline = self.unreported.get(partition_id, self._timeline)
         in_logs = [(node, position) for (_, node), position in positions.items() if node != SCANNED]
-        claim = PartitionLease(owner, in_logs, int(began * 1_000), timeline, positions.get((group, SCANNED)))
+        claim = PartitionLease(owner, in_logs, int(began * 1_000), timeline, positions.get((partition_id, SCANNED)))
         data = msgspec.msgpack.encode(claim)
         try:
-            version = await self._rows.put(f"partition/{group}", data, if_version=before, if_absent=before is None)
+            version = await self._rows.put(
+                f"partition/{partition_id}", data, if_version=before, if_absent=before is None
+            )
         except PreconditionFailed:
             return None
         return Renewal(version, began)

@@ -30,7 +30,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import ScanCursor
 from kvstore.core.change_feed import ByPartition, Cursor, Positions, by_partition
 from kvstore.core.errors import ClientClosed, FeedCompacted, InvalidRequest, KvError, WrongPartition
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.placement.hashing import hash_tag, hashed_part
 from kvstore.v1 import admin_pb2
@@ -65,10 +65,10 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._group_name = group
         self._last_handled: Event[V] | None = None
         """The last handled event; None: none since `_base_positions`."""
-        self._recovery: tuple[Event[V], list[GroupId]] | None = None
+        self._recovery: tuple[Event[V], list[PartitionId]] | None = None
         """The last event about a recovery, and its partitions."""
         self._base_positions: Positions = {}
-        self._scanned: dict[GroupId, bytes] = {}
+        self._scanned: dict[PartitionId, bytes] = {}
         """The last handled key of each owned partition whose snapshot is unfinished; empty before the first."""
         self._since_positions: ByPartition = {}
         self._consumer = f"{self._client ^ self._runtime.rng.getrandbits(64):016x}"
@@ -128,7 +128,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._group_state,
             route,
             self._runtime.clock,
-            self._watched_groups(route),
+            self._watched_partitions(route),
             self._consumer,
             self.lease_s,
             handled=self._positions_to_store,
@@ -213,14 +213,14 @@ class AsyncGroupWatch(AsyncWatch[V]):
         """Return the group's state under the first id of the keyspace, where it outlasts splits."""
         return self._group_state(route.ancestors[0].id if route.ancestors else route.info.id)
 
-    async def _start_position(self, polls: LongPolls, group: GroupId) -> Positions:
+    async def _start_position(self, polls: LongPolls, partition_id: PartitionId) -> Positions:
         """Return the start position of a partition that the group has never consumed."""
         if self._since is not None:
-            return self._since_positions.get(group, {})
-        return await self._present_position(polls, group)
+            return self._since_positions.get(partition_id, {})
+        return await self._present_position(polls, partition_id)
 
-    async def _present_position(self, polls: LongPolls, group: GroupId) -> Positions:
-        return await polls.current_positions(group) | ({(group, SCANNED): b""} if self._snapshot else {})
+    async def _present_position(self, polls: LongPolls, partition_id: PartitionId) -> Positions:
+        return await polls.current_positions(partition_id) | ({(partition_id, SCANNED): b""} if self._snapshot else {})
 
     def _keep_renewing(self, claims: PartitionAssignment, renewed_at: float) -> None:
         """Renew without a common deadline: each partition has its own, and is claimed again after an outage."""
@@ -249,34 +249,40 @@ class AsyncGroupWatch(AsyncWatch[V]):
         assert self._polls is not None and self._cursor is not None, "it has begun"
         owned = {source[0] for source in self._polls.sources}
         positions = _merged(taken.values())
-        self._scanned |= {group: positions.pop((group, SCANNED)) for group in taken if (group, SCANNED) in positions}
+        self._scanned |= {
+            partition_id: positions.pop((partition_id, SCANNED))
+            for partition_id in taken
+            if (partition_id, SCANNED) in positions
+        }
 
-        handled = (each for group, each in self._handled_positions().items() if group in owned)
+        handled = (each for partition_id, each in self._handled_positions().items() if partition_id in owned)
         self._base_positions = _merged(handled) | positions
         self._last_handled = None
 
         self._cursor = self._cursor._replace(positions=self._cursor.positions | positions)
-        for group in taken:
-            self._polls.add_partition(group)
+        for partition_id in taken:
+            self._polls.add_partition(partition_id)
         self._update_snapshot()
 
-    def _remove_partitions(self, groups: set[GroupId]) -> None:
+    def _remove_partitions(self, partition_ids: set[PartitionId]) -> None:
         assert self._polls is not None and self._cursor is not None, "it has begun"
-        self._polls.remove_partitions(groups)
-        left = {source: at for source, at in self._cursor.positions.items() if source[0] not in groups}
+        self._polls.remove_partitions(partition_ids)
+        left = {source: at for source, at in self._cursor.positions.items() if source[0] not in partition_ids}
         self._cursor = self._cursor._replace(positions=left)
 
-        group_of = self._route_found.group_of
+        partition_id_of = self._route_found.partition_id_of
         kept = [
             each
             for each in self._events
-            if each.kind in NOTICES or group_of(self._view.prefix + each.key) not in groups
+            if each.kind in NOTICES or partition_id_of(self._view.prefix + each.key) not in partition_ids
         ]
         self._events.clear()
         self._events.extend(kept)
 
-        self._recent_writes.forget(lambda key: group_of(key) in groups)
-        self._scanned = {group: key for group, key in self._scanned.items() if group not in groups}
+        self._recent_writes.forget(lambda key: partition_id_of(key) in partition_ids)
+        self._scanned = {
+            partition_id: key for partition_id, key in self._scanned.items() if partition_id not in partition_ids
+        }
         self._update_snapshot()
 
     async def _queue_changes(self, polls: LongPolls, cursor: Cursor) -> None:
@@ -301,18 +307,18 @@ class AsyncGroupWatch(AsyncWatch[V]):
         With `snapshot=True`, its keys follow again.
         """
         assert self._cursor is not None, "it has begun"
-        group = GroupId(error.facts["group"])
-        oldest = await polls.positions_after_gap(group)
-        if all(owned != group for owned, _ in polls.sources):
+        partition_id = PartitionId(error.facts["group"])
+        oldest = await polls.positions_after_gap(partition_id)
+        if all(owned != partition_id for owned, _ in polls.sources):
             return  # the next owner reports the gap
 
-        polls.remove_partitions({group})  # cancels the requests from other positions
-        polls.add_partition(group)
-        others = {source: at for source, at in self._cursor.positions.items() if source[0] != group}
+        polls.remove_partitions({partition_id})  # cancels the requests from other positions
+        polls.add_partition(partition_id)
+        others = {source: at for source, at in self._cursor.positions.items() if source[0] != partition_id}
         self._cursor = self._cursor._replace(positions=others | oldest)
         if self._snapshot:
             self._stop_scan()
-            self._scanned[group] = b""
+            self._scanned[partition_id] = b""
             self._update_snapshot()
 
         cursor = self._cursor
@@ -330,8 +336,8 @@ class AsyncGroupWatch(AsyncWatch[V]):
 
     async def _queue_rows(self, cursor: Cursor) -> None:
         """Queue the next keys of one partition. All earlier events are handled."""
-        group, scanned = next(iter(self._scanned.items()))
-        scan = self._scan or self._begin_scan(cursor._replace(scanned=scanned), partial(_PartitionScan, group))
+        partition_id, scanned = next(iter(self._scanned.items()))
+        scan = self._scan or self._begin_scan(cursor._replace(scanned=scanned), partial(_PartitionScan, partition_id))
         self._scan = None  # an interrupted scan is restarted from the last key
         rows = await scan.chunk()
 
@@ -342,13 +348,13 @@ class AsyncGroupWatch(AsyncWatch[V]):
             for row in rows:
                 self._queue_row(row, lambda: cursor)
         else:
-            del self._scanned[group]
+            del self._scanned[partition_id]
             self._update_snapshot()
 
     def _positions_to_store(self) -> ByPartition:
         handled = self._handled_positions()
-        for group, key in self._scanned.items():
-            handled.setdefault(group, {})[group, SCANNED] = key
+        for partition_id, key in self._scanned.items():
+            handled.setdefault(partition_id, {})[partition_id, SCANNED] = key
         return handled
 
     # --- iteration ----------------------------------------------------------------------------------------------------
@@ -362,11 +368,11 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._last_handled = self._last_event or self._last_handled
         if (event := self._last_event) is not None and (event.raw or event).kind == EventKind.SNAPSHOT:
             key = self._view.prefix + event.key
-            if (group := self._route_found.group_of(key)) in self._scanned:
-                self._scanned[group] = key
+            if (partition_id := self._route_found.partition_id_of(key)) in self._scanned:
+                self._scanned[partition_id] = key
         if self._recovery is not None and self._last_event is self._recovery[0] and self._assignment is not None:
-            for group in self._recovery[1]:
-                self._assignment.unreported.pop(group, None)
+            for partition_id in self._recovery[1]:
+                self._assignment.unreported.pop(partition_id, None)
 
     async def __anext__(self) -> Event[V]:
         if self._assignment is None:
@@ -413,12 +419,16 @@ class _PartitionScan(ScanCursor):
 
     may_begin_merged = False
 
-    def __init__(self, group: GroupId, *args: Any) -> None:
+    def __init__(self, partition_id: PartitionId, *args: Any) -> None:
         super().__init__(*args)
-        self._group = group
+        self._partition_id = partition_id
 
-    def _groups(self) -> list[GroupId]:
-        return [each for each in self._groups_in_range if self._group in (each, *self.route.former_groups(each))]
+    def _partition_ids(self) -> list[PartitionId]:
+        return [
+            each
+            for each in self._partitions_in_range
+            if self._partition_id in (each, *self.route.former_partition_ids(each))
+        ]
 
 
 def _merged(positions: Iterable[Positions]) -> Positions:

@@ -69,7 +69,7 @@ async def commit_if(
         version = written_version(route.latest, key, attempt.committed, context)
 
         # The receipt of the read is returned, with the number of copies for which the commit has waited.
-        replicas = len(runtime.cluster_map.replicas_of(intents.group_of(key)))
+        replicas = len(runtime.cluster_map.replicas_of(intents.partition_id_of(key)))
         waits_for_all = options.acks is Acks.ALL or options.write is Quorum.ALL
         copies = replicas if waits_for_all else majority_of(replicas)
         receipt = replace(receipt, acknowledged=copies, on_disk=copies, stamp=attempt.committed, siblings=1)

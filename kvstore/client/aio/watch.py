@@ -43,7 +43,7 @@ from kvstore.core.causality import Versions
 from kvstore.core.change_feed import Cursor, FeedChange, Positions, RecentWrites, Source, session_position
 from kvstore.core.errors import CodecError, DeadlineExceeded, FeedCompacted, InvalidRequest, KvError, WrongPartition
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import ClientId, GroupId, OperationId
+from kvstore.core.ids import ClientId, OperationId, PartitionId
 from kvstore.core.ranges import range_after
 from kvstore.core.versions import CausalVersion, Version
 
@@ -201,7 +201,7 @@ class AsyncWatch(ViewHolder[V]):
 
     async def _begin_at_present(self, route: Route) -> None:
         self._route_found = route
-        polls = self._polls_of(route, self._watched_groups(route))
+        polls = self._polls_of(route, self._watched_partitions(route))
         try:
             self._cursor = await self._current_cursor(polls, b"" if self._snapshot else None)
             self._polls = polls
@@ -211,20 +211,22 @@ class AsyncWatch(ViewHolder[V]):
             await self._begin_at_present(route.latest)
 
     def _continue_from(self, cursor: Cursor, route: Route) -> None:
-        polls = self._polls_of(route, self._watched_groups(route))
+        polls = self._polls_of(route, self._watched_partitions(route))
         self._cursor = self._fitted(cursor, route)
         self._route_found = route
         self._polls = polls
 
     def _fitted(self, cursor: Cursor, route: Route) -> Cursor:
         """Return a cursor for the partitions of a route. Raises WrongTimeline or InvalidRequest."""
-        groups = self._watched_groups(route)
+        partition_ids = self._watched_partitions(route)
         for generation, ancestor in enumerate(route.ancestors):
             if ancestor.id == cursor.keyspace:
-                parents = {group: route.former_groups(group)[generation] for group in groups}
+                parents = {
+                    partition_id: route.former_partition_ids(partition_id)[generation] for partition_id in partition_ids
+                }
                 cursor = cursor.inherited_by(route.info.id, parents)
                 self._inherited_positions = cursor.positions
-        cursor.check(route.timeline, route.info.id, groups)
+        cursor.check(route.timeline, route.info.id, partition_ids)
         return cursor
 
     async def _follow_split(self, polls: LongPolls) -> None:
@@ -233,14 +235,18 @@ class AsyncWatch(ViewHolder[V]):
         polls.close()
         self._continue_from(self._cursor, self._route_found.latest)
 
-    def _watched_groups(self, route: Route) -> list[GroupId]:
-        return [route.group_of(self._key_or_prefix)] if self._is_key else route.groups_under(self._key_or_prefix)
+    def _watched_partitions(self, route: Route) -> list[PartitionId]:
+        return (
+            [route.partition_id_of(self._key_or_prefix)]
+            if self._is_key
+            else route.partition_ids_under(self._key_or_prefix)
+        )
 
-    def _polls_of(self, route: Route, groups: list[GroupId]) -> LongPolls:
+    def _polls_of(self, route: Route, partition_ids: list[PartitionId]) -> LongPolls:
         return LongPolls(
             self._runtime,
             route,
-            groups,
+            partition_ids,
             self._key_or_prefix,
             is_key=self._is_key,
             outage_s=self._outage_s,
@@ -333,7 +339,7 @@ class AsyncWatch(ViewHolder[V]):
 
     async def _on_compacted(self, polls: LongPolls, cursor: Cursor, error: FeedCompacted) -> None:
         unchanged = cursor.positions.items() & self._inherited_positions.items()
-        if any(group == error.facts["group"] for (group, _), _ in unchanged):
+        if any(partition_id == error.facts["group"] for (partition_id, _), _ in unchanged):
             problem = "was split, and its new partitions do not have all changes since this cursor"
         else:
             problem = f"no longer keeps all changes that this watch needs ({error})"
@@ -426,7 +432,7 @@ class AsyncWatch(ViewHolder[V]):
         route = self._route_found
 
         if isinstance(row, FeedChange):
-            version = Version(route.timeline, route.group_of(stored), Stamp(row.stamp))
+            version = Version(route.timeline, route.partition_id_of(stored), Stamp(row.stamp))
             operation = OperationId(ClientId(row.client), row.sequence) if row.client else None
             if row.value is None:
                 kind = EventKind.EXPIRE if row.expires else EventKind.DELETE
@@ -491,8 +497,8 @@ class AsyncWatch(ViewHolder[V]):
 
         # A session that has seen these positions is served only by replicas that have reached them.
         session = SessionTracker()
-        for (group, _), position in cursor.positions.items():
-            session.state.record_position(group, session_position(position, self._route_found.info.mode))
+        for (partition_id, _), position in cursor.positions.items():
+            session.state.record_position(partition_id, session_position(position, self._route_found.info.mode))
         options = replace(self._view.options, session=session)
         return scan_type(self._runtime, self._view.route, Range(start, end), options, lambda: self._view.deadline(None))
 

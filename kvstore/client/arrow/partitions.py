@@ -25,7 +25,7 @@ from kvstore.core.causality import encode_context
 from kvstore.core.errors import HistoryGone, InvalidRequest, UnknownKeyspace
 from kvstore.core.format_levels import Feature
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
 
@@ -35,7 +35,7 @@ class ReadPlan:
     """What to read, and as of when. It is valid for all clients of the cluster."""
 
     range: Range
-    positions: dict[GroupId, bytes]
+    positions: dict[PartitionId, bytes]
     """The partitions, each with the position from which on a replica has the snapshot."""
     instant: Version | None
 
@@ -47,34 +47,40 @@ class _PlanCursor(ScanCursor):
         super().__init__(view.runtime, view.route, plan.range, options, lambda: view.deadline(None))
         self._plan = plan
 
-    def _groups(self) -> list[GroupId]:
+    def _partition_ids(self) -> list[PartitionId]:
         """Return the partitions of the plan, or those that have their keys after a split."""
         route = self.route
         planned = self._plan.positions.keys()
-        groups = [group for group in route.groups if not planned.isdisjoint([group, *route.former_groups(group)])]
-        if not groups:
+        partition_ids = [
+            partition_id
+            for partition_id in route.partition_ids
+            if not planned.isdisjoint([partition_id, *route.former_partition_ids(partition_id)])
+        ]
+        if not partition_ids:
             raise UnknownKeyspace(f"keyspace {route.info.name!r} was dropped and created again: read it anew")
-        return groups
+        return partition_ids
 
-    def _page(self, group: GroupId, start: bytes) -> pb.Page:
-        page = super()._page(group, start)
+    def _page(self, partition_id: PartitionId, start: bytes) -> pb.Page:
+        page = super()._page(partition_id, start)
         if self._plan.instant is not None and Feature.SHARED_GROUPS.is_at(self._runtime.cluster_map.level):
             page.level = pb.READ_LEVEL_FOLLOWER
-            page.after = self._plan.positions[group]
+            page.after = self._plan.positions[partition_id]
         return page
 
 
-async def _probe(view: KeyspaceView[Any], route: Route, what: Range, as_of: int) -> dict[GroupId, bytes]:
+async def _probe(view: KeyspaceView[Any], route: Route, what: Range, as_of: int) -> dict[PartitionId, bytes]:
     """Read one key of the range at each leader, as of a stamp (0: the present). Return their positions."""
     page = pb.Page(start=what.start, end=what.end, limit=1, keys_only=True, level=pb.READ_LEVEL_SNAPSHOT, as_of=as_of)
     tracker = SessionTracker()
-    groups = route.groups_in(what.start, what.end)
-    calls = [ScanPageCall(route, group, view.deadline(None), page, tracker) for group in groups]
+    partition_ids = route.partition_ids_in(what.start, what.end)
+    calls = [ScanPageCall(route, partition_id, view.deadline(None), page, tracker) for partition_id in partition_ids]
     answers = [call.create_future(view.runtime.loop) for call in calls]
     for call in calls:
         view.runtime.dispatcher.enqueue(call)
     await gather(*answers)
-    return {group: encode_context(tracker.state.positions.get(group, {})) for group in groups}
+    return {
+        partition_id: encode_context(tracker.state.positions.get(partition_id, {})) for partition_id in partition_ids
+    }
 
 
 async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool | None) -> ReadPlan:
@@ -89,14 +95,14 @@ async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool
         options.reject_snapshot(route.info)
 
     if snapshot is False or route.is_causal:
-        return ReadPlan(what, dict.fromkeys(route.groups_in(what.start, what.end), b""), None)
+        return ReadPlan(what, dict.fromkeys(route.partition_ids_in(what.start, what.end), b""), None)
 
     with _explained():
         if not as_of:
             await _probe(view, route, what, 0)
             as_of = view.runtime.latest_stamp
         positions = await _probe(view, route, what, as_of)
-    return ReadPlan(what, positions, Version(route.timeline, route.groups[0], Stamp(as_of)))
+    return ReadPlan(what, positions, Version(route.timeline, route.partition_ids[0], Stamp(as_of)))
 
 
 def read_chunks(space: Space[Any], plan: ReadPlan) -> Iterator[tuple[ScanCursor, list[PageRow]]]:

@@ -14,6 +14,7 @@ from kvstore.client.rpc.connection_pool import call_node
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.backup_data import BATCH_REQUESTS_MAX
 from kvstore.core.errors import DeadlineExceeded, KvError
+from kvstore.core.ids import PartitionId
 from kvstore.v1 import admin_pb2 as pb
 
 Call = pb.BackupMarkRequest | pb.BackupPageRequest | pb.BackupLogRequest | pb.RestorePageRequest
@@ -49,7 +50,7 @@ class Batches:
 
     async def call(self, request: Call, deadline: float) -> pb.BackupReply:
         """Make one attempt at the node that the request names. Raises KvError."""
-        group = self._runtime.cluster_map.shared_group_of(request.group)
+        group = self._runtime.cluster_map.shared_group_of(PartitionId(request.group))
         reply = None
         if group is not None and type(request) in _BATCH_TYPES:
             reply = await self._in_batch(self._queues[request.node, group, type(request)], request, deadline)

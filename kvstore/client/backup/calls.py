@@ -20,6 +20,7 @@ from kvstore.core.errors import (
     WrongPartition,
 )
 from kvstore.core.format_levels import NEWEST_LEVEL
+from kvstore.core.ids import PartitionId
 from kvstore.v1 import admin_pb2 as pb
 
 T = TypeVar("T")
@@ -128,7 +129,7 @@ class Calls:
     def is_failing(self, node: str) -> bool:
         return node in self._failing_since
 
-    def replicas_of(self, group: int) -> list[str]:
+    def replicas_of(self, partition_id: PartitionId) -> list[str]:
         """Return the replicas of a partition: those that fail last, and before them the leader, which has most work.
 
         The others take turns by partition, so that all their cores read. While clients are busy only one reads, and the
@@ -137,11 +138,11 @@ class Calls:
         cluster_map = self.runtime.cluster_map
         now = self.runtime.clock()
         self._failing_since = {node: since for node, since in self._failing_since.items() if now - since < AVOID_S}
-        leader = cluster_map.leader_of(group)
-        replicas = cluster_map.replicas_of(group)
+        leader = cluster_map.leader_of(partition_id)
+        replicas = cluster_map.replicas_of(partition_id)
         others = deque(node for node in replicas if node != leader)
         if self._throttle is None or not self._throttle.is_busy:
-            others.rotate(group)
+            others.rotate(partition_id)
         return sorted([*others, leader] if leader in replicas else others, key=self._failing_since.__contains__)
 
     async def cluster_time(self) -> int:
@@ -168,7 +169,7 @@ class Calls:
             if isinstance(error, Corruption) and self._is_only_copy(call):
                 raise
             if isinstance(error, WrongPartition):
-                await self._check_not_split(call.group)
+                await self._check_not_split(PartitionId(call.group))
             if not error.facts.get("is_behind"):
                 self._failing_since.setdefault(node, began)
             return error
@@ -180,16 +181,19 @@ class Calls:
             self._throttle.on_reply(node, reply.operations, writes)
         return reply
 
-    async def _check_not_split(self, group: int) -> None:
+    async def _check_not_split(self, partition_id: PartitionId) -> None:
         """Raise UnknownKeyspace if a split has replaced the partition. To a backup, its keyspace is then a new one."""
-        if self.runtime.cluster_map.replicas_of(group):
+        if self.runtime.cluster_map.replicas_of(partition_id):
             await fetch_ring(self.runtime, self.runtime.clock() + self.patience_s, latest=True)
-        if not self.runtime.cluster_map.replicas_of(group):
+        if not self.runtime.cluster_map.replicas_of(partition_id):
             raise UnknownKeyspace("the keyspace was split")
 
     def _is_only_copy(self, call: Call) -> bool:
         """Return whether the call reads rows that no other replica could restore."""
-        return isinstance(call, pb.BackupPageRequest) and len(self.runtime.cluster_map.replicas_of(call.group)) == 1
+        return (
+            isinstance(call, pb.BackupPageRequest)
+            and len(self.runtime.cluster_map.replicas_of(PartitionId(call.group))) == 1
+        )
 
     def has_run_since(self, reply: pb.BackupReply | KvError, since: float) -> bool:
         """Return whether the node of a reply has run since this time, or since the parent was taken.
@@ -218,7 +222,7 @@ class Calls:
         while True:
             errors = {}
             attempt_s = self._attempt_s
-            for node in nodes or self.replicas_of(call.group):
+            for node in nodes or self.replicas_of(PartitionId(call.group)):
                 result = await self.attempt(call, node)
                 if not self.has_run_since(result, running_since):
                     result = FeedCompacted(f"{node} has restarted since the last request for its log")

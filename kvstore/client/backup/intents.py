@@ -11,15 +11,16 @@ from msgspec.structs import replace
 from kvstore.client.backup.pages import Row
 from kvstore.client.rpc.routing import Route
 from kvstore.core import causality
+from kvstore.core.ids import PartitionId
 from kvstore.core.intents import decode_intent
 from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 
 
-def records_by_partition(intents: list[Row], owner: Route) -> dict[int, list[Row]]:
+def records_by_partition(intents: list[Row], owner: Route) -> dict[PartitionId, list[Row]]:
     """Convert rows of intents to those of their owner."""
-    records: defaultdict[int, list[Row]] = defaultdict(list)
+    records: defaultdict[PartitionId, list[Row]] = defaultdict(list)
     for key, stamp, value, *_ in intents:
-        records[owner.group_of(key)].append((key, causality.encode(decode_intent(value).record(stamp))))
+        records[owner.partition_id_of(key)].append((key, causality.encode(decode_intent(value).record(stamp))))
     return records
 
 

@@ -13,6 +13,7 @@ from kvstore.client.rpc.bulk import Bulk, WriteColumns
 from kvstore.client.rpc.routing import Route
 from kvstore.core.commands import Kind
 from kvstore.core.errors import KvError, Unavailable
+from kvstore.core.ids import PartitionId
 from kvstore.core.limits import TTL_MS_MAX
 from kvstore.placement.keyspaces import majority_of
 from kvstore.v1 import admin_pb2 as pb
@@ -21,10 +22,10 @@ from kvstore.v1 import admin_pb2 as pb
 class Loader:
     """Writes rows in leader mode as puts, to any partitions. They get new stamps, and keep their times of expiry."""
 
-    def __init__(self, calls: Calls, route: Route, group: int, wall_offset_ms: float) -> None:
+    def __init__(self, calls: Calls, route: Route, partition_id: PartitionId, wall_offset_ms: float) -> None:
         self._calls = calls
         self._route = route
-        self._group = group
+        self._partition_id = partition_id
         self._wall_offset_ms = wall_offset_ms
 
     async def write(self, rows: list[Row]) -> int:
@@ -52,8 +53,8 @@ class LeaderlessLoader(Loader):
     """Sends the records to all replicas. Those that are down get them by repair."""
 
     async def write(self, rows: list[Row]) -> int:
-        replicas = self._calls.replicas_of(self._group)
-        call = pb.RestorePageRequest(group=self._group, rows=msgspec.msgpack.encode(rows))
+        replicas = self._calls.replicas_of(self._partition_id)
+        call = pb.RestorePageRequest(group=self._partition_id, rows=msgspec.msgpack.encode(rows))
         await self._calls.at_each(call, replicas, max(majority_of(len(replicas)), self._route.info.write_quorum))
         return len(rows)
 
@@ -70,8 +71,8 @@ class MultileaderLoader(Loader):
     async def write(self, rows: list[Row]) -> int:
         if not self._node:
             leaders = sorted(await self._leaders())
-            self._node = leaders[self._group % len(leaders)]
-        call = pb.RestorePageRequest(group=self._group, rows=msgspec.msgpack.encode(rows), after=self._position)
+            self._node = leaders[self._partition_id % len(leaders)]
+        call = pb.RestorePageRequest(group=self._partition_id, rows=msgspec.msgpack.encode(rows), after=self._position)
         runtime = self._calls.runtime
         deadline = runtime.clock() + self._calls.patience_s
         while True:
@@ -79,19 +80,19 @@ class MultileaderLoader(Loader):
                 self._position = (await self._calls.at_any(call, [self._node], GRACE_S)).position
                 return len(rows)
             except Unavailable:
-                if runtime.clock() >= deadline or self._node not in self._calls.replicas_of(self._group):
+                if runtime.clock() >= deadline or self._node not in self._calls.replicas_of(self._partition_id):
                     raise
 
     async def _leaders(self) -> list[str]:
         """Return the leaders that are up."""
-        call = pb.BackupMarkRequest(group=self._group)
+        call = pb.BackupMarkRequest(group=self._partition_id)
         needed = self._route.info.write_quorum
-        return list(await self._calls.at_each(call, self._calls.replicas_of(self._group), needed))
+        return list(await self._calls.at_each(call, self._calls.replicas_of(self._partition_id), needed))
 
     async def finish(self) -> None:
         if self._node:
             leaders = await self._leaders()
-            call = pb.BackupPageRequest(group=self._group, end=b"\0", after=self._position)
+            call = pb.BackupPageRequest(group=self._partition_id, end=b"\0", after=self._position)
             await self._calls.at_each(call, leaders, len(leaders))
 
 

@@ -51,7 +51,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, stamp_at, wall_of
-from kvstore.core.ids import Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.intents import SERIALIZABLE
 from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
@@ -354,14 +354,14 @@ class RestoreRun:
 
     async def _check_room(self, keyspaces: Sequence[KeyspaceCopy]) -> None:
         """Estimate the rows by their last whole copy. Later writes may only have replaced them."""
-        sizes: dict[int, int] = {}
+        sizes: dict[PartitionId, int] = {}
         for keyspace in keyspaces:
             copies = [self._layers[keyspace.id, number][-1].copy for number in range(len(keyspace.partitions))]
             saved = [sum(block.size for block in copy.pages) for copy in copies]
-            groups = self._destination.route(self._names[keyspace.id]).groups
-            if len(groups) != len(saved):
-                saved = [sum(saved) // len(groups)] * len(groups)
-            sizes.update(zip(groups, saved, strict=True))
+            partition_ids = self._destination.route(self._names[keyspace.id]).partition_ids
+            if len(partition_ids) != len(saved):
+                saved = [sum(saved) // len(partition_ids)] * len(partition_ids)
+            sizes.update(zip(partition_ids, saved, strict=True))
 
         try:
             await wait_for_room(self._runtime, sizes, self._options.patience_s)
@@ -499,8 +499,8 @@ class RestoreRun:
             layers = await to_thread(self._catalog.layers, manifest, intents.id, number)
             chunks = rows_at(self._catalog.target, intents, layers, instant)
             while (chunk := await to_thread(next, chunks, None)) is not None:
-                for group, rows in records_by_partition(chunk[0], route).items():
-                    loader = LOADERS[route.info.mode](self._calls, route, group, self._wall_offset_ms)
+                for partition_id, rows in records_by_partition(chunk[0], route).items():
+                    loader = LOADERS[route.info.mode](self._calls, route, partition_id, self._wall_offset_ms)
                     for part in _in_requests(with_actor(rows, self._actor, self._began), name, self._warnings):
                         await loader.write(part)
 
@@ -508,8 +508,9 @@ class RestoreRun:
         name = self._names[keyspace.id]
         route = self._destination.route(name)
         layers = self._layers[keyspace.id, number]
-        group = route.groups[number * len(route.groups) // len(keyspace.partitions)]  # it has the first of the hashes
-        loader = LOADERS[route.info.mode](self._calls, route, group, self._wall_offset_ms)
+        # it has the first of the hashes
+        partition_id = route.partition_ids[number * len(route.partition_ids) // len(keyspace.partitions)]
+        loader = LOADERS[route.info.mode](self._calls, route, partition_id, self._wall_offset_ms)
 
         chunks = rows_at(self._catalog.target, keyspace, layers, self._selection.instant)
         size = _size_of(layers)

@@ -10,6 +10,7 @@ import msgspec
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import StorageFull
+from kvstore.core.ids import PartitionId
 from kvstore.core.text_format import format_size
 from kvstore.placement.disk_room import OVERHEAD_MAX
 from kvstore.v1 import admin_pb2 as pb
@@ -18,11 +19,11 @@ RECLAIM_S: Final = 3.0
 """Nodes free the space of a dropped keyspace in the background. They have finished if it does not grow for so long."""
 
 
-async def wait_for_room(runtime: ClientRuntime, partition_bytes: Mapping[int, int], patience_s: float) -> None:
+async def wait_for_room(runtime: ClientRuntime, partition_bytes: Mapping[PartitionId, int], patience_s: float) -> None:
     """Raise StorageFull unless the replicas of these partitions can store so many bytes of rows."""
     needed = Counter[str]()
-    for group, size in partition_bytes.items():
-        needed.update(dict.fromkeys(runtime.cluster_map.replicas_of(group), int(OVERHEAD_MAX * size)))
+    for partition_id, size in partition_bytes.items():
+        needed.update(dict.fromkeys(runtime.cluster_map.replicas_of(partition_id), int(OVERHEAD_MAX * size)))
     before = None
     while missing := await _missing_bytes(runtime, needed, runtime.clock() + patience_s):
         if before is not None and missing.total() >= before:

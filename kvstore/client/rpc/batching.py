@@ -24,7 +24,7 @@ from kvstore.client.rpc.read_requests import FullRow, SingleReads, reads_may_spa
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX, OPERATION_BYTES, READ_BYTES_MAX
 from kvstore.client.rpc.routing import Route, RouteVersion
 from kvstore.client.rpc.write_requests import SingleWrites, writes_may_span
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.placement.hashing import hashed_part
 from kvstore.v1 import kv_pb2 as pb
 
@@ -50,10 +50,10 @@ class Batcher:
         "_create_future",
         "_direct",
         "_full",
-        "_groups",
         "_hash_tags",
         "_may_span",
         "_open_batches",
+        "_partition_ids",
         "_runtime",
         "_shift",
         "route",
@@ -67,10 +67,10 @@ class Batcher:
         self.version = route.version
         self._shift = route.shift
         self._hash_tags = route.info.hash_tags
-        self._groups = route.targets_for(may_span)
+        self._partition_ids = route.targets_for(may_span)
         self._full = full
         self._may_span = may_span
-        self._open_batches: dict[GroupId, Any] = {}
+        self._open_batches: dict[PartitionId, Any] = {}
         self._direct = runtime.direct_calls
 
     def make_room(self, operations: int, bytes_max: int) -> None:
@@ -130,7 +130,7 @@ class WriteBatcher(Batcher, Generic[R]):
 
         if self._direct.thread and self._direct.is_current():
             ids = self._runtime.operation_ids
-            batch = self._batch_type(route, route.group_of(key), deadline, self.mode, ids, self._full)
+            batch = self._batch_type(route, route.partition_id_of(key), deadline, self.mode, ids, self._full)
             if kind or condition or ttl_ms or context:
                 batch.set_next_fields(kind, condition, stamp, context, ttl_ms)
             batch.keys.append(key)
@@ -162,14 +162,16 @@ class WriteBatcher(Batcher, Generic[R]):
         """
         # This is `Route.partition_of`, without the cost of a call.
         partition = mmh3_x64_128_utupledigest(hashed_part(key) if self._hash_tags else key)[0] >> self._shift
-        group = self._groups[partition]
+        partition_id = self._partition_ids[partition]
 
-        batch: SingleWrites | None = self._open_batches.get(group)
+        batch: SingleWrites | None = self._open_batches.get(partition_id)
         if batch is None:
-            batch = self._batch_type(self.route, group, deadline, self.mode, self._runtime.operation_ids, self._full)
+            batch = self._batch_type(
+                self.route, partition_id, deadline, self.mode, self._runtime.operation_ids, self._full
+            )
             batch.open_batches = self._open_batches
             batch.may_span = self._may_span
-            self._open_batches[group] = batch
+            self._open_batches[partition_id] = batch
             # It is queued while it is empty: the connection seals and encodes it in a later turn of the loop.
             self._runtime.dispatcher.enqueue(batch)
 
@@ -209,7 +211,7 @@ class ReadBatcher(Batcher, Generic[R]):
         weight = len(key) + OPERATION_BYTES + route.value_bytes
 
         if self._direct.thread and self._direct.is_current():
-            batch = SingleReads(route, route.group_of(key), deadline, self._mode, self._full)
+            batch = SingleReads(route, route.partition_id_of(key), deadline, self._mode, self._full)
             batch.keys.append(key)
             batch.size = weight
             return self._direct.call(batch)
@@ -224,14 +226,14 @@ class ReadBatcher(Batcher, Generic[R]):
         The future gets a row, or None if the key does not exist; with `full` it gets a FullRow.
         """
         partition = mmh3_x64_128_utupledigest(hashed_part(key) if self._hash_tags else key)[0] >> self._shift
-        group = self._groups[partition]
+        partition_id = self._partition_ids[partition]
 
-        batch: SingleReads | None = self._open_batches.get(group)
+        batch: SingleReads | None = self._open_batches.get(partition_id)
         if batch is None:
-            batch = SingleReads(self.route, group, deadline, self._mode, self._full)
+            batch = SingleReads(self.route, partition_id, deadline, self._mode, self._full)
             batch.open_batches = self._open_batches
             batch.may_span = self._may_span
-            self._open_batches[group] = batch
+            self._open_batches[partition_id] = batch
             self._runtime.dispatcher.enqueue(batch)
 
         batch.keys.append(key)
@@ -261,9 +263,9 @@ class Batchers:
         self._writes: dict[tuple[RouteVersion, WriteMode, bool, type[SingleWrites]], WriteBatcher[Any]] = {}
         self._reads: dict[tuple[RouteVersion, ReadMode, bool], ReadBatcher[Any]] = {}
         self._snapshot_reads: dict[tuple[Route, int, bool], ReadBatcher[FullRow]] = {}
-        self._open: defaultdict[type, dict[GroupId, Any]] = defaultdict(dict)
+        self._open: defaultdict[type, dict[PartitionId, Any]] = defaultdict(dict)
 
-    def open_batches(self, kind: type[B]) -> dict[GroupId, B]:
+    def open_batches(self, kind: type[B]) -> dict[PartitionId, B]:
         """Return the batches of this class that still take operations, by target. They add and remove themselves."""
         return self._open[kind]
 

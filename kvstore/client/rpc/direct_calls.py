@@ -115,7 +115,7 @@ class DirectCalls:
 
         # A new leader changes the cluster map, which only the event loop may do.
         receipt = answer.receipt
-        if batch.proves_leader and receipt.node != self._runtime.cluster_map.leader_of(batch.group):
+        if batch.proves_leader and receipt.node != self._runtime.cluster_map.leader_of(batch.partition_id):
             return False
 
         try:

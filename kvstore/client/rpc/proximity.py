@@ -15,6 +15,7 @@ from math import inf
 from typing import Final
 
 from kvstore.client.rpc.routing import ClusterMap
+from kvstore.core.ids import PartitionId
 
 NEAR_S: Final = 0.010
 """A node with a round trip of at most this many seconds is near, and a smaller difference does not count."""
@@ -63,14 +64,14 @@ class Proximity:
         """The nodes that could have given the slow answers."""
         self._round_trips_s: dict[str, float] = {}
 
-    def on_slow_answer(self, now: float, node: str, group: int) -> None:
+    def on_slow_answer(self, now: float, node: str, partition_id: PartitionId) -> None:
         """Handle an answer that any replica could have given and that took longer than `NEAR_S`, on any thread."""
         cluster_map = self._cluster_map
         if cluster_map.only_node or cluster_map.is_in_own_zone(node) or now < self._busy_until:
             return
         self._slow_answers += 1
         self._slow_nodes.add(node)
-        self._replicas.update(cluster_map.replicas_of(group))
+        self._replicas.update(cluster_map.replicas_of(partition_id))
         if self._slow_answers >= SLOW_ANSWERS_MIN and now >= self._next_survey_at and len(self._replicas) > 1:
             self._next_survey_at = inf
             self.is_due = True

@@ -29,7 +29,7 @@ from kvstore.client.siblings import is_present
 from kvstore.core.causality import Versions
 from kvstore.core.commands import StoredVersion
 from kvstore.core.errors import WrongPartition
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.limits import MERGED_PAGE_BYTES, MERGED_PAGE_ROWS, MERGED_PARTITIONS_MAX
 from kvstore.core.page_merger import PageMerger
 from kvstore.core.ranges import page_limit
@@ -85,16 +85,18 @@ class Range:
 class PartitionPages:
     """The pages of one partition. The next page is requested while the current one is in use."""
 
-    def __init__(self, group: GroupId, request_page: Callable[[GroupId, bytes], "Future[Any]"], start: bytes) -> None:
-        self.group = group
+    def __init__(
+        self, partition_id: PartitionId, request_page: Callable[[PartitionId, bytes], "Future[Any]"], start: bytes
+    ) -> None:
+        self.partition_id = partition_id
         self.has_more = True
         self._request = request_page
         self._start = start
-        self._next: Future[Any] | None = request_page(group, start)
+        self._next: Future[Any] | None = request_page(partition_id, start)
 
     def request_next(self) -> None:
         if self.has_more and self._next is None:
-            self._next = self._request(self.group, self._start)
+            self._next = self._request(self.partition_id, self._start)
 
     async def next_rows(self) -> list[PageRow]:
         """Wait for the next page that has rows; none at the end."""
@@ -145,11 +147,11 @@ class ScanCursor:
         self._last_key = b""
         """The last key that was merged; empty before the first."""
         self._client = runtime.operation_ids.client
-        self._partitions: dict[GroupId, PartitionPages] = {}
+        self._partitions: dict[PartitionId, PartitionPages] = {}
         self._merger: PageMerger[Row] | None = None
-        self._requested: dict[GroupId, int] = {}
+        self._requested: dict[PartitionId, int] = {}
         """Number of pages by partition."""
-        self._sizes: dict[GroupId, int] = {}
+        self._sizes: dict[PartitionId, int] = {}
         """Size in bytes of the next page, by partition."""
 
     @property
@@ -171,7 +173,7 @@ class ScanCursor:
         """Return the rows of a page for the whole range, if there is one, and request the rest from each partition."""
         route = self.route = await self._find_route(self._deadline())
         self._mode = self.options.read_mode(route.info, route.timeline)
-        self._groups_in_range = route.groups_in(self._range.start, self._range.end)
+        self._partitions_in_range = route.partition_ids_in(self._range.start, self._range.end)
 
         first = await self._read_first_page()
         rows, start = first or ([], self._range.start)
@@ -192,33 +194,35 @@ class ScanCursor:
 
     async def _read_first_page(self) -> Page | None:
         """Return the first rows of all partitions; None if each partition has to be asked for its own."""
-        groups = self._groups_in_range
+        partition_ids = self._partitions_in_range
         self._first_bytes = min(self._runtime.scan_bytes or FIRST_PAGES_BYTES, FIRST_PAGES_BYTES)
-        if len(groups) == 1 and self._runtime.direct_calls.is_current():
+        if len(partition_ids) == 1 and self._runtime.direct_calls.is_current():
             with suppress(WrongPartition):  # `_merge` follows the split
-                return await self._read_page(groups[0], self._page(groups[0], self._range.start))
+                return await self._read_page(partition_ids[0], self._page(partition_ids[0], self._range.start))
 
-        may_merge = self.may_begin_merged and len(groups) > 1 and self._mode == LATEST and not self.route.is_causal
+        may_merge = (
+            self.may_begin_merged and len(partition_ids) > 1 and self._mode == LATEST and not self.route.is_causal
+        )
         if not may_merge:
             return None
 
         shares = self._shares()
         if len(shares) == 1:
-            page = self._first_page_of(groups)
+            page = self._first_page_of(partition_ids)
             page.spans = True  # unlike `beside`, older nodes know it
-            return await self._read_page(groups[0], page)
+            return await self._read_page(partition_ids[0], page)
 
         # A scan that continues sends these requests in addition, so it has to save more of them.
         is_short = 0 < self._range.limit <= MERGED_PAGE_ROWS
-        shares_max = len(groups) - 1 if is_short else len(groups) // 2
+        shares_max = len(partition_ids) - 1 if is_short else len(partition_ids) // 2
         return await self._read_shares(shares) if len(shares) <= shares_max else None
 
-    def _shares(self) -> list[list[GroupId]]:
+    def _shares(self) -> list[list[PartitionId]]:
         """Divide the partitions into *shares*, whose rows one leader can merge."""
-        by_raft_group: dict[GroupId, list[GroupId]] = {}
+        by_raft_group: dict[PartitionId, list[PartitionId]] = {}
         targets = self.route.targets_for(may_span=True)
-        for group in self._groups_in_range:
-            by_raft_group.setdefault(targets[self._number_of(group)], []).append(group)
+        for partition_id in self._partitions_in_range:
+            by_raft_group.setdefault(targets[self._number_of(partition_id)], []).append(partition_id)
 
         return [
             carried[first : first + MERGED_PARTITIONS_MAX]
@@ -226,10 +230,10 @@ class ScanCursor:
             for first in range(0, len(carried), MERGED_PARTITIONS_MAX)
         ]
 
-    def _number_of(self, group: GroupId) -> int:
-        return group - self.route.groups[0]  # the partitions of a keyspace have consecutive ids
+    def _number_of(self, partition_id: PartitionId) -> int:
+        return partition_id - self.route.partition_ids[0]  # the partitions of a keyspace have consecutive ids
 
-    async def _read_shares(self, shares: list[list[GroupId]]) -> Page:
+    async def _read_shares(self, shares: list[list[PartitionId]]) -> Page:
         """Return the first rows of all partitions, with one request for each share."""
         await self._runtime.direct_calls.move_to_loop()
         calls = [self._call_for_share(share) for share in shares]
@@ -237,22 +241,25 @@ class ScanCursor:
 
         # A leader that could not merge its share has returned the rows of the first partition.
         missing = [
-            group for call, share in zip(calls, shares, strict=True) if not call.is_merged for group in share[1:]
+            partition_id
+            for call, share in zip(calls, shares, strict=True)
+            if not call.is_merged
+            for partition_id in share[1:]
         ]
-        pages += await self._send_all([self._call_for_share([group]) for group in missing])
+        pages += await self._send_all([self._call_for_share([partition_id]) for partition_id in missing])
         return joined(pages)
 
-    def _call_for_share(self, share: list[GroupId]) -> ScanPageCall:
+    def _call_for_share(self, share: list[PartitionId]) -> ScanPageCall:
         page = self._first_page_of(share)
         page.beside.extend(map(self._number_of, share[1:]))
         return ScanPageCall(self.route, share[0], self._deadline(), page)
 
-    def _first_page_of(self, share: list[GroupId]) -> pb.Page:
+    def _first_page_of(self, share: list[PartitionId]) -> pb.Page:
         """Build the request for the part of the scan's first page that some of its partitions have."""
         what = self._range
         rows = min(what.limit or MERGED_PAGE_ROWS, MERGED_PAGE_ROWS)
         size = self._first_bytes if rows == what.limit else MERGED_PAGE_BYTES
-        parts = len(self._groups_in_range) // len(share)
+        parts = len(self._partitions_in_range) // len(share)
 
         page = pb.Page(start=what.start, end=what.end, keys_only=what.keys_only, level=pb.READ_LEVEL_LINEARIZABLE)
         page.limit = page_limit(rows, parts, 0)
@@ -271,34 +278,34 @@ class ScanCursor:
         self._runtime.dispatcher.enqueue(call)
         return future
 
-    def _read_page(self, group: GroupId, page: pb.Page) -> Awaitable[Page | None]:
-        call = ScanPageCall(self.route, group, self._deadline(), page)
+    def _read_page(self, partition_id: PartitionId, page: pb.Page) -> Awaitable[Page | None]:
+        call = ScanPageCall(self.route, partition_id, self._deadline(), page)
         direct_calls = self._runtime.direct_calls
         return direct_calls.call(call) if direct_calls.is_current() else self._send(call)
 
     def _begin_partitions(self) -> PageMerger[Row]:
-        self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self._groups_in_range))))
-        first_bytes = (self._runtime.scan_bytes or FIRST_PAGES_BYTES) // len(self._groups_in_range)
+        self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self._partitions_in_range))))
+        first_bytes = (self._runtime.scan_bytes or FIRST_PAGES_BYTES) // len(self._partitions_in_range)
         self._first_bytes = min(self._page_bytes, max(PAGE_BYTES_MIN, first_bytes))
-        self._first_share = page_limit(self._left, len(self._groups_in_range), 0)
-        self._partitions = {group: self._pages(group) for group in self._groups()}
+        self._first_share = page_limit(self._left, len(self._partitions_in_range), 0)
+        self._partitions = {partition_id: self._pages(partition_id) for partition_id in self._partition_ids()}
         return PageMerger(self._partitions)
 
-    def _groups(self) -> Sequence[GroupId]:
-        return self._groups_in_range
+    def _partition_ids(self) -> Sequence[PartitionId]:
+        return self._partitions_in_range
 
-    def _pages(self, group: GroupId) -> PartitionPages:
-        return PartitionPages(group, self._request_page, self._range.start)
+    def _pages(self, partition_id: PartitionId) -> PartitionPages:
+        return PartitionPages(partition_id, self._request_page, self._range.start)
 
-    def _page(self, group: GroupId, start: bytes) -> pb.Page:
+    def _page(self, partition_id: PartitionId, start: bytes) -> pb.Page:
         """Build the request for a page."""
         what = self._range
-        limit = page_limit(self._left, len(self._groups_in_range), self._requested.get(group, 0))
+        limit = page_limit(self._left, len(self._partitions_in_range), self._requested.get(partition_id, 0))
         return pb.Page(
             start=start,
             end=what.end,
             limit=limit if self.route.is_causal else min(limit, self._left),
-            bytes_max=self._sizes.setdefault(group, self._first_bytes),
+            bytes_max=self._sizes.setdefault(partition_id, self._first_bytes),
             keys_only=what.keys_only,
             level=self._mode.level,  # type: ignore[arg-type]  # the number of an enum; the stub expects the enum
             max_staleness_ms=self._mode.max_staleness_ms,
@@ -306,16 +313,16 @@ class ScanCursor:
             as_of=self._mode.as_of,
         )
 
-    def _request_page(self, group: GroupId, start: bytes) -> "Future[Any]":
-        page = self._page(group, start)
-        batch = ScanPageCall(self.route, group, self._deadline(), page, self._mode.session)
-        self._requested[group] = self._requested.get(group, 0) + 1
+    def _request_page(self, partition_id: PartitionId, start: bytes) -> "Future[Any]":
+        page = self._page(partition_id, start)
+        batch = ScanPageCall(self.route, partition_id, self._deadline(), page, self._mode.session)
+        self._requested[partition_id] = self._requested.get(partition_id, 0) + 1
         future = batch.create_future(self._runtime.loop)
-        future.add_done_callback(partial(self._resize_pages, group, page, self._runtime.clock()))
+        future.add_done_callback(partial(self._resize_pages, partition_id, page, self._runtime.clock()))
         self._runtime.dispatcher.enqueue(batch)
         return future
 
-    def _resize_pages(self, group: GroupId, page: pb.Page, requested_at: float, done: "Future[Any]") -> None:
+    def _resize_pages(self, partition_id: PartitionId, page: pb.Page, requested_at: float, done: "Future[Any]") -> None:
         """Adapt this scan, and the next ones of the client, to the time that a full page took."""
         if done.cancelled():
             return
@@ -325,8 +332,8 @@ class ScanCursor:
         rows, resume = done.result()
         if resume and len(rows) != page.limit:
             size = next_page_bytes(page.bytes_max, self._runtime.clock() - requested_at, self._page_bytes)
-            self._sizes[group] = size
-            self._runtime.scan_bytes = size * len(self._groups_in_range)
+            self._sizes[partition_id] = size
+            self._runtime.scan_bytes = size * len(self._partitions_in_range)
 
     async def chunk(self) -> list[PageRow]:
         """Return the next rows in the order of their keys; empty at the end. Raises the errors of the partitions."""
@@ -355,7 +362,7 @@ class ScanCursor:
         return rows
 
     async def _merge(self, merger: PageMerger[Row]) -> list[PageRow]:
-        for pages in [self._partitions[group] for group in merger.used_up]:
+        for pages in [self._partitions[partition_id] for partition_id in merger.used_up]:
             try:
                 rows = await pages.next_rows()
             except WrongPartition:
@@ -364,9 +371,9 @@ class ScanCursor:
                 self._follow_split()
                 return []
 
-            if not self._may_be_enough(pages.group, rows):
+            if not self._may_be_enough(pages.partition_id, rows):
                 pages.request_next()
-            merger.add(pages.group, rows, has_more=pages.has_more)
+            merger.add(pages.partition_id, rows, has_more=pages.has_more)
 
         merged = merger.pop_rows()
         if merged:
@@ -378,15 +385,15 @@ class ScanCursor:
         was_open = bool(self._partitions)
         self.close()
         self.route = self.route.latest
-        self._groups_in_range = self.route.groups_in(self._range.start, self._range.end)
+        self._partitions_in_range = self.route.partition_ids_in(self._range.start, self._range.end)
         if self._last_key:
             self._range = replace(self._range, start=self._last_key + b"\0")
         if was_open and not self._range.is_empty:
             self._merger = self._begin_partitions()
 
-    def _may_be_enough(self, group: GroupId, rows: list[PageRow]) -> bool:
+    def _may_be_enough(self, partition_id: PartitionId, rows: list[PageRow]) -> bool:
         """Return whether this is the first page of a partition, and has its share of the limit."""
-        return self._requested[group] == 1 and 0 < self._first_share <= len(self._existing(rows))
+        return self._requested[partition_id] == 1 and 0 < self._first_share <= len(self._existing(rows))
 
     def _existing(self, rows: list[PageRow]) -> list[PageRow]:
         return [row for row in rows if self._exists(row[1])] if self.route.is_causal else rows

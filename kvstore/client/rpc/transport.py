@@ -23,7 +23,7 @@ import msgspec
 from google.protobuf.message import Message
 
 from kvstore.core.errors import KvError, error_from_wire
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.transport.credentials import CallMetadata
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
@@ -136,7 +136,7 @@ class HasDirectChannel(Protocol):
 class DirectNode(Protocol):
     """The transport to a node in this process, which also serves reads of single keys without messages."""
 
-    def read_key(self, group: GroupId, key: bytes) -> bytes | None:
+    def read_key(self, partition_id: PartitionId, key: bytes) -> bytes | None:
         """Return the value that a linearizable read returns; None if the key does not exist. Raises KvError if a
         request is necessary. May be called on any thread.
         """

@@ -822,7 +822,7 @@ class DataSpace(EditableSpace[V]):
         return self._thread.run(self._inner.info(timeout=timeout))
 
     def where(self, key: Key, *, timeout: Duration | None = None) -> KeyLocation:
-        """Return where a key is stored: hash, partition, group, replicas, and the leader if known.
+        """Return where a key is stored: hash, partition number and id, replicas, and the leader if known.
 
         print(db.where("user:1"))
         """

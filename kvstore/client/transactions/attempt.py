@@ -58,7 +58,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.format_levels import Feature
 from kvstore.core.hybrid_clock import COUNTER_BITS
-from kvstore.core.ids import GroupId, OperationId
+from kvstore.core.ids import OperationId, PartitionId
 from kvstore.core.intents import PUBLISHED
 from kvstore.core.mode_names import transaction_advice
 from kvstore.core.ranges import KeyRange
@@ -161,7 +161,7 @@ class Attempt:
         """The key whose read has chosen the snapshot."""
         self.covered: Route | None = None
         """The keyspace of which the snapshot is one instant in real time, if the leader has stated that."""
-        self.covered_partition: GroupId | None = None
+        self.covered_partition: PartitionId | None = None
         """Likewise, the partition of the first read."""
         self._clock_offset_ms: int | None = None
         """The time of the node that answered first, less this client's monotonic clock."""
@@ -182,7 +182,7 @@ class Attempt:
         """The pending commit, once it may have been sent."""
         self._commits_directly = False
         self._operation: OpenOperation | None = None
-        self._locked: dict[GroupId, Route] = {}
+        self._locked: dict[PartitionId, Route] = {}
         self._exclusive: set[RoutedKey] = set()
         """The keys that were locked exclusively, for a read or for a write."""
         self._locked_ranges: dict[tuple[Route, KeyRange], bool] = {}
@@ -393,7 +393,7 @@ class Attempt:
                     self.as_of = known
                     return await self._read(route, key, deadline, locks=False, exclusive=False)
                 self.covered = route if receipt.covers_keyspace else None
-                self.covered_partition = route.group_of(key) if receipt.covers_partition else None
+                self.covered_partition = route.partition_id_of(key) if receipt.covers_partition else None
         return row  # type: ignore[no-any-return]  # a StoredValue, since there is a leader
 
     async def now_ms(self, route: Route, key: bytes, deadline: float) -> int:
@@ -411,11 +411,11 @@ class Attempt:
 
         lock, left_s = self._lock_request(exclusive)
         runtime = self.runtime
-        group = route.group_of(key)
-        self._locked[group] = route
+        partition_id = route.partition_id_of(key)
+        self._locked[partition_id] = route
 
         is_contended = (route.info.name, key) in self._written  # a batch would only return it
-        target = None if is_contended else route.common_target((group,))
+        target = None if is_contended else route.common_target((partition_id,))
         if target is None:
             return lock_key(runtime, route, key, lock, weight, deadline, left_s)
 
@@ -461,12 +461,12 @@ class Attempt:
         exclusive = any(name == route.info.name and key in keys for name, key in self._written)
         deadline = min(deadline, self.expires_at)
         granted = []
-        first, *others = route.groups_in(keys.start, keys.end)
+        first, *others = route.partition_ids_in(keys.start, keys.end)
         try:
             # Rivals wait in the first partition. With a request in each, they could fill the queue of the node.
             await self._lock_range_in(route, first, keys, deadline, exclusive)
             self.check()
-            granted = [self._lock_range_in(route, group, keys, deadline, exclusive) for group in others]
+            granted = [self._lock_range_in(route, partition_id, keys, deadline, exclusive) for partition_id in others]
             await gather(*granted)
         except PermissionDenied:  # a lock needs the right to write
             return
@@ -485,12 +485,12 @@ class Attempt:
         locked[route, keys] = exclusive
 
     def _lock_range_in(
-        self, route: Route, group: GroupId, keys: KeyRange, deadline: float, exclusive: bool
+        self, route: Route, partition_id: PartitionId, keys: KeyRange, deadline: float, exclusive: bool
     ) -> "Future[LockedRows]":
         """Send a read that locks a range in one partition."""
         lock, left_s = self._lock_request(exclusive, keys)
-        self._locked[group] = route
-        return lock_range(self.runtime, route, group, lock, deadline, left_s)
+        self._locked[partition_id] = route
+        return lock_range(self.runtime, route, partition_id, lock, deadline, left_s)
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
@@ -595,8 +595,9 @@ class Attempt:
         snapshot = 0 if self.is_serializable else self.as_of
         shares = self.read_write_set.shares(ids.client, ids.answered_below(), sequence, snapshot)
 
-        for group in [group for group in self._locked if group not in shares]:  # of reads that were cancelled
-            release_locks(runtime, self._locked.pop(group), group, OperationId(ids.client, sequence))
+        # of reads that were cancelled
+        for partition_id in [partition_id for partition_id in self._locked if partition_id not in shares]:
+            release_locks(runtime, self._locked.pop(partition_id), partition_id, OperationId(ids.client, sequence))
 
         route, _ = next(iter(self.read_write_set.writes or self.read_write_set.checks))
         if runtime.direct_calls.is_current():
@@ -705,8 +706,8 @@ class Attempt:
         self._locked = {}
         named = self.operation
         if named is not None:
-            for group, route in locked.items():
-                release_locks(self.runtime, route, group, named, self.expires_at)
+            for partition_id, route in locked.items():
+                release_locks(self.runtime, route, partition_id, named, self.expires_at)
 
     def _finish(self) -> None:
         """Stop the timer and mark the operation number as unused."""
@@ -717,7 +718,7 @@ class Attempt:
             self._timer.cancel()
 
 
-def _batch_target(route: Route, shares: Shares, size: int, acks: int) -> GroupId | None:
+def _batch_target(route: Route, shares: Shares, size: int, acks: int) -> PartitionId | None:
     """Return the target of the `Commits` that may carry a commit; None if it needs a call of its own."""
     if next(iter(shares.values())).valid_until:  # a batch has only plain shares
         return None

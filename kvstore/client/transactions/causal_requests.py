@@ -16,7 +16,7 @@ from kvstore.client.transactions.requests import SharedCall
 from kvstore.core.causal_commits import CausalCommit, CausalCommits
 from kvstore.core.commands import Command, Kind, decode_results, encode
 from kvstore.core.errors import Corruption, KvError, MalformedFrame, NoLeader, NotConnected, OutcomeUnknown, StorageFull
-from kvstore.core.ids import GroupId, OperationId
+from kvstore.core.ids import OperationId, PartitionId
 from kvstore.v1 import kv_pb2 as pb
 
 T = TypeVar("T")
@@ -59,9 +59,15 @@ class CausalCall(SharedCall[T]):
     prefers_first_leader = True
 
     def __init__(
-        self, runtime: ClientRuntime, route: Route, group: GroupId, deadline: float, mode: WriteMode, path: Path
+        self,
+        runtime: ClientRuntime,
+        route: Route,
+        partition_id: PartitionId,
+        deadline: float,
+        mode: WriteMode,
+        path: Path,
     ) -> None:
-        super().__init__(runtime, route, group, deadline)
+        super().__init__(runtime, route, partition_id, deadline)
         self.mode = mode
         self.path = path
         self.node = path.node
@@ -74,7 +80,9 @@ class CausalCall(SharedCall[T]):
         return self.split_by_partition() if may_concern_one and len(self.futures) > 1 else ()
 
     def _call_for(self, operation: T, deadline: float) -> RequestBatch:
-        part = type(self)(self._runtime, self.route, self.group, deadline, self.mode, self.path).with_only(operation)
+        part = type(self)(self._runtime, self.route, self.partition_id, deadline, self.mode, self.path).with_only(
+            operation
+        )
         part.size = self.size // self.count
         return part
 
@@ -151,7 +159,7 @@ class CommitsCall(CausalCall[Commit]):
         if unconfirmed:
             session = SessionTracker()
             for position, _ in unconfirmed:
-                session.state.record_position(self.group, position)
+                session.state.record_position(self.partition_id, position)
             session.add_requirements(self, body)
 
     def settle(self, reply: pb.Reply) -> None:

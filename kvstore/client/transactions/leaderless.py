@@ -27,6 +27,7 @@ from kvstore.core.commands import StoredValue
 from kvstore.core.errors import KvError, OutcomeUnknown, TransactionConflict
 from kvstore.core.format_levels import Feature
 from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.ids import PartitionId
 from kvstore.core.intents import Intent, decode_intent, last_commit_of
 from kvstore.core.staged_names import intents_name
 from kvstore.placement.keyspaces import majority_of
@@ -161,7 +162,7 @@ async def _confirm(attempt: "Attempt", intents: Route, key: bytes, row: StoredVa
 
 def _present_majority(attempt: "Attempt", receipt: Receipt) -> int:
     """While a keyspace gets more replicas, its partitions have fewer than its settings."""
-    return majority_of(len(attempt.runtime.cluster_map.replicas_of(receipt.group)))
+    return majority_of(len(attempt.runtime.cluster_map.replicas_of(PartitionId(receipt.group))))
 
 
 async def _submit(attempt: "Attempt", batcher: ReadBatcher[Any], key: bytes, deadline: float) -> Any:

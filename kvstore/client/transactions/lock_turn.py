@@ -47,7 +47,7 @@ class LockTurn:
     def __init__(self, runtime: ClientRuntime, route: Route, stored_name: bytes, ttl_s: float) -> None:
         self._runtime = runtime
         self._route = route
-        self._key = _turn_key(stored_name, len(route.groups), route.info.hash_tags)
+        self._key = _turn_key(stored_name, len(route.partition_ids), route.info.hash_tags)
         self._lease_s = min(ttl_s, LEASE_S_MAX)
         self._operation: OperationId | None = None
         self._started = 0
@@ -98,4 +98,4 @@ class LockTurn:
         operation = self._operation
         self._operation = None
         if operation is not None and self._route.is_valid:  # not after a fork, or in a closed client
-            release_locks(self._runtime, self._route, self._route.group_of(self._key), operation)
+            release_locks(self._runtime, self._route, self._route.partition_id_of(self._key), operation)

@@ -19,7 +19,7 @@ from kvstore.core.commands import Command, Condition, Kind, StoredValue
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.errors import HistoryGone, KvError, TransactionConflict, TransactionTooLarge
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import (
     OPERATIONS_MAX,
@@ -72,7 +72,7 @@ class ReadWriteSet:
         """The stamp as of which each leaderless key was read. An intent may come and go before the commit."""
         self.valid_until = 0
         """The earliest expiry of the leaderless values that were read; 0: none. The commit must come before it."""
-        self.ranges: list[tuple[Route, GroupId, RangeCheck]] = []
+        self.ranges: list[tuple[Route, PartitionId, RangeCheck]] = []
         self.writes: dict[RoutedKey, Command] = {}
         self._sorted_keys: dict[Route, list[bytes]] = {}
         """The keys that were written before the last scan."""
@@ -101,10 +101,10 @@ class ReadWriteSet:
         """Record the expiry of a leaderless value that was read."""
         self.valid_until = min(self.valid_until or expires, expires)
 
-    def read_range(self, route: Route, group: GroupId, what: RangeCheck) -> None:
+    def read_range(self, route: Route, partition_id: PartitionId, what: RangeCheck) -> None:
         """Record the content of a range that was read in one partition. Raises TransactionTooLarge."""
         self._grow(1, len(what.start) + len(what.end) + OPERATION_BYTES)
-        self.ranges.append((route, group, what))
+        self.ranges.append((route, partition_id, what))
 
     def write(self, route: Route, command: Command) -> None:
         """Add a command; it replaces an earlier one for the same key. Raises TransactionTooLarge."""
@@ -192,29 +192,31 @@ class ReadWriteSet:
             return key[0], command, _NONE, 0
         return key[0], command, _STAMP if stamp else _ABSENT, stamp
 
-    def shares(self, client: int, answered_below: int, sequence: int, snapshot: int) -> dict[GroupId, PrepareRequest]:
+    def shares(
+        self, client: int, answered_below: int, sequence: int, snapshot: int
+    ) -> dict[PartitionId, PrepareRequest]:
         """Return the share of each partition. That of the first write comes first: it coordinates the commit."""
-        shares: dict[GroupId, PrepareRequest] = {}
+        shares: dict[PartitionId, PrepareRequest] = {}
 
-        def add(group: GroupId) -> PrepareRequest:
+        def add(partition_id: PartitionId) -> PrepareRequest:
             share = PrepareRequest(client, answered_below, sequence, snapshot, [], [], [])
             if self.valid_until:
                 share = ExpiringShare(
                     client, answered_below, sequence, snapshot, [], [], [], valid_until=self.valid_until
                 )
-            shares[group] = share
+            shares[partition_id] = share
             return share
 
         for (route, key), command in self.writes.items():
-            group = route.group_of(key)
-            (shares[group] if group in shares else add(group)).commands.append(command)
+            partition_id = route.partition_id_of(key)
+            (shares[partition_id] if partition_id in shares else add(partition_id)).commands.append(command)
         for (route, key), stamp in self.checks.items():
-            group = route.group_of(key)
-            (shares[group] if group in shares else add(group)).checks.append(
+            partition_id = route.partition_id_of(key)
+            (shares[partition_id] if partition_id in shares else add(partition_id)).checks.append(
                 Check(key, stamp or self.absence_of(route, key))
             )
-        for _, group, what in self.ranges:
-            (shares[group] if group in shares else add(group)).ranges.append(what)
+        for _, partition_id, what in self.ranges:
+            (shares[partition_id] if partition_id in shares else add(partition_id)).ranges.append(what)
         return shares
 
 
@@ -260,18 +262,18 @@ class TrackedPages(PartitionPages):
 
     def __init__(
         self,
-        group: GroupId,
-        request: Callable[[GroupId, bytes], "Future[Any]"],
+        partition_id: PartitionId,
+        request: Callable[[PartitionId, bytes], "Future[Any]"],
         what: Range,
-        on_read: Callable[[GroupId, RangeCheck], None],
+        on_read: Callable[[PartitionId, RangeCheck], None],
     ) -> None:
-        super().__init__(group, request, what.start)
+        super().__init__(partition_id, request, what.start)
         self._range_end = what.end
         self._on_read = on_read
 
     def on_page(self, rows: list[PageRow], start: bytes, end: bytes) -> None:
         stamps = [(key, row.stamp) for key, row in rows if isinstance(row, StoredValue)]
-        self._on_read(self.group, RangeCheck(start, end or self._range_end, digest_of(stamps), len(stamps)))
+        self._on_read(self.partition_id, RangeCheck(start, end or self._range_end, digest_of(stamps), len(stamps)))
 
 
 class TransactionScan(ScanCursor):
@@ -296,16 +298,16 @@ class TransactionScan(ScanCursor):
         self._limit = what.limit or None
         """Number of keys still to return; None: no limit."""
 
-    def _pages(self, group: GroupId) -> PartitionPages:
+    def _pages(self, partition_id: PartitionId) -> PartitionPages:
         if not self.attempt.is_serializable:
-            return super()._pages(group)
-        return TrackedPages(group, self._request_page, self._range, self._record_range)
+            return super()._pages(partition_id)
+        return TrackedPages(partition_id, self._request_page, self._range, self._record_range)
 
-    def _record_range(self, group: GroupId, what: RangeCheck) -> None:
-        self.attempt.read_write_set.read_range(self.route, group, what)
+    def _record_range(self, partition_id: PartitionId, what: RangeCheck) -> None:
+        self.attempt.read_write_set.read_range(self.route, partition_id, what)
 
-    def _page(self, group: GroupId, start: bytes) -> pb.Page:
-        page = super()._page(group, start)
+    def _page(self, partition_id: PartitionId, start: bytes) -> pb.Page:
+        page = super()._page(partition_id, start)
         if self._as_of:
             page.level = pb.READ_LEVEL_SNAPSHOT
             page.as_of = self._as_of

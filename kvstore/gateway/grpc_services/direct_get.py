@@ -31,7 +31,9 @@ async def get_directly(call: Call, request: pb.GetRequest, mode: ReadMode) -> pb
 
     began = perf_counter()
     key = request.key
-    read = ReadRequest(route.group_of(key), [key], mode.level, mode.max_staleness_ms, mode.quorum, as_of=mode.as_of)
+    read = ReadRequest(
+        route.partition_id_of(key), [key], mode.level, mode.max_staleness_ms, mode.quorum, as_of=mode.as_of
+    )
     timeout_ms = int(1_000 * min(LEADER_TIMEOUT_S, call.client_timeout_s))
     answer = await call.runtime.gate.guard.request(call.caller, current_call().share, read, timeout_ms)
 

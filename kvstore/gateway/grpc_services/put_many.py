@@ -38,7 +38,7 @@ async def put_many(call: Call, request: pb.PutManyRequest) -> pb.PutManyReply:
 
 
 def _check_one_partition(versions: KeyspaceVersions, writes: list[BulkWrite]) -> None:
-    count = len({versions.group_of(write.key) for write in writes})
+    count = len({versions.partition_id_of(write.key) for write in writes})
     if count > 1:
         settings = versions.keyspace.settings
         remedy = alternative_to_atomic(settings.mode, settings.hash_tags)

@@ -18,7 +18,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, encode_context
 from kvstore.core.commands import Command, Kind, Result, Status, encode
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
     OPERATIONS_MAX,
@@ -116,7 +116,9 @@ class _Transaction:
         anchor, first = shares[0]
         message: PrepareRequest | CommitRequest = first
         if len(shares) > 1:
-            message = CommitRequest(client, 0, sequence, [(group, encode(share)) for group, share in shares])
+            message = CommitRequest(
+                client, 0, sequence, [(partition_id, encode(share)) for partition_id, share in shares]
+            )
 
         write = WriteRequest(anchor, encode(message))
         result, receipt = await self.writer.write(self.call, write, repeatable=self.request.operation.client != 0)
@@ -143,14 +145,16 @@ class _Transaction:
         if size > OPERATIONS_MAX:
             raise TransactionTooLarge(f"{size} compares and writes: at most {OPERATIONS_MAX} are allowed")
 
-    def _shares(self, client: int, sequence: int, leaderless: LeaderlessKeys) -> list[tuple[GroupId, PrepareRequest]]:
+    def _shares(
+        self, client: int, sequence: int, leaderless: LeaderlessKeys
+    ) -> list[tuple[PartitionId, PrepareRequest]]:
         """Split the transaction by partition. The partition of the first write comes first and decides the outcome.
 
         Raises InvalidRequest, UnknownKeyspace, WrongTimeline.
         """
         request = self.request
         keyspaces = {each.keyspace: self.call.versions_of(each.keyspace) for each in self._operations()}
-        shares: dict[GroupId, PrepareRequest] = {}
+        shares: dict[PartitionId, PrepareRequest] = {}
 
         fingerprint = fingerprint_for(self.call, request)
         new_share: Callable[..., PrepareRequest] = PrepareRequest
@@ -161,8 +165,8 @@ class _Transaction:
 
         def share_of(keyspace: str, key: bytes) -> PrepareRequest:
             read = leaderless.reads.get((keyspace, key))
-            group = (keyspaces[keyspace] if read is None else read.intents).group_of(key)
-            return shares.setdefault(group, new_share(client, 0, sequence, 0, [], [], []))
+            partition_id = (keyspaces[keyspace] if read is None else read.intents).partition_id_of(key)
+            return shares.setdefault(partition_id, new_share(client, 0, sequence, 0, [], [], []))
 
         for put in request.puts:
             command = Command(0, int(Kind.PUT), put.key, escape_marked(put.value), ttl_ms=put.ttl_ms)

@@ -7,7 +7,7 @@ from kvstore.core.commands import Condition, Result, Status
 from kvstore.core.crdt.state import Refusal, error_of
 from kvstore.core.errors import InvalidRequest, KvError, PreconditionFailed, SiblingsExceeded, WrongMode
 from kvstore.core.hybrid_clock import Stamp, last_stamp_at
-from kvstore.core.ids import GroupId, Millis, TimelineId
+from kvstore.core.ids import Millis, PartitionId, TimelineId
 from kvstore.core.text_format import quoted
 from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
 from kvstore.placement.hashing import key_hash
@@ -27,12 +27,12 @@ class KeyspaceVersions:
         """Whether any replica takes writes: in modes leaderless and multileader."""
         return self.keyspace.settings.mode != "leader"
 
-    def group_of(self, key: bytes) -> GroupId:
-        return self.keyspace.partitions[self.keyspace.partition_of(key)].group
+    def partition_id_of(self, key: bytes) -> PartitionId:
+        return self.keyspace.partitions[self.keyspace.partition_of(key)].id
 
     def is_older_than(self, context: str) -> bool:
         """Return whether a context may be from a split that this node has not applied. Raises InvalidRequest."""
-        return bool(context) and self.is_causal and Version.parse(context).group > self.keyspace.partitions[-1].group
+        return bool(context) and self.is_causal and Version.parse(context).group > self.keyspace.partitions[-1].id
 
     def snapshot_stamp(self, request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> int:
         """Return the stamp of a snapshot read, or 0 for the latest values. Raises InvalidRequest or WrongTimeline."""
@@ -51,10 +51,10 @@ class KeyspaceVersions:
 
     def version(self, key: bytes, stamp: int, context: bytes = NOTHING_SEEN) -> str:
         """Return the token of a version of a key."""
-        group = self.group_of(key)
+        partition_id = self.partition_id_of(key)
         if not self.is_causal:
-            return str(Version(self.timeline, group, Stamp(stamp)))
-        return str(CausalVersion(self.timeline, group, Stamp(stamp), key_hash(key), context))
+            return str(Version(self.timeline, partition_id, Stamp(stamp)))
+        return str(CausalVersion(self.timeline, partition_id, Stamp(stamp), key_hash(key), context))
 
     def written(self, key: bytes, result: Result) -> str:
         """Return the token of the version that a command wrote, or "" if there was nothing to delete. Raises the
@@ -96,7 +96,7 @@ class KeyspaceVersions:
             return WriteCondition()
         version = Version.parse(if_version)
         version.check(self.timeline)
-        version.check_group(self.group_of(key), key)
+        version.check_group(self.partition_id_of(key), key)
         return WriteCondition(Condition.STAMP.value, version.stamp)
 
     def causal_version(self, key: bytes, token: str) -> CausalVersion:
@@ -110,8 +110,8 @@ class KeyspaceVersions:
         version.check_key(key_hash(key), key)
         number = self.keyspace.partition_of(key)
         partitions = len(self.keyspace.partitions)
-        if all(version.group != each.group_of(number, partitions) for each in self.keyspace.ancestors):
-            version.check_group(self.group_of(key), key)
+        if all(version.group != each.partition_id_of(number, partitions) for each in self.keyspace.ancestors):
+            version.check_group(self.partition_id_of(key), key)
         return version
 
 

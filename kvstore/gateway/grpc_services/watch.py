@@ -17,7 +17,7 @@ from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.read_requests import FeedPage
 from kvstore.core.change_feed import Cursor, Source
 from kvstore.core.errors import NotConnected, QuorumUnreachable
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.rights import Right
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import PART_BYTES, encode_record, split_messages
@@ -63,7 +63,7 @@ async def watch(call: Call, request: pb.WatchRequest) -> AsyncGenerator[pb.Watch
 
             wants_progress = events[-1].kind == EventKind.PROGRESS and monotonic() - replied_at >= progress_s
             if wants_progress or contact.is_check_due:
-                is_complete = contact.check(changes.groups, changes.unavailable_s())
+                is_complete = contact.check(changes.partition_ids, changes.unavailable_s())
                 if wants_progress and is_complete:
                     yield pb.WatchReply(cursor=changes.cursor)
                     replied_at = monotonic()
@@ -91,9 +91,9 @@ class _MeasuredWatch(AsyncWatch[bytes]):
         return super()._events_of(polls, cursor, source, page)
 
     @property
-    def groups(self) -> list[GroupId]:
+    def partition_ids(self) -> list[PartitionId]:
         """The watched partitions. A split replaces them."""
-        return self._watched_groups(self._route_found)
+        return self._watched_partitions(self._route_found)
 
     def unavailable_s(self) -> float:
         assert self._polls is not None, "it has begun"
@@ -111,10 +111,10 @@ class _Contact:
     def is_check_due(self) -> bool:
         return monotonic() - self._checked_at >= CHECK_INTERVAL_S
 
-    def check(self, groups: list[GroupId], unavailable_s: float) -> bool:
+    def check(self, partition_ids: list[PartitionId], unavailable_s: float) -> bool:
         """Return whether it can. Raises QuorumUnreachable or NotConnected after `OUTAGE_S` without."""
         self._checked_at = monotonic()
-        if not all(map(self._has_majority, groups)):
+        if not all(map(self._has_majority, partition_ids)):
             if self._checked_at - self._connected_at > OUTAGE_S:
                 raise QuorumUnreachable(
                     f"this node has had no contact with a majority of the replicas for {OUTAGE_S:g} s and may miss "
@@ -126,9 +126,9 @@ class _Contact:
             raise NotConnected(f"a partition has not answered for {OUTAGE_S:g} s: {_ADVICE}")
         return not unavailable_s
 
-    def _has_majority(self, group: GroupId) -> bool:
+    def _has_majority(self, partition_id: PartitionId) -> bool:
         ring = self._node.ring
-        place = None if ring is None else ring.place_of(group)
+        place = None if ring is None else ring.place_of(partition_id)
         return place is None or reaches_majority(place.partition.replicas, self._node.liveness)
 
 

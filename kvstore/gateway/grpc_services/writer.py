@@ -103,4 +103,4 @@ class Writer:
         keyspace = ring.keyspaces.successor_of(request.group)
         if keyspace is None:
             return request
-        return msgspec.structs.replace(request, group=ring.partition_of(keyspace.name, key).group)
+        return msgspec.structs.replace(request, group=ring.partition_of(keyspace.name, key).id)

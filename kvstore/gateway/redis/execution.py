@@ -11,6 +11,7 @@ from kvstore.client.deadlines import timeout
 from kvstore.client.options import TransactionStrategy
 from kvstore.core.commands import StoredValue
 from kvstore.core.errors import KvError, PermissionDenied, TransactionConflict, TransactionExpired, WrongType
+from kvstore.core.ids import PartitionId
 from kvstore.gateway.redis.keys import Keys, NoKeys, TransactionKeys
 from kvstore.gateway.redis.replies import WRONG_TYPE, RedisError, Reply
 from kvstore.gateway.redis.session import Session
@@ -77,7 +78,7 @@ async def run_in_transaction(
     """
     database = await session.open_database()
     await database.require_leader()
-    written: dict[int, bytes] | None = None
+    written: dict[PartitionId, bytes] | None = None
     """Set while the attempt commits."""
     access: TransactionKeys | None = None
 

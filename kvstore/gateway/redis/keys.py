@@ -35,7 +35,7 @@ from kvstore.core.errors import (
     UnknownKeyspace,
     WrongMode,
 )
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.typed_values import escape
 from kvstore.gateway.redis.leases import LeasedAttempt
@@ -72,8 +72,8 @@ def check_bytes_read(size: int) -> None:
 class _ShortPages(ScanCursor):
     """A scan whose pages are small enough to be merged on the event loop of a node."""
 
-    def _page(self, group: GroupId, start: bytes) -> pb.Page:
-        page = super()._page(group, start)
+    def _page(self, partition_id: PartitionId, start: bytes) -> pb.Page:
+        page = super()._page(partition_id, start)
         page.limit = min(page.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
         return page
 
@@ -147,7 +147,7 @@ class _DatabaseView(KeyspaceView[bytes]):
 class Database(AsyncSpace[bytes]):
     """A keyspace as one connection uses it. Values are in their stored form."""
 
-    def __init__(self, client: AsyncClient, name: str, written: dict[int, bytes]) -> None:
+    def __init__(self, client: AsyncClient, name: str, written: dict[PartitionId, bytes]) -> None:
         super().__init__(_DatabaseView(client, name))
         self.name = name
         self.written = written
@@ -194,7 +194,7 @@ class Database(AsyncSpace[bytes]):
         """
         deadline = self._view.deadline(None)
         route = await self.route()
-        target = route.common_target(route.group_of(self._view.stored_key(key)) for key in keys)
+        target = route.common_target(route.partition_id_of(self._view.stored_key(key)) for key in keys)
         if target is None or len(keys) > CALL_OPERATIONS_MAX:
             return None
 
@@ -259,11 +259,11 @@ class Keys:
         """Delete all keys, in several steps."""
         route = await self.database.route()
         await self.database.delete_range(everything=True)
-        keys: dict[int, bytes] = {}
+        keys: dict[PartitionId, bytes] = {}
         numbers = count()
-        while len(keys) < len(route.groups):
+        while len(keys) < len(route.partition_ids):
             key = b"%d" % next(numbers)
-            keys[route.group_of(key)] = key
+            keys[route.partition_id_of(key)] = key
         self.database.written.update(keys)
 
     def scan_keys(self, start: bytes = b"", end: bytes = b"", limit: int | None = None) -> AsyncIterator[bytes]:
@@ -271,7 +271,7 @@ class Keys:
         return self.database.scan(start=start, end=end, limit=limit, keys_only=True)
 
     def _note_write(self, route: Route, key: bytes) -> None:
-        self.database.written[route.group_of(key)] = key
+        self.database.written[route.partition_id_of(key)] = key
 
 
 class NoKeys(Keys):
@@ -314,7 +314,7 @@ class TransactionKeys(_LocalKeys):
         super().__init__(database)
         self.transaction = transaction
         self._writes = writes
-        self.written: dict[int, bytes] = {}
+        self.written: dict[PartitionId, bytes] = {}
         """Added to `Database.written` after the commit."""
 
     @property
@@ -370,5 +370,5 @@ class TransactionKeys(_LocalKeys):
 
     async def _before_write(self, key: bytes) -> None:
         route = view_of(self.transaction).known_route() or await self.database.route()
-        self.written[route.group_of(key)] = key
+        self.written[route.partition_id_of(key)] = key
         await self._share_loop()

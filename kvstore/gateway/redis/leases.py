@@ -11,7 +11,7 @@ from typing import Any
 from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions.attempt import Attempt
 from kvstore.client.transactions.requests import LockedRows
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.ranges import KeyRange
 
 
@@ -19,12 +19,12 @@ class LeasedAttempt(Attempt):
     """Renews its locks while it runs. A request for one key or range renews all locks in its partition."""
 
     lease_s = 1.0
-    _renewed: frozenset[GroupId] = frozenset()
+    _renewed: frozenset[PartitionId] = frozenset()
 
     def _lock(self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool) -> "Future[LockedRows]":
         granted = super()._lock(route, key, deadline, weight, exclusive)
         again = partial(self._lock_again, route, key, weight)
-        granted.add_done_callback(partial(self._on_granted, route.group_of(key), again))
+        granted.add_done_callback(partial(self._on_granted, route.partition_id_of(key), again))
         return granted
 
     def _lock_again(self, route: Route, key: bytes, weight: int) -> None:
@@ -32,19 +32,19 @@ class LeasedAttempt(Attempt):
         self._lock(route, key, self.expires_at, weight, exclusive=False)
 
     def _lock_range_in(
-        self, route: Route, group: GroupId, keys: KeyRange, deadline: float, exclusive: bool
+        self, route: Route, partition_id: PartitionId, keys: KeyRange, deadline: float, exclusive: bool
     ) -> "Future[LockedRows]":
-        granted = super()._lock_range_in(route, group, keys, deadline, exclusive)
-        again = partial(self._lock_range_in, route, group, keys, self.expires_at, exclusive)
-        granted.add_done_callback(partial(self._on_granted, group, again))
+        granted = super()._lock_range_in(route, partition_id, keys, deadline, exclusive)
+        again = partial(self._lock_range_in, route, partition_id, keys, self.expires_at, exclusive)
+        granted.add_done_callback(partial(self._on_granted, partition_id, again))
         return granted
 
-    def _on_granted(self, group: GroupId, again: Callable[[], object], granted: "Future[Any]") -> None:
-        if not granted.cancelled() and granted.exception() is None and group not in self._renewed:
-            self._renewed |= {group}
-            self.runtime.loop.call_later(self.lease_s / 3, self._renew, group, again)
+    def _on_granted(self, partition_id: PartitionId, again: Callable[[], object], granted: "Future[Any]") -> None:
+        if not granted.cancelled() and granted.exception() is None and partition_id not in self._renewed:
+            self._renewed |= {partition_id}
+            self.runtime.loop.call_later(self.lease_s / 3, self._renew, partition_id, again)
 
-    def _renew(self, group: GroupId, again: Callable[[], object]) -> None:
+    def _renew(self, partition_id: PartitionId, again: Callable[[], object]) -> None:
         if self.is_open:
-            self._renewed -= {group}
+            self._renewed -= {partition_id}
             again()

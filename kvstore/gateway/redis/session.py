@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from weakref import proxy
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.core.ids import PartitionId
 from kvstore.core.rights import NO_RIGHTS
 from kvstore.gateway.commit_delay import CommitDelay
 from kvstore.gateway.redis.keys import Database
@@ -57,7 +58,7 @@ class Session:
         """All that were used since the login."""
         self.delay: CommitDelay | None = None
         """That of their client."""
-        self.written: dict[str, dict[int, bytes]] = {}
+        self.written: dict[str, dict[PartitionId, bytes]] = {}
         """`Database.written` of each keyspace."""
         self.waited_for: dict[str, None] = {}
         """The keyspaces with writes before a WAIT. They limit later results, although it empties their `written`."""

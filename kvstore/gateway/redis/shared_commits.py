@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from kvstore.client.options import TransactionStrategy
 from kvstore.core.errors import KvError
+from kvstore.core.ids import PartitionId
 from kvstore.gateway.redis.execution import run_in_transaction
 from kvstore.gateway.redis.keys import TransactionKeys
 from kvstore.gateway.redis.replies import Reply
@@ -58,7 +59,7 @@ class _Queue:
             if not command.reply.cancelled():
                 command.reply.set_result(reply)
 
-    async def _attempt(self, call: Call) -> tuple[list[Reply], dict[int, bytes]]:
+    async def _attempt(self, call: Call) -> tuple[list[Reply], dict[PartitionId, bytes]]:
         assert isinstance(call.keys, TransactionKeys), "it has a transaction"
         self._tried = 1
         count = 1 if self._suspects else len(self.waiting)  # later ones must not get the snapshot of this attempt

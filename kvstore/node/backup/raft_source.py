@@ -1,7 +1,7 @@
 """Reads the rows and the log of a partition in leader mode, for `BackupService`.
 
-A backup copies pages of rows, and polls `log` for the writes since. The log is that of the partition's *carrier*, a
-Raft group that it may share with others. Writes that were cut from it may still be in the carrier's *archive*.
+A backup copies pages of rows, and polls `log` for the writes since. The log is that of the partition's Raft group,
+which it may share with others. Writes that were cut from it may still be in the group's *archive*.
 
     position  the number of a log entry, as the partition counts them
     share     the part of an entry for one partition: batches of commands, or steps of transactions
@@ -47,10 +47,10 @@ class RaftSource(Source):
 
     def __init__(self, partition: LeaderPartition, me: NodeId, place: Place, reader: LogReader) -> None:
         state = partition.state
-        group_state = partition.carrier.state
+        group_state = partition.raft_group.state
 
         # A replica without a leader may fall far behind.
-        if state is None or group_state is None or not partition.carrier.is_healthy:
+        if state is None or group_state is None or not partition.raft_group.is_healthy:
             raise NotReady(f"the replica on {me} has no leader, or is catching up with it")
 
         # After a crash during a flush, the rows may have writes of entries that the group has yet to apply again.
@@ -104,9 +104,9 @@ class RaftSource(Source):
 
         That does not matter for a quiet keyspace, whose writes go to the archive.
         """
-        carrier = self._partition.carrier
-        is_far = self._state.applied.index - position > carrier.compaction.entries_kept // LATE_FRACTION
-        return is_far and (has_writes or not carrier.archive.has(self._partition.group))
+        raft_group = self._partition.raft_group
+        is_far = self._state.applied.index - position > raft_group.compaction.entries_kept // LATE_FRACTION
+        return is_far and (has_writes or not raft_group.archive.has(self._partition.id))
 
 
 def _expiry_of(command: Command, stamp: int, wall: int) -> int:

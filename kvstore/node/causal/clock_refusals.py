@@ -15,7 +15,7 @@ from kvstore.core.commands import WriteBatch
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import stamp_at
-from kvstore.core.ids import GroupId, Instant, Millis
+from kvstore.core.ids import Instant, Millis, PartitionId
 from kvstore.node.step_output import StepOutput
 
 RETRY_WINDOW_MS: Final = 30_000
@@ -42,7 +42,7 @@ class LocalPartition(Protocol):
 
 class _Refused(NamedTuple):
     due: Millis
-    partition: GroupId
+    partition: PartitionId
     values: list[DroppedValue]
     size_bytes: int
 
@@ -56,7 +56,7 @@ class ClockRefusals:
         self.unrecorded = 0
         """Values that were not recorded, for lack of space."""
 
-    def add(self, now: Instant, partition: GroupId, batch: WriteBatch) -> None:
+    def add(self, now: Instant, partition: PartitionId, batch: WriteBatch) -> None:
         """Record the puts of a checked batch that was refused."""
         puts = [command for command in batch.commands if command.is_put]
         size = sum(len(put.key) + len(put.value) + _VALUE_OVERHEAD_BYTES for put in puts)
@@ -71,7 +71,7 @@ class ClockRefusals:
         self._waiting.append(_Refused(Millis(now.monotonic + RETRY_WINDOW_MS), partition, values, size))
         self._size_bytes += size
 
-    def report_lost(self, out: StepOutput, find_partition: Callable[[GroupId], LocalPartition | None]) -> None:
+    def report_lost(self, out: StepOutput, find_partition: Callable[[PartitionId], LocalPartition | None]) -> None:
         """Report values as lost if their time is over and no node has accepted them."""
         while self._waiting and self._waiting[0].due <= out.now.monotonic:
             refused = self._waiting.popleft()

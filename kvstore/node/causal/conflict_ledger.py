@@ -24,7 +24,7 @@ from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import HybridClock
-from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.core.ids import METADATA_GROUP, PartitionId
 from kvstore.node.causal.ledger_log import LedgerLog, stamp_of
 from kvstore.node.config import ConflictsConfig
 from kvstore.node.requests.messages import ConflictsRequest
@@ -47,14 +47,14 @@ PAGE_BYTES_MAX: Final = 1 << 20
 """A page ends with the row that exceeds this size."""
 
 _ENCODER = msgspec.msgpack.Encoder()
-_ROW = msgspec.msgpack.Decoder(tuple[GroupId, DroppedValue])
+_ROW = msgspec.msgpack.Decoder(tuple[PartitionId, DroppedValue])
 
 
 class LedgerEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A lost value, and the stamp at which it was recorded. `group` is the id of the value's partition."""
+    """A lost value, and the stamp at which it was recorded."""
 
     stamp: int
-    group: GroupId
+    partition_id: PartitionId
     lost: DroppedValue
 
     def without_values(self) -> "LedgerEntry":
@@ -92,9 +92,9 @@ class ConflictLedger:
 
     def adopt(self, out: StepOutput, entries: list[LedgerEntry]) -> None:
         """Record the entries of a node that leaves. They get new stamps, and are not counted again."""
-        self._add(out, [(entry.group, entry.lost) for entry in entries])
+        self._add(out, [(entry.partition_id, entry.lost) for entry in entries])
 
-    def _add(self, out: StepOutput, values: list[tuple[GroupId, DroppedValue]]) -> list[DroppedValue]:
+    def _add(self, out: StepOutput, values: list[tuple[PartitionId, DroppedValue]]) -> list[DroppedValue]:
         """Record values. Return those that are new."""
         before = self.size_bytes
         added = []
@@ -136,7 +136,7 @@ class ConflictLedger:
         size = 0
         for count, row in enumerate(self._rows(request), 1):
             entry = _decode_entry(out, row)
-            if entry is not None and entry.group in request.groups and entry.lost.key.startswith(request.prefix):
+            if entry is not None and entry.partition_id in request.groups and entry.lost.key.startswith(request.prefix):
                 found.append(entry.without_values() if request.brief else entry)
             size += _value_bytes(row)
             if count >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX or len(found) >= request.limit > 0:

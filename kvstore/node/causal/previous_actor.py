@@ -8,9 +8,9 @@ continue. `OrderlyStops` knows the witnesses; this class holds one partition's m
 """
 
 from kvstore.core.errors import NotReady
-from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.ids import Index, Millis, NodeId, PartitionId
 from kvstore.node.storage.orderly_stops import OrderlyStops
-from kvstore.storage.group_metadata import StopMark
+from kvstore.storage.replica_metadata import StopMark
 
 
 class PreviousActor:
@@ -21,7 +21,7 @@ class PreviousActor:
         self._stops = stops
         self._mark: StopMark | None = None
 
-    def load(self, partition: GroupId, stored: StopMark | None, log_end: Index, now: Millis) -> None:
+    def load(self, partition: PartitionId, stored: StopMark | None, log_end: Index, now: Millis) -> None:
         """Take the stored mark, if nothing has run on this disk since it was made."""
         self._mark = self._stops.take(partition, stored, log_end, now)
 

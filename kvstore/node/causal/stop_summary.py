@@ -11,7 +11,7 @@ import msgspec
 
 from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.ids import Index, Millis, PartitionId
 from kvstore.node.causal.merkle_tree import SavedTree
 from kvstore.node.causal.state import CausalState
 from kvstore.storage.engine import DiskBatch, Engine, Reader
@@ -33,17 +33,17 @@ class StopSummary(msgspec.Struct, array_like=True, frozen=True):
         return self.data_id == state.data and state.newest_in_rows <= self.log_end
 
 
-def put_summary(batch: DiskBatch, engine: Engine, group: GroupId, summary: StopSummary) -> None:
+def put_summary(batch: DiskBatch, engine: Engine, partition_id: PartitionId, summary: StopSummary) -> None:
     """Write a summary, unless the disk is short of space."""
     row = with_checksum(msgspec.msgpack.encode(summary))
     if engine.free_bytes() > 2 * (batch.size_bytes + len(row)):
-        batch.put(stop_summary_key(group), row)
+        batch.put(stop_summary_key(partition_id), row)
 
 
-def load_summary(reader: Reader, group: GroupId) -> StopSummary | None:
+def load_summary(reader: Reader, partition_id: PartitionId) -> StopSummary | None:
     """Return the last summary of a replica; None if there is none that can be read."""
     try:
-        row = reader.get(stop_summary_key(group))
+        row = reader.get(stop_summary_key(partition_id))
         return None if row is None else msgspec.msgpack.decode(verified_body(row), type=StopSummary)
     except (Corruption, msgspec.DecodeError):
         return None

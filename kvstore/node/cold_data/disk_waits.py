@@ -16,7 +16,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 import msgspec
 
 from kvstore.core.errors import KvError, Overloaded
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_any
 from kvstore.node.cold_data.needed_rows import NeededRows, message_size, request_size
@@ -144,7 +144,7 @@ class DiskWaits:
         self.waiting += is_held
         return is_held
 
-    def holds_message(self, now: Millis, frame: Frame, partition: GroupId, message: PeerMessage) -> bool:
+    def holds_message(self, now: Millis, frame: Frame, partition: PartitionId, message: PeerMessage) -> bool:
         """The message is one of `READING_MESSAGES`."""
         size = message_size(message)
         if not (self.waiting or self._prefetcher.is_worth_checking(size)):

@@ -12,7 +12,7 @@ import msgspec
 from kvstore.core.causality import Context
 from kvstore.core.change_feed import COMMANDS_OF_NEXT
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, NodeId
+from kvstore.core.ids import Index, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.core.log_entries import Share, shares_of
 from kvstore.core.session_token import LOG
 from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_logged, keys_written
@@ -74,31 +74,31 @@ def rows_of_causal_log(
         feed = ReplicaFeed(partition, me, place)
     start = feed.offset_in_log(position)
     if start is not None and start.entry < feed.end:
-        entries = _entries(partition.group, start.entry, feed.end)
+        entries = _entries(partition.id, start.entry, feed.end)
         yield Span(*entries, EXAMINED_MAX + start.writes_of_next, STRETCH_BYTES, refers_to)
 
 
 def rows_of_raft_log(group: PartitionGroup, place: Place, position: Context) -> Iterator[Span]:
     """Yield what one answer after a position reads from a partition's archive, and from entries that left memory."""
-    partition = place.partition.group
+    partition = place.partition.id
     data_id = group.data_of(partition)
     after = position.get(LOG, 0)
     offset = group.offset_of(partition)
     evicted = group.raft.log.evicted
     if after - offset >= evicted or data_id is None or group.state is None:
         return
-    look_ups = _LookUps(group.group, partition, data_id, group.state.stamp - WINDOW_STAMPS)
+    look_ups = _LookUps(group.id, partition, data_id, group.state.stamp - WINDOW_STAMPS)
     rows_max = EXAMINED_MAX + position.get(COMMANDS_OF_NEXT, 0)
     start = group.log_start_of(partition)
     if after < start + offset:
         archived = archive_key(partition, after + 1), archive_key(partition, start + offset + 1)
         yield Span(*archived, rows_max, STRETCH_BYTES, look_ups.of_archived)
     decodes = len(place.keyspace.partitions) <= MANY_PARTITIONS  # each partition's watch would decode every entry
-    entries = _entries(group.group, max(start, after - offset), evicted)
+    entries = _entries(group.id, max(start, after - offset), evicted)
     yield Span(*entries, rows_max, STRETCH_BYTES, look_ups.of_entry if decodes else None)
 
 
-def expired_rows(group: PartitionGroup, partition: GroupId, position: Context) -> Iterator[Span]:
+def expired_rows(group: PartitionGroup, partition: PartitionId, position: Context) -> Iterator[Span]:
     """Yield the rows of the next values that have expired, or do so while a poll waits (`feeds/expiry_feed.py`)."""
     if (data_id := group.data_of(partition)) is None or group.state is None:
         return
@@ -107,8 +107,8 @@ def expired_rows(group: PartitionGroup, partition: GroupId, position: Context) -
     yield expiry_span(data_id, *expired, EXAMINED_MAX // EXPIRY_COST, PAGE_BYTES_MAX)
 
 
-def _entries(group: GroupId, after: int, upto: int) -> tuple[bytes, bytes]:
-    return log_key(group, Index(after + 1)), log_key(group, Index(upto + 1))
+def _entries(replica_set_id: ReplicaSetId, after: int, upto: int) -> tuple[bytes, bytes]:
+    return log_key(replica_set_id, Index(after + 1)), log_key(replica_set_id, Index(upto + 1))
 
 
 def _records_of_step(prefix: bytes, key: bytes, row: bytes) -> Iterable[bytes]:
@@ -119,8 +119,8 @@ def _records_of_step(prefix: bytes, key: bytes, row: bytes) -> Iterable[bytes]:
 class _LookUps(NamedTuple):
     """The versions by which a leader's feed finds out what the writes of a partition did (`feeds/leader_feed.py`)."""
 
-    group: GroupId
-    partition: GroupId
+    replica_set_id: ReplicaSetId
+    partition: PartitionId
     data_id: int
     remembered_from: int
     """From this stamp on, the client table has the results of puts, so they need no rows."""
@@ -130,7 +130,7 @@ class _LookUps(NamedTuple):
 
     def of_entry(self, key: bytes, row: bytes) -> Iterator[Span]:
         if payload := entry_log.decode_row(key, row).payload:
-            _, shares = shares_of(payload, self.group, lambda each: each == self.partition)
+            _, shares = shares_of(payload, RaftGroupId(self.replica_set_id), lambda each: each == self.partition)
             yield from self._of_shares(shares)
 
     def _of_shares(self, shares: list[Share]) -> Iterator[Span]:

@@ -60,7 +60,7 @@ class CausalFeed(ABC, Generic[P]):
         """Return the receipt for answers of this feed."""
         place = self._partition_place
         mode = place.keyspace.settings.mode
-        return Receipt(mode, self.partition.group, place.number, 0, self._me, index=self.end, stamp=self.stamp)
+        return Receipt(mode, self.partition.id, place.number, 0, self._me, index=self.end, stamp=self.stamp)
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         """Yield the changes after a position. Raises FeedCompacted or Corruption."""

@@ -8,7 +8,7 @@ from typing import Final
 
 from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.ranges import range_after
 from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
 from kvstore.node.leader.serving.partition import LeaderPartition
@@ -31,22 +31,22 @@ class DroppedGroups:
         self._client = client
         self._sequence = 1
         self._pass_began_at = Millis(0)
-        self._cursors: dict[GroupId, bytes] = {}
+        self._cursors: dict[PartitionId, bytes] = {}
         """Where the present pass continues in each partition."""
 
     def on_heartbeat(self, out: StepOutput) -> None:
         if self._cursors:
-            group, cursor = self._cursors.popitem()
-            if resume := self._sweep_page(out, group, cursor):
-                self._cursors[group] = resume
+            partition_id, cursor = self._cursors.popitem()
+            if resume := self._sweep_page(out, partition_id, cursor):
+                self._cursors[partition_id] = resume
         elif abs(out.now.wall - self._pass_began_at) >= PASS_INTERVAL_MS:
             self._pass_began_at = out.now.wall
             if (keyspace := self._replicas.metadata.keyspaces.get(WATCH_GROUPS)) is not None:
-                self._cursors = {each.group: b"" for each in keyspace.partitions}
+                self._cursors = {each.id: b"" for each in keyspace.partitions}
 
-    def _sweep_page(self, out: StepOutput, group: GroupId, cursor: bytes) -> bytes:
+    def _sweep_page(self, out: StepOutput, partition_id: PartitionId, cursor: bytes) -> bytes:
         """Return where the pass continues; empty at its end."""
-        partition = self._replicas.partition(group)
+        partition = self._replicas.partition(partition_id)
         if not isinstance(partition, LeaderPartition) or not partition.raft.is_leader:
             return b""
         state = partition.state
@@ -56,11 +56,11 @@ class DroppedGroups:
         try:
             page, resume = state.rows.page(cursor, b"", PAGE_ROWS, PAGE_BYTES, True, may_be_empty=True)
         except Corruption as error:
-            self._replicas.touch(partition.carrier.group)
-            partition.carrier.on_damaged_read(out, error)
+            self._replicas.touch(partition.raft_group.id)
+            partition.raft_group.on_damaged_read(out, error)
             return b""
         if keys := [key for key, *_ in page if self._is_dropped(key)]:
-            self._delete(out, group, keys)
+            self._delete(out, partition_id, keys)
 
         following = parse_state_key(resume)
         if following is None or self._is_dropped(resume):
@@ -74,9 +74,9 @@ class DroppedGroups:
             return False
         return metadata.keyspaces.by_any_id(state.keyspace) is None
 
-    def _delete(self, out: StepOutput, group: GroupId, keys: list[bytes]) -> None:
+    def _delete(self, out: StepOutput, partition_id: PartitionId, keys: list[bytes]) -> None:
         """The answer does not matter, because the next pass finds what is left."""
         commands = [Command(sequence, Kind.DELETE.value, key) for sequence, key in enumerate(keys, self._sequence)]
         batch = CommandBatch(self._client, self._sequence, False, commands)
         self._sequence += len(commands)
-        self._requests.ask(out, WriteRequest(group, encode(batch)), lambda _out, _answer: None)
+        self._requests.ask(out, WriteRequest(partition_id, encode(batch)), lambda _out, _answer: None)

@@ -33,7 +33,7 @@ class ExpiryFeed(LogFeed):
     def check(self, now: Millis) -> None:
         """Raises NotLeader, NoLeader, NotYetAvailable or InvalidRequest."""
         super().check(now)
-        if not self.partition.carrier.carries_partitions:
+        if not self.partition.raft_group.carries_partitions:
             raise NotYetAvailable("expirations need format level 2, and a keyspace that has moved to shared groups")
         if not self._state.rows.keeps_history:
             raise InvalidRequest("expirations need a keyspace that keeps history: `keyspace alter` can set it")

@@ -14,7 +14,7 @@ from typing import Final
 from kvstore.core.causality import Context, decode_context, encode_context
 from kvstore.core.change_feed import ACTOR_KEY, FEED_BYTES_MAX, ChangeBatch, encode_feed
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.node.feeds.change_search import EXAMINED_MAX
 from kvstore.node.feeds.feed_history import FeedHistory
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed
@@ -46,7 +46,7 @@ class FeedCopies:
         """Continue the copy for a replica that has its rows. Return what the move waits for; "" if nothing."""
         if change.present_step.name != "copying" or self._me not in change.arriving:
             return ""
-        feed = self._feed_of(change.group)
+        feed = self._feed_of(PartitionId(change.replica_set_id))
         now = out.now.monotonic
         if feed is None:
             return ""
@@ -66,7 +66,7 @@ class FeedCopies:
             history.is_copying = False
             history.clear()
         if history.is_copying and now >= history.request_at:
-            self._request_page(out, change.group, history)
+            self._request_page(out, PartitionId(change.replica_set_id), history)
 
         if not history.is_copying:
             return ""
@@ -113,14 +113,14 @@ class FeedCopies:
         if history.is_copying and page.position != page.after:
             self._request_page(out, page.group, history)
 
-    def _request_page(self, out: StepOutput, partition: GroupId, history: FeedHistory) -> None:
+    def _request_page(self, out: StepOutput, partition: PartitionId, history: FeedHistory) -> None:
         if history.source is not None:
             history.request_at = Millis(out.now.monotonic + RESEND_MS)
             self._forwards.notify(
                 out, FeedCopyRequest(partition, self._me, history.began, history.position), history.source
             )
 
-    def _feed_of(self, partition: GroupId) -> ReplicaFeed | VectorFeed | None:
+    def _feed_of(self, partition: PartitionId) -> ReplicaFeed | VectorFeed | None:
         replica = self._replicas.partition(partition)
         if isinstance(replica, LeaderlessPartition):
             return ReplicaFeed(replica, self._me, self._replicas.place_of(partition), is_copy=True)

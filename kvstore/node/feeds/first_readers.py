@@ -1,8 +1,8 @@
 """Starts the retention of a partition's change feed when it is first watched or backed up.
 
-Partitions in leader mode share the log of a Raft group, their *carrier*. When that log is cut, only the partitions that
-*retain* their feed get their writes archived, so keyspaces without such readers cost nothing. Retention begins
-with a log entry, so that all replicas agree on it.
+Partitions in leader mode share the log of a Raft group. When that log is cut, only the partitions that *retain* their
+feed get their writes archived, so keyspaces without such readers cost nothing. Retention begins with a log entry, so
+that all replicas agree on it.
 
 The request router lets the first request of a watch wait here until that entry is applied; at the end of each step the
 node routes those of `pop_ready` again. A backup only calls `start_retention`.
@@ -43,13 +43,13 @@ class FirstReaders:
 
     def start_retention(self, out: StepOutput, partition: LeaderPartition) -> None:
         """Propose retention for the partition's keyspace, or request that from the leader. Raises KvError."""
-        carrier = partition.carrier
-        assert isinstance(carrier, SharedGroup), "a group with a single partition always retains its feed"
-        if carrier.raft.is_leader:
-            carrier.changes.retain_feeds(self._replicas.place_of(partition.group).keyspace)
-            self._replicas.touch(carrier.group)
-        elif carrier.raft.leader is not None:
-            self._forwards.notify(out, FeedRequest(partition.group), carrier.raft.leader)
+        raft_group = partition.raft_group
+        assert isinstance(raft_group, SharedGroup), "a group with a single partition always retains its feed"
+        if raft_group.raft.is_leader:
+            raft_group.changes.retain_feeds(self._replicas.place_of(partition.id).keyspace)
+            self._replicas.touch(raft_group.id)
+        elif raft_group.raft.leader is not None:
+            self._forwards.notify(out, FeedRequest(partition.id), raft_group.raft.leader)
 
     def retain_at_leaders(self, out: StepOutput, partition: MultileaderPartition, *, is_announcement: bool) -> None:
         """Retain a multileader feed here, and announce the watch to the other leaders unless one of them has."""
@@ -59,7 +59,7 @@ class FirstReaders:
         if out.now.monotonic >= partition.announces_watch_at:
             partition.announces_watch_at = Millis(out.now.monotonic + ANNOUNCE_INTERVAL_MS)
             for peer in partition.replica.up:
-                self._forwards.notify(out, FeedRequest(partition.group), peer)
+                self._forwards.notify(out, FeedRequest(partition.id), peer)
 
     def wait(self, out: StepOutput, handle: int, request: FeedRequest, partition: LeaderPartition) -> None:
         self.start_retention(out, partition)

@@ -1,8 +1,8 @@
 """The change feed of a partition in leader mode, from which its leader answers watches.
 
-The writes are in the log of the partition's *carrier*, a Raft group that it may share with others; older ones are in
-the feed archive. An entry's *share* is its part for one partition. Each command has its own *stamp*, a timestamp that
-is one more than that of the command before. A *position* is an entry, and how many commands of the next one were read.
+The writes are in the log of the partition's Raft group, which it may share with others; older ones are in the feed
+archive. An entry's *share* is its part for one partition. Each command has its own *stamp*, a timestamp that is one
+more than that of the command before. A *position* is an entry, and how many commands of the next one were read.
 
 A log entry has the writes that clients requested. Whether they were executed is recorded in the client table
 (`kvstore/node/storage/client_table.py`), where no retry changes a result. (A write that was delayed by a prepared
@@ -106,7 +106,7 @@ class LogFeed:
         """Return the receipt for answers of this feed."""
         return Receipt(
             mode="leader",
-            group=self.partition.group,
+            group=self.partition.id,
             partition=self._partition_place.number,
             term=self.partition.raft.term,
             node=self._me,
@@ -153,23 +153,23 @@ class LogFeed:
         """Yield the writes of the partition in its archive, and then the entries of the log that have any."""
         last = self._state.last_change  # later entries have nothing of this partition
         if position < last:
-            carrier = self.partition.carrier
-            partition = self.partition.group
-            offset = carrier.offset_of(partition)
-            first = max(carrier.log_start_of(partition), position - offset)
-            yield from archived_writes_after(carrier, partition, position)
-            yield from self._reader.entries_of(carrier.raft.log, partition, first, last - offset)
+            raft_group = self.partition.raft_group
+            partition = self.partition.id
+            offset = raft_group.offset_of(partition)
+            first = max(raft_group.log_start_of(partition), position - offset)
+            yield from archived_writes_after(raft_group, partition, position)
+            yield from self._reader.entries_of(raft_group.raft.log, partition, first, last - offset)
 
     def position_of(self, logged: LoggedWrites | Entry) -> int:
         if isinstance(logged, LoggedWrites):
             return logged.position
-        return logged.index + self.partition.carrier.offset_of(self.partition.group)
+        return logged.index + self.partition.raft_group.offset_of(self.partition.id)
 
     def _writes_in(self, logged: LoggedWrites | Entry) -> LoggedWrites:
         if isinstance(logged, LoggedWrites):
             return logged
         entry = self._reader.split(logged)
-        return LoggedWrites(self.position_of(logged), entry.first_stamp, entry.shares_of(self.partition.group))
+        return LoggedWrites(self.position_of(logged), entry.first_stamp, entry.shares_of(self.partition.id))
 
     def _stretch_end(self, entry: Entry) -> ChangeBatch:
         stamp = self._reader.split(entry).first_stamp if entry.payload else 0

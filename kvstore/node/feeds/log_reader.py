@@ -13,7 +13,7 @@ a `LogReader`, and so do its backups. It saves work in three ways:
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.ids import Index, Millis, PartitionId, RaftGroupId
 from kvstore.core.log_entries import Entry, SplitEntry
 from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.replication.raft.log import Log
@@ -45,14 +45,14 @@ class _Block(NamedTuple):
     last: Entry | None
     """None if the block is too large to be split at once."""
     size_bytes: int
-    entry_bits: dict[GroupId, int]
+    entry_bits: dict[PartitionId, int]
     """For each partition a bit for each entry with its writes."""
 
 
 class LogReader:
     """Finds the entries of a partition in the log of a group, and splits them."""
 
-    def __init__(self, group: GroupId) -> None:
+    def __init__(self, group: RaftGroupId) -> None:
         self._group = group
         self._split: DecodedEntries[SplitEntry] = DecodedEntries(STRETCHES_KEPT * STRETCH_BYTES)
         self._blocks: DecodedEntries[_Block] = DecodedEntries(STRETCHES_KEPT * STRETCH_BYTES)
@@ -60,7 +60,7 @@ class LogReader:
         """Entries that the log no longer has in memory, and that were read from disk."""
         self._log: Log | None = None
         """The log whose entries are in the caches."""
-        self._lagging: set[GroupId] = set()
+        self._lagging: set[PartitionId] = set()
         self._has_lagging_request = False
         self._lagged_at = 0
 
@@ -70,7 +70,7 @@ class LogReader:
             return known
         return self._split.put(entry.index, SplitEntry(entry.payload, self._group), _size_of(entry))
 
-    def entries_of(self, log: Log, partition: GroupId, after: int, upto: int) -> Iterator[Entry | StretchEnd]:
+    def entries_of(self, log: Log, partition: PartitionId, after: int, upto: int) -> Iterator[Entry | StretchEnd]:
         """Yield the entries with writes of a partition between two applied indexes, and the end of each stretch.
 
         Raises Corruption.
@@ -127,7 +127,7 @@ class LogReader:
             return self._blocks.put(after, _Block(None, size, {}), ENTRY_BYTES)
 
         entries = [self._entry(log, index + 1) for index in range(after, end)]
-        entry_bits: dict[GroupId, int] = {}
+        entry_bits: dict[PartitionId, int] = {}
         for bit, entry in enumerate(entries):
             for partition in self.split(entry).partitions if entry.payload else ():
                 entry_bits[partition] = entry_bits.get(partition, 0) | 1 << bit

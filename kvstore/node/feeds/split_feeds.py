@@ -15,7 +15,7 @@ from typing import Final
 from kvstore.core.causality import decode_context
 from kvstore.core.change_feed import ACTOR_KEY, ChangeBatch, encode_feed
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.feeds.feed_history import HISTORY_BYTES_MAX, FeedHistory
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed
 from kvstore.node.feeds.multileader_feed import VectorFeed
@@ -36,9 +36,9 @@ class SplitFeeds:
     def __init__(self, me: NodeId, replicas: Replicas) -> None:
         self._me = me
         self._replicas = replicas
-        self._pages: dict[GroupId, bytes] = {}
+        self._pages: dict[PartitionId, bytes] = {}
 
-    def on_switch(self, children: Iterable[GroupId], older: Ring) -> None:
+    def on_switch(self, children: Iterable[PartitionId], older: Ring) -> None:
         """Read the feeds of these children's parents, which are about to close. `older` still names the parents."""
         for child in children:
             if child not in self._pages:
@@ -47,9 +47,9 @@ class SplitFeeds:
     def _read_parent_of(self, child: Place, older: Ring) -> None:
         keyspace = child.keyspace
         ancestor = keyspace.ancestors[-1]
-        group = ancestor.group_of(child.number, len(keyspace.partitions))
-        parent = self._replicas.causal_partition(group)
-        place = older.place_of(group)
+        partition_id = ancestor.partition_id_of(child.number, len(keyspace.partitions))
+        parent = self._replicas.causal_partition(partition_id)
+        place = older.place_of(partition_id)
         if parent is None or place is None:
             return
         if isinstance(parent, LeaderlessPartition) and not parent.log.is_retained:
@@ -64,11 +64,11 @@ class SplitFeeds:
         siblings = range(place.number * count, (place.number + 1) * count)
         for number, own in _divide(batches, keyspace, siblings).items():
             page = encode_feed([(batch.position, [row for _, row in batch.rows]) for batch in own])
-            self._pages[keyspace.partitions[number].group] = page
+            self._pages[keyspace.partitions[number].id] = page
 
     def on_opened(self, replica: CausalReplica, place: Place) -> None:
         """Give a child its history, before it has logged anything. A recovering one may lack its parent's rows."""
-        page = self._pages.pop(replica.group, None)
+        page = self._pages.pop(replica.id, None)
         if page is not None and not replica.replica.is_recovering:
             replica.feed_history = FeedHistory.of(page, self._feed_of(replica, place).end_position)
             if isinstance(replica, LeaderlessPartition):

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from itertools import product
 from typing import Final, NamedTuple
 
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.core.log_entries import Entry, decode_entry, has_commands
 from kvstore.node.feeds.log_reader import LogReader
 from kvstore.node.leader.group.shared_group import SharedGroup
@@ -25,16 +25,16 @@ ENTRIES_MAX: Final = 256
 class FeedId(NamedTuple):
     """A partition can have two feeds: one with events for expired values, and one without."""
 
-    partition: GroupId
+    partition: PartitionId
     has_expirations: bool
 
 
 class WatchedLog:
     """The feeds whose changes are in one log."""
 
-    def __init__(self, group: GroupId) -> None:
+    def __init__(self, replica_set_id: ReplicaSetId) -> None:
         self.feeds: set[FeedId] = set()
-        self.reader = LogReader(group)
+        self.reader = LogReader(RaftGroupId(replica_set_id))  # only feeds in leader mode use it
         self.expiries = ExpiryQueue()
         """When the feeds with expirations may change without a write, because any entry advances the time."""
         self._state: object = None
@@ -72,16 +72,16 @@ class WatchedLog:
             self._examined = replica.state.applied.index
             self._leadership = replica.raft.is_leader, replica.raft.term
 
-    def examined_position(self, replica: object, partition: GroupId) -> int:
+    def examined_position(self, replica: object, partition: PartitionId) -> int:
         """Return a position of a partition up to which it has nothing for its waiting requests; 0: none is known."""
         if isinstance(replica, SharedGroup) and replica.state is self._state:
             return self._examined + replica.offset_of(partition)
         return 0
 
 
-def _written_partitions(entries: Iterable[Entry]) -> set[GroupId] | None:
+def _written_partitions(entries: Iterable[Entry]) -> set[PartitionId] | None:
     """Return the partitions that have batches in these entries; None if one opens, alters, seals or drops any."""
-    written: set[GroupId] = set()
+    written: set[PartitionId] = set()
     for entry in entries:
         if not has_commands(entry.payload):
             continue

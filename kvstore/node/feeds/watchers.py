@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from kvstore.core.causality import encode_context
 from kvstore.core.change_feed import encode_feed
 from kvstore.core.errors import KvError, NotReady, WrongMode
-from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
+from kvstore.core.ids import METADATA_GROUP, Millis, NodeId, PartitionId, ReplicaSetId
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.feeds.causal_feeds import CausalFeed
@@ -79,11 +79,11 @@ def feed_of(partition: AnyPartition, me: NodeId, place: Place, log: WatchedLog, 
     return ReplicaFeed(partition, me, place)
 
 
-def _log_of(partition: AnyPartition) -> GroupId:
-    """Return the number of the group whose log has the partition's changes."""
+def _log_of(partition: AnyPartition) -> ReplicaSetId:
+    """Return the id of the replica set whose log has the partition's changes."""
     if isinstance(partition, LeaderPartition):
-        return partition.carrier.group
-    return partition.group
+        return partition.raft_group.id
+    return partition.id
 
 
 class WaitingPoll(NamedTuple):
@@ -103,8 +103,8 @@ class Feeds:
         self._me = me
         self._liveness = liveness
         self._watched: dict[FeedId, WatchedPartition] = {}
-        self._watched_by_log: dict[GroupId, WatchedLog] = {}
-        """Watched partitions by the group whose log has their changes."""
+        self._watched_by_log: dict[ReplicaSetId, WatchedLog] = {}
+        """Watched partitions by the replica set whose log has their changes."""
         self.polls: dict[int, WaitingPoll] = {}
         self.backlog: Backlog[tuple[int, FeedRequest, Millis]] = Backlog()
         """Handles and requests, with the time of their arrival."""
@@ -177,9 +177,9 @@ class Feeds:
             yield handle, replace(request, wait_ms=max(0, request.wait_ms - (now - since)))
         self.examined = 0
 
-    def oldest_cursors(self, log: GroupId) -> dict[GroupId, int]:
+    def oldest_cursors(self, log: ReplicaSetId) -> dict[PartitionId, int]:
         """Return the oldest position that running watches may request, for each watched partition of a Raft group."""
-        oldest: dict[GroupId, int] = {}
+        oldest: dict[PartitionId, int] = {}
         if log not in self._watched_by_log:
             return oldest
         for feed_id in self._watched_by_log[log].feeds:
@@ -189,15 +189,15 @@ class Feeds:
             oldest[feed_id.partition] = min([oldest.get(feed_id.partition, watched.end), *waiting, *recent])
         return oldest
 
-    def last_behind_at(self, partition: GroupId) -> Millis | None:
+    def last_behind_at(self, partition: PartitionId) -> Millis | None:
         """Return when a watch of a leaderless or multileader partition was last seen catching up."""
         watched = self._watched.get(FeedId(partition, has_expirations=False))
         return None if watched is None else watched.behind_at
 
     def finish(self, out: StepOutput, replicas: Replicas) -> None:
         """At the end of a step: send the changes that it applied."""
-        for group, replica in list(replicas.touched.items()):
-            if (log := self._watched_by_log.get(group)) is None:
+        for replica_set_id, replica in list(replicas.touched.items()):
+            if (log := self._watched_by_log.get(replica_set_id)) is None:
                 continue
             for feed_id in log.to_visit(replica):
                 if (watched := self._watched[feed_id]).waiting:
@@ -220,7 +220,7 @@ class Feeds:
             if is_fenced and poll.cursor != feed.end:
                 self._end_wait(out, handle)
 
-    def on_heartbeat(self, out: StepOutput, partition_of: Callable[[GroupId], AnyPartition | None]) -> None:
+    def on_heartbeat(self, out: StepOutput, partition_of: Callable[[PartitionId], AnyPartition | None]) -> None:
         """At every heartbeat: answer requests that have waited long enough, or whose partition is gone."""
         now = out.now.monotonic
         for second in [second for second in self._due if second < now // 1_000]:
@@ -230,7 +230,9 @@ class Feeds:
             log.reader.on_heartbeat(now)
         self._check_some_partitions(out, partition_of)
 
-    def _check_some_partitions(self, out: StepOutput, partition_of: Callable[[GroupId], AnyPartition | None]) -> None:
+    def _check_some_partitions(
+        self, out: StepOutput, partition_of: Callable[[PartitionId], AnyPartition | None]
+    ) -> None:
         """Check whether the next partitions in turn are still here and in use, and drop their old caches."""
         now = out.now.monotonic
         count = max(CHECKED_AT_ONCE_MIN, len(self._watched) // CHECK_HEARTBEATS_MAX)
@@ -250,13 +252,13 @@ class Feeds:
 
     def _open(self, now: Millis, feed_id: FeedId, partition: AnyPartition, place: Place) -> WatchedPartition:
         """Begin to follow a partition. Raises KvError if this node cannot serve its feed."""
-        group = _log_of(partition)
-        log = self._watched_by_log.get(group) or WatchedLog(group)
+        replica_set_id = _log_of(partition)
+        log = self._watched_by_log.get(replica_set_id) or WatchedLog(replica_set_id)
         feed = feed_of(partition, self._me, place, log, expirations=feed_id.has_expirations)
         feed.check(now)
         watched = WatchedPartition(feed, now, place.partition.replicas)
         self._watched[feed_id] = watched
-        self._watched_by_log[group] = log
+        self._watched_by_log[replica_set_id] = log
         log.feeds.add(feed_id)
         return watched
 
@@ -297,10 +299,10 @@ class Feeds:
         try:
             feed.check(out.now.monotonic)
             if isinstance(feed, LogFeed):
-                log = self._watched_by_log[feed.partition.carrier.group]
+                log = self._watched_by_log[feed.partition.raft_group.id]
                 if isinstance(feed, ExpiryFeed):
-                    log.expiries.add(feed.partition.group, feed.next_expiry)
-                watched.skip_to(log.examined_position(feed.partition.carrier, feed.partition.group))
+                    log.expiries.add(feed.partition.id, feed.next_expiry)
+                watched.skip_to(log.examined_position(feed.partition.raft_group, feed.partition.id))
             if feed.end == watched.end:
                 return
 

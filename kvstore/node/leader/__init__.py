@@ -9,7 +9,4 @@
 
 To follow a write, read `serving/partition.py`, `group/proposals.py`, `state/shared_entry.py`, `state/write_batches.py`
 and `rows/flush.py`.
-
-The id of a partition has the type `GroupId`, and requests call it `group`, because at format level 1 each partition was
-a group.
 """

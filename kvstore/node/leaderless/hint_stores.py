@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from random import Random
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.ids import Index, Millis, NodeId, PartitionId
 from kvstore.core.log_entries import LOG_START
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.effects import PeerMessage
@@ -29,7 +29,7 @@ from kvstore.replication.leaderless.messages import NotStored, Propose, Store, V
 from kvstore.replication.leaderless.settings import LeaderlessSettings, Throttle
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import GroupMetadata, delete_metadata, put_metadata
+from kvstore.storage.replica_metadata import ReplicaMetadata, delete_metadata, put_metadata
 
 
 class HintStores:
@@ -44,7 +44,7 @@ class HintStores:
         rng: Random,
         settings_of: Callable[[Place], LeaderlessSettings],
         is_up: Callable[[NodeId], bool],
-        has_closed_replica: Callable[[GroupId], bool],
+        has_closed_replica: Callable[[PartitionId], bool],
     ) -> None:
         self._me = me
         self._engine = engine
@@ -54,8 +54,8 @@ class HintStores:
         self._throttle = throttle
         self._settings_of = settings_of
         self._is_up = is_up
-        self._drivers: dict[GroupId, HintStoreDriver] = {}
-        self.unopened: dict[GroupId, GroupMetadata] = {}
+        self._drivers: dict[PartitionId, HintStoreDriver] = {}
+        self.unopened: dict[PartitionId, ReplicaMetadata] = {}
         """Stores on disk whose partitions the node does not know yet: after a start its metadata may be older."""
         self._has_closed_replica = has_closed_replica
         """Whether rows of a replica that is not open are on disk. A store of its partition would use the same log."""
@@ -63,10 +63,10 @@ class HintStores:
     def __iter__(self) -> Iterator[HintStoreDriver]:
         return iter(self._drivers.values())
 
-    def get(self, partition: GroupId) -> HintStoreDriver | None:
+    def get(self, partition: PartitionId) -> HintStoreDriver | None:
         return self._drivers.get(partition)
 
-    def __contains__(self, partition: GroupId) -> bool:
+    def __contains__(self, partition: object) -> bool:
         """Return whether a store of the partition is on disk, open or not."""
         return partition in self._drivers or partition in self.unopened
 
@@ -76,25 +76,31 @@ class HintStores:
 
     # ── opening and closing ──────────────────────────────────────────────────────────────────────────────────────
 
-    def open(self, batch: DiskBatch, ring: Ring, next_id: int) -> list[GroupId]:
+    def open(self, batch: DiskBatch, ring: Ring, next_id: int) -> list[PartitionId]:
         """Open the stores on disk of partitions below `next_id`, and delete those of dropped keyspaces. Return their
         partitions.
         """
         known = [partition for partition in self.unopened if partition < next_id]
         for partition in known:
-            group_metadata = self.unopened.pop(partition)
+            replica_metadata = self.unopened.pop(partition)
             place = ring.place_of(partition)
             try:
                 if place is None:
                     raise Corruption("the keyspace of these hints was dropped")
-                self._open(partition, group_metadata, place, ring)
+                self._open(partition, replica_metadata, place, ring)
             except Corruption:  # acknowledged hints are lost, as with a lost disk: anti-entropy repairs their keys
                 entry_log.reset(batch, partition)
                 delete_metadata(batch, partition)
         return known
 
     def _open(
-        self, partition: GroupId, group_metadata: GroupMetadata, place: Place, ring: Ring, *, is_new: bool = False
+        self,
+        partition: PartitionId,
+        replica_metadata: ReplicaMetadata,
+        place: Place,
+        ring: Ring,
+        *,
+        is_new: bool = False,
     ) -> HintStoreDriver:
         replicas = place.partition.replicas
         store = HintStore(
@@ -104,17 +110,17 @@ class HintStores:
             settings=self._settings_of(place),
             budget=self.budget,
             throttle=self._throttle,
-            log_start=Index(group_metadata.log_start.index),
+            log_start=Index(replica_metadata.log_start.index),
             rng=Random(self._rng.getrandbits(64)),
         )
-        driver = HintStoreDriver(partition, group_metadata, store, None if is_new else self._engine)
+        driver = HintStoreDriver(partition, replica_metadata, store, None if is_new else self._engine)
         self._drivers[partition] = driver
         self.follow_ring(driver, ring)
         return driver
 
     def follow_ring(self, driver: HintStoreDriver, ring: Ring) -> None:
         """Pass the present replicas to a store. It accepts no more hints if this node is to become one of them."""
-        replicas = ring.replica_set(driver.group)
+        replicas = ring.replica_set(driver.id)
         assert replicas is not None, "the stores of dropped keyspaces are removed"
         written = configuration_of(replicas).written
         heirs = tuple(node for node in written if node != self._me and node not in replicas.dead)
@@ -122,14 +128,14 @@ class HintStores:
         driver.hint_store.set_replicas(() if self._me in replicas.nodes else written, heirs, up)
         driver.wake_at = Millis(0)
 
-    def remove_dropped(self, batch: DiskBatch, ring: Ring) -> list[GroupId]:
+    def remove_dropped(self, batch: DiskBatch, ring: Ring) -> list[PartitionId]:
         """Delete the stores of dropped keyspaces. Return their partitions."""
         dropped = [partition for partition in self._drivers if ring.place_of(partition) is None]
         for partition in dropped:
             self._drivers.pop(partition).remove(batch)
         return dropped
 
-    def remove_done(self, batch: DiskBatch) -> list[GroupId]:
+    def remove_done(self, batch: DiskBatch) -> list[PartitionId]:
         """Delete the stores that have returned all hints. Return their partitions."""
         done = [partition for partition, driver in self._drivers.items() if driver.hint_store.is_done]
         for partition in done:
@@ -139,7 +145,7 @@ class HintStores:
     # ── messages ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_first_message(
-        self, out: StepOutput, partition: GroupId, sender: NodeId, message: PeerMessage, ring: Ring | None
+        self, out: StepOutput, partition: PartitionId, sender: NodeId, message: PeerMessage, ring: Ring | None
     ) -> None:
         """Handle a message for a partition without a replica or a store here.
 
@@ -166,9 +172,9 @@ class HintStores:
             out.send(partition, sender, NotStored(message.id, f"{self._me} is leaving the cluster, and takes no hints"))
             return
 
-        group_metadata = GroupMetadata(data_id=0, log_start=LOG_START, voter_status=VoterStatus.HINTS_ONLY)
-        put_metadata(out.batch, partition, group_metadata)
-        self._open(partition, group_metadata, place, ring, is_new=True)
+        replica_metadata = ReplicaMetadata(data_id=0, log_start=LOG_START, voter_status=VoterStatus.HINTS_ONLY)
+        put_metadata(out.batch, partition, replica_metadata)
+        self._open(partition, replica_metadata, place, ring, is_new=True)
 
     def update_disk_full(self) -> None:
         """Update whether the disk has space for more hints."""

@@ -71,5 +71,5 @@ class IntentWrites:
         exempt = [place.keyspace.name]
         self._write_admission.check_write(len(request.commands), publication.frees_space, place, exempt)
 
-        self._replicas.touch(partition.group)
+        self._replicas.touch(partition.id)
         partition.publish(out, handle, publication.records, self._open_requests.deadline_of(handle))

@@ -25,7 +25,7 @@ from kvstore.core import causality
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, Result, Status, StoredRow, StoredValue, encode
 from kvstore.core.errors import Corruption, NotReady
 from kvstore.core.format_levels import Feature
-from kvstore.core.ids import GroupId, Instant, Millis
+from kvstore.core.ids import Instant, Millis, PartitionId
 from kvstore.core.intents import PUBLISHED, decode_intent, is_delete
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.staged_names import is_intents
@@ -120,11 +120,17 @@ class Publisher:
         self._requests.ask(out, request, on_committed, timeout_ms)
         return True
 
-    def _intents_of(self, shares: Mapping[int, PrepareRequest]) -> list[tuple[GroupId, bytes]]:
+    def _intents_of(self, shares: Mapping[PartitionId, PrepareRequest]) -> list[tuple[PartitionId, bytes]]:
         """Return the partition and key of each intent that a transaction writes."""
-        places = {GroupId(group): self._replicas.metadata.keyspaces.place_of(GroupId(group)) for group in shares}
-        groups = [group for group, place in places.items() if place is not None and is_intents(place.keyspace.name)]
-        return [(group, command.key) for group in groups for command in shares[group].commands]
+        places = {partition_id: self._replicas.metadata.keyspaces.place_of(partition_id) for partition_id in shares}
+        partition_ids = [
+            partition_id
+            for partition_id, place in places.items()
+            if place is not None and is_intents(place.keyspace.name)
+        ]
+        return [
+            (partition_id, command.key) for partition_id in partition_ids for command in shares[partition_id].commands
+        ]
 
     def read(self, out: StepOutput, handle: int, request: ReadRequest, intents: Keyspace) -> None:
         """Publish the intents of these keys, and answer that there are none."""
@@ -164,7 +170,7 @@ class Publisher:
     def _led_partitions(self) -> list[LeaderPartition]:
         keyspaces = self._replicas.metadata.keyspaces
         hidden = filter(None, map(keyspaces.intents_of, keyspaces.with_own_replicas))
-        partitions = (self._replicas.partition(each.group) for intents in hidden for each in intents.partitions)
+        partitions = (self._replicas.partition(each.id) for intents in hidden for each in intents.partitions)
         return [each for each in partitions if isinstance(each, LeaderPartition) and each.raft.is_leader]
 
     def _sweep(self, out: StepOutput, partition: LeaderPartition, sweep: _Sweep) -> bool:
@@ -175,8 +181,8 @@ class Publisher:
         try:
             page, resume = state.rows.page(sweep.cursor, b"", SWEEP_ROWS, SWEEP_BYTES, False, may_be_empty=True)
         except Corruption as error:
-            self._replicas.touch(partition.carrier.group)
-            partition.carrier.on_damaged_read(out, error)
+            self._replicas.touch(partition.raft_group.id)
+            partition.raft_group.on_damaged_read(out, error)
             return True
         if page:
             sweep.empty_stamp = None
@@ -191,7 +197,7 @@ class Publisher:
 
         if overdue:  # they are read again, because this node may have lost its leadership long ago
             sweep.is_publishing = True
-            self._read_and_publish(out, partition.keyspace, ReadRequest(partition.group, overdue), on_end)
+            self._read_and_publish(out, partition.keyspace, ReadRequest(partition.id, overdue), on_end)
         return True
 
     def _publish(
@@ -209,21 +215,23 @@ class Publisher:
             deletes = self._deletes(intents, stored)
             self._requests.ask_all(out, deletes, lambda out, more: on_end(out, [*failures, *more]))
 
-        publications = [WriteRequest(group, _publication_of(batch), expires_at=expires_at) for group, batch in batches]
+        publications = [
+            WriteRequest(partition_id, _publication_of(batch), expires_at=expires_at) for partition_id, batch in batches
+        ]
         self._requests.ask_all(out, publications, on_published)
 
     def _deletes(self, intents: Keyspace, rows: list[StoredRow]) -> list[WriteRequest]:
         """Leave out the keys that a transaction has locked: it replaces their intents, or a sweep finds them."""
         requests = []
-        for group, batch in _in_batches(intents, rows):
-            partition = self._replicas.partition(group)
+        for partition_id, batch in _in_batches(intents, rows):
+            partition = self._replicas.partition(partition_id)
             if not isinstance(partition, LeaderPartition):
                 continue
             locks = zip(batch, partition.are_locked(row.key for row in batch), strict=True)
             free = enumerate((row for row, is_locked in locks if not is_locked), self._sequence)
             if commands := [_delete_of(sequence, row) for sequence, row in free]:
                 deletes = CommandBatch(self._client, self._sequence, False, commands)
-                requests.append(WriteRequest(group, encode(deletes)))
+                requests.append(WriteRequest(partition_id, encode(deletes)))
                 self._sequence += len(commands)
         return requests
 
@@ -234,7 +242,7 @@ def check_in_time(request: WriteRequest, now: Instant, level: int) -> None:
         raise NotReady("the publication of a commit was delayed for too long")
 
 
-def _transactions_of(request: WriteRequest) -> list[Mapping[int, PrepareRequest]]:
+def _transactions_of(request: WriteRequest) -> list[Mapping[PartitionId, PrepareRequest]]:
     """Return the shares of each transaction that the answer to this request decides."""
     match batch := decode_any(request.commands):
         case CommitBatch():
@@ -250,12 +258,12 @@ def _is_committed(result: Result | None) -> TypeGuard[Result]:
     return result is not None and result.status == Status.WRITTEN
 
 
-def _reads_of(transactions: list[list[tuple[GroupId, bytes]]]) -> list[ReadRequest]:
+def _reads_of(transactions: list[list[tuple[PartitionId, bytes]]]) -> list[ReadRequest]:
     """Return the reads that publish these intents."""
-    keys: defaultdict[GroupId, list[bytes]] = defaultdict(list)
-    for group, key in chain.from_iterable(transactions):
-        keys[group].append(key)
-    return [ReadRequest(group, some, ReadLevel.LINEARIZABLE) for group, some in keys.items()]
+    keys: defaultdict[PartitionId, list[bytes]] = defaultdict(list)
+    for partition_id, key in chain.from_iterable(transactions):
+        keys[partition_id].append(key)
+    return [ReadRequest(partition_id, some, ReadLevel.LINEARIZABLE) for partition_id, some in keys.items()]
 
 
 def _with_latest_stamp(receipt: Receipt, answers: Sequence[Answer]) -> Receipt:
@@ -264,21 +272,21 @@ def _with_latest_stamp(receipt: Receipt, answers: Sequence[Answer]) -> Receipt:
     return replace(receipt, stamp=max([receipt.stamp, *stamps]))
 
 
-def _to_publish(owner: Keyspace, rows: list[StoredRow]) -> list[tuple[GroupId, list[StoredRow]]]:
+def _to_publish(owner: Keyspace, rows: list[StoredRow]) -> list[tuple[PartitionId, list[StoredRow]]]:
     """Deletes get batches of their own, which a full disk accepts."""
     deletes = [row for row in rows if is_delete(row.value)]
     puts = [row for row in rows if not is_delete(row.value)]
     return _in_batches(owner, deletes) + _in_batches(owner, puts)
 
 
-def _in_batches(keyspace: Keyspace, rows: list[StoredRow]) -> list[tuple[GroupId, list[StoredRow]]]:
+def _in_batches(keyspace: Keyspace, rows: list[StoredRow]) -> list[tuple[PartitionId, list[StoredRow]]]:
     """Divide rows by their partitions in a keyspace, and by size."""
     batches: defaultdict[tuple[int, int], list[StoredRow]] = defaultdict(list)
     sizes: defaultdict[int, int] = defaultdict(int)
     for row, number in zip(rows, keyspace.partitions_of(row.key for row in rows), strict=True):
         sizes[number] += len(row.key) + len(row.value)
         batches[number, sizes[number] // BATCH_BYTES].append(row)
-    return [(keyspace.partitions[number].group, batch) for (number, _), batch in batches.items()]
+    return [(keyspace.partitions[number].id, batch) for (number, _), batch in batches.items()]
 
 
 def _publication_of(rows: list[StoredRow]) -> bytes:

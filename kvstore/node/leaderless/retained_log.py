@@ -15,13 +15,13 @@ from collections import deque
 from typing import Final
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.ids import Index, Millis, PartitionId
 from kvstore.core.log_entries import Entry
 from kvstore.node.feeds.reader_hold import HELD_FACTOR, ReaderHold
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Engine
-from kvstore.storage.group_metadata import LogSegment
 from kvstore.storage.keys import log_key
+from kvstore.storage.replica_metadata import LogSegment
 
 SEGMENTS_PER_LIMIT: Final = 8
 SEGMENTS_MAX: Final = 256
@@ -35,11 +35,18 @@ class RetainedLog:
     """The entries after `begins` up to `last`."""
 
     def __init__(
-        self, engine: Engine, group: GroupId, row: tuple[LogSegment, ...], *, log_id: int, last: int, bytes_max: int
+        self,
+        engine: Engine,
+        partition_id: PartitionId,
+        row: tuple[LogSegment, ...],
+        *,
+        log_id: int,
+        last: int,
+        bytes_max: int,
     ) -> None:
         """The engine must have all entries up to `last`. Later ones get `log_id`."""
         self._engine = engine
-        self._group = group
+        self._partition_id = partition_id
         self._bytes_max = bytes_max
         self.log_id = log_id
         self.last = last
@@ -64,7 +71,7 @@ class RetainedLog:
             self._segments.append(LogSegment(log_id, self.last, size_bytes))
 
     def _key(self, index: int) -> bytes:
-        return log_key(self._group, Index(index))
+        return log_key(self._partition_id, Index(index))
 
     @property
     def is_retained(self) -> bool:
@@ -119,7 +126,7 @@ class RetainedLog:
     def _evict(self) -> None:
         self._bytes_until_eviction = EVICTION_BYTES
         if self._recent:
-            upto = max(self.begins, entry_log.last(self._engine, self._group))
+            upto = max(self.begins, entry_log.last(self._engine, self._partition_id))
             while self._recent and self._recent[0].index <= upto:
                 self._recent.popleft()
 
@@ -185,5 +192,7 @@ class RetainedLog:
         key = self._key(index)
         row = self._engine.get(key)
         if row is None:
-            raise Corruption(f"group {self._group}: log entry {index} is missing", group=self._group, index=index)
+            raise Corruption(
+                f"group {self._partition_id}: log entry {index} is missing", group=self._partition_id, index=index
+            )
         return entry_log.decode_row(key, row).payload

@@ -85,10 +85,10 @@ class SettledIntents:
         return found
 
     def _read_page(self, out: StepOutput, scan: _Scan) -> None:
-        group = scan.intents.partitions[len(scan.floors)].group
+        partition_id = scan.intents.partitions[len(scan.floors)].id
         # The state of a former leader is good enough: it has a lower floor.
         page = PageRequest(
-            group, scan.cursor, limit=PAGE_ROWS, keys_only=True, level=ReadLevel.LEADER, may_be_empty=True
+            partition_id, scan.cursor, limit=PAGE_ROWS, keys_only=True, level=ReadLevel.LEADER, may_be_empty=True
         )
         scan.is_reading = True
         self._requests.ask(out, page, partial(_on_page, scan))

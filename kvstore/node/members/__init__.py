@@ -16,5 +16,5 @@ change_reports.py     reports the progress of moves
 node_reports.py       reports the load, and the sizes from `keyspace_sizes.py`
 split_check.py        what this node has against a split: disk space, recovery, older clients
 outages.py            times the outage of a peer, for its automatic replacement
-disaster_recovery.py  lets groups continue that have lost their quorum
+disaster_recovery.py  lets replica sets continue that have lost their quorum
 """

@@ -7,7 +7,7 @@ A node reports a step only when the metadata on its disk has that step, and othe
 never restarts in an earlier step than one that it has confirmed.
 """
 
-from kvstore.core.ids import METADATA_GROUP, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId
 from kvstore.node.feeds.feed_copy import FeedCopies
 from kvstore.node.members.report_sender import ReportSender
 from kvstore.node.replicas.registry import Replicas
@@ -49,7 +49,7 @@ class ChangeReporter:
 
     def _flush_source(self, change: ReplicaChange) -> None:
         """Write the rows of a leaderless replica to disk now, if the change waits for them."""
-        source = self._replicas.leaderless_partition(change.group)
+        source = self._replicas.leaderless_partition(PartitionId(change.replica_set_id))
         if source is not None and source.state.flushed.index < source.replica.awaited_flush:
             self._flush_scheduler.flush_now(source)
 
@@ -62,7 +62,7 @@ class ChangeReporter:
 
     def _progress(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
         """Return how far this node is with the present step; None if another node has to report that."""
-        replica = self._replicas.touch(change.group)
+        replica = self._replicas.touch(change.replica_set_id)
         if replica is None or replica.replica_set.change != change:
             if change.present_step.confirmers is Confirmers.LEADER:
                 return None

@@ -1,8 +1,9 @@
-"""Handles the requests of `kvstore cluster recover`, which lets groups continue that have lost their quorum for good.
+"""Handles `kvstore cluster recover`, which lets replica sets continue that have lost their quorum for good.
 
 An *inventory* lists the replicas of one node, and how far their logs reach. From all of them
-`placement/recovery_plan.py` chooses the replica with which each group continues. That replica is *forced* to be its
-only voter. Group 0 is the metadata group, and a *hand-over* moves a partition from a source group to a target group.
+`placement/recovery_plan.py` chooses the replica with which each replica set continues. That replica is *forced* to be
+its only voter. Group 0 is the metadata group, and a *hand-over* moves a partition from a source group to a target
+group.
 
 `server/admin/recovery.py` sends the requests in this order. An interrupted recovery can be repeated.
 
@@ -10,7 +11,7 @@ only voter. Group 0 is the metadata group, and a *hand-over* moves a partition f
 2. If group 0 has no quorum: `ForceVoterRequest` to its newest replica, which then leads it.
 3. `RecoverRequest` to the leader of group 0. It logs the replicas that continue; the nodes close all others.
 4. `ForceVoterRequest` to the one replica that each of these Raft groups has then, and to those that begin empty.
-5. Steps 1, 3 and 4 again, if a group had to wait for the end of a hand-over.
+5. Steps 1, 3 and 4 again, if a replica set had to wait for the end of a hand-over.
 
 No replica becomes a voter because of the metadata alone: a node that loses its disk later reads that metadata again.
 """
@@ -39,12 +40,12 @@ from kvstore.replication.raft.effects import VoterForced
 
 
 def inventory_of(replicas: Replicas) -> Inventory:
-    return Inventory(replicas.metadata.epoch, {replica.group: _state_of(replica) for replica in replicas.all()})
+    return Inventory(replicas.metadata.epoch, {replica.id: _state_of(replica) for replica in replicas.all()})
 
 
 def _state_of(replica: AnyReplica) -> ReplicaState:
-    joined = replica.group_metadata.joined
-    is_complete = not replica.group_metadata.is_recovering
+    joined = replica.replica_metadata.joined
+    is_complete = not replica.replica_metadata.is_recovering
     if isinstance(replica, CausalReplica) or replica.has_discarded_rows:  # its log is of no use without them
         return ReplicaState(joined, is_complete)
     raft = replica.raft

@@ -12,7 +12,7 @@ from heapq import nlargest
 from operator import itemgetter
 from typing import Final
 
-from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.core.ids import KeyspaceId, NodeId, PartitionId
 from kvstore.node.config import MIB
 from kvstore.node.metadata.state import Metadata, is_changing
 from kvstore.node.replicas.registry import Replicas
@@ -41,7 +41,7 @@ class KeyspaceSizes:
         self._replicas = replicas
         self.partition_bytes: dict[KeyspaceId, int] = {}
         """The result of the last pass: the mean size of a partition, for the largest keyspaces."""
-        self.uneven_bytes: dict[GroupId, int] = {}
+        self.uneven_bytes: dict[PartitionId, int] = {}
         """The sizes of the largest partitions in keyspaces with hash tags."""
         self._row_bytes = 0
         """The size of all replicas on this node, by the same estimate."""
@@ -97,7 +97,7 @@ class KeyspaceSizes:
     def _read_all(self, metadata: Metadata) -> Iterator[tuple[int, int]]:
         """Measure all keyspaces. Yield the rows and bytes of each scan, between which no reader is open."""
         sizes: dict[KeyspaceId, int] = {}
-        uneven: dict[GroupId, int] = {}
+        uneven: dict[PartitionId, int] = {}
         row_bytes = 0
         for keyspace in metadata.keyspaces:
             partitions = yield from self._read_sample(keyspace)
@@ -113,17 +113,17 @@ class KeyspaceSizes:
         self.partition_bytes = dict(nlargest(REPORTED_SIZES_MAX, sizes.items(), key=itemgetter(1)))
         self.uneven_bytes = dict(nlargest(REPORTED_SIZES_MAX, uneven.items(), key=itemgetter(1)))
 
-    def _read_sample(self, keyspace: Keyspace) -> Generator[tuple[int, int], None, dict[GroupId, int]]:
+    def _read_sample(self, keyspace: Keyspace) -> Generator[tuple[int, int], None, dict[PartitionId, int]]:
         """Return the sizes of enough partitions to know the mean of those on this node."""
         sizes = {}
         rows = 0
         for partition in keyspace.partitions:
-            if self._me not in partition.replicas or (data_id := self._replicas.data_id_of(partition.group)) is None:
+            if self._me not in partition.replicas or (data_id := self._replicas.data_id_of(partition.id)) is None:
                 continue
-            sizes[partition.group] = 0
+            sizes[partition.id] = 0
             for more_rows, more_bytes in self._read(data_id):
                 rows += more_rows
-                sizes[partition.group] += more_bytes
+                sizes[partition.id] += more_bytes
                 yield SCAN_ROWS + more_rows, more_bytes
             if not keyspace.may_be_uneven and (rows >= SAMPLE_ROWS or len(sizes) >= SAMPLE_PARTITIONS):
                 break

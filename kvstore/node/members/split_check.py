@@ -66,8 +66,8 @@ class SplitCheck:
     def obstacles(self, now: Millis, keyspace: Keyspace, *, force: bool) -> list[str]:
         """Return why a split must neither begin nor continue. `force` ignores older clients that have disconnected."""
         found = []
-        parents = (self._replicas.by_id(partition.group) for partition in keyspace.partitions)
-        if any(parent is not None and parent.group_metadata.is_recovering for parent in parents):
+        parents = (self._replicas.by_id(partition.id) for partition in keyspace.partitions)
+        if any(parent is not None and parent.replica_metadata.is_recovering for parent in parents):
             found.append(f"{self._me} recovers its data: try again when `kvstore status` shows that it has")
         if clients := self._older_clients.obstacle(keyspace.id, now, force=force):
             found.append(f"at {self._me}, {clients}")

@@ -18,6 +18,6 @@ def known_access(replicas: Replicas, me: NodeId, *, has_caught_up: bool = False)
     metadata = replicas.metadata
     if not metadata.epoch or replicas.ring is None or me not in replicas.ring.nodes:
         return None
-    if replicas.metadata_group.group_metadata.is_recovering and not has_caught_up:
+    if replicas.metadata_group.replica_metadata.is_recovering and not has_caught_up:
         return None
     return metadata.access

@@ -47,8 +47,8 @@ from kvstore.replication.raft.effects import Damaged, Effects, ProposalRequested
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Engine
-from kvstore.storage.group_metadata import GroupMetadata
 from kvstore.storage.keys import META
+from kvstore.storage.replica_metadata import ReplicaMetadata
 
 _WAITS_FOR_COPY = "this node waits for a copy from another one. If the metadata is damaged on all, restore a backup"
 _CONTRADICTED = (
@@ -79,7 +79,7 @@ class MetadataGroup(RaftGroup):
     def __init__(
         self,
         raft: RaftReplica,
-        group_metadata: GroupMetadata,
+        replica_metadata: ReplicaMetadata,
         snapshots: SnapshotStore,
         limits: LogLimits,
         *,
@@ -95,7 +95,7 @@ class MetadataGroup(RaftGroup):
         now: Millis,
     ) -> None:
         """Raises Corruption if a row is damaged and there is no other node."""
-        super().__init__(METADATA_GROUP, raft, group_metadata, snapshots, limits)
+        super().__init__(METADATA_GROUP, raft, replica_metadata, snapshots, limits)
         self._me = me
         self._engine = engine
         self._rng = rng
@@ -177,7 +177,7 @@ class MetadataGroup(RaftGroup):
         self.step_replica(out, ReadRequested(handle))
 
     def _open_state(self) -> None:
-        self._state = MetadataState(self._engine, self.group_metadata.data_id)
+        self._state = MetadataState(self._engine, self.replica_metadata.data_id)
         if self._state.now.epoch >= self._latest.epoch:
             self._latest = self._state.now
 
@@ -352,7 +352,7 @@ class MetadataGroup(RaftGroup):
 
     def on_damage(self, out: StepOutput, error: Corruption) -> None:
         """Handle a damaged row. The whole state is in memory: it is written again."""
-        out.damaged.append((self.group, str(error)))
+        out.damaged.append((self.id, str(error)))
         if self._state is not None:
             self._state.rewrite()
             self.dirty_since = out.now.monotonic

@@ -24,7 +24,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from kvstore.core.format_levels import Feature
-from kvstore.core.ids import METADATA_GROUP, GroupId, KeyspaceId, Millis, NodeId
+from kvstore.core.ids import METADATA_GROUP, KeyspaceId, Millis, NodeId, PartitionId
 from kvstore.node.metadata.commands.apply import Change
 from kvstore.node.metadata.commands.plans import DropGroup, SetPlan, lost_empty_groups
 from kvstore.node.metadata.commands.replicas import CancelChange
@@ -79,14 +79,19 @@ class PlanExecutor:
     def goal(self, plan: PlanState) -> Goal:
         """Return the goal of a plan, with the sizes, the load and the free disk space of the last reports."""
         sizes: dict[KeyspaceId, int] = {}
-        uneven: dict[GroupId, int] = {}
+        uneven: dict[PartitionId, int] = {}
         load: dict[KeyspaceId, float] = {}
         calls: dict[KeyspaceId, CallMix] = {}
 
         # Of the sizes that replicas report, the largest counts. Loads and calls add up.
         for report in self.reports.values():
             sizes.update({number: max(size, sizes.get(number, 0)) for number, size in report.sizes.items()})
-            uneven.update({group: max(size, uneven.get(group, 0)) for group, size in report.uneven_sizes.items()})
+            uneven.update(
+                {
+                    partition_id: max(size, uneven.get(partition_id, 0))
+                    for partition_id, size in report.uneven_sizes.items()
+                }
+            )
             load.update({number: rate + load.get(number, 0.0) for number, rate in report.load.items()})
             calls.update({number: mix + calls.get(number, CallMix()) for number, mix in report.calls.items()})
 
@@ -210,7 +215,7 @@ class PlanExecutor:
             return False
         goal = replace_fields(self.goal(metadata.plan), balance=True, tolerance=WIDE_TOLERANCE)
         tasks = plan_cluster(metadata.ring(), goal).tasks
-        return any(isinstance(task, ChangeMembers) and task.group != METADATA_GROUP for task in tasks)
+        return any(isinstance(task, ChangeMembers) and task.replica_set_id != METADATA_GROUP for task in tasks)
 
     # ── moves ────────────────────────────────────────────────────────────────────────────────────────────────────
 

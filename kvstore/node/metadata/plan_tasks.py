@@ -1,7 +1,8 @@
 """The remaining tasks of a plan: finds the next one that may begin, and returns its command for the metadata group.
 
 `PlanExecutor` owns the list. A *task* adds or removes a Raft group, hands partitions over to another group on the same
-nodes, or moves one replica to another node. The tasks of one group run in order, those of different groups in parallel.
+nodes, or moves one replica to another node. The tasks of one replica set run in order, those of different replica sets
+in parallel.
 
 A task is checked against the metadata when it begins, and stays in the list until the metadata shows its result. So one
 that was cancelled begins again, and one that no longer fits makes the plan outdated.
@@ -14,7 +15,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvstore.core.errors import KvError
-from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
+from kvstore.core.ids import METADATA_GROUP, Millis, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.core.text_format import format_names
 from kvstore.node.metadata.commands.apply import Change, apply_change
 from kvstore.node.metadata.commands.hand_overs import BeginHandOver
@@ -27,7 +28,7 @@ from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.keyspaces import majority_of
 from kvstore.placement.move_plan import AddGroup, ChangeMembers, HandPartitions, MovePlan, RemoveGroup, Task
 from kvstore.placement.nodes import MembershipState
-from kvstore.placement.plan_review import describe_group, no_room
+from kvstore.placement.plan_review import describe_replica_set, no_room
 from kvstore.placement.replica_change import KIND_OF_MODE, Kind, change_of
 from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import Goal
@@ -54,7 +55,7 @@ class TaskList:
         self.tasks = list(plan.tasks)
         self.waits_for: list[str] = []
         """Why tasks that were due at the last call did not begin. Other moves are not named as a reason."""
-        self._last_handed_over = GroupId(0)
+        self._last_handed_over = PartitionId(0)
         self._retry_at = Millis(0)
         """When the hand-over of that partition may be tried again."""
 
@@ -66,14 +67,16 @@ class TaskList:
         ring = metadata.ring()
         self.waits_for = []
 
-        busy = {change.group for change in metadata.changes}
+        busy = {change.replica_set_id for change in metadata.changes}
         if metadata.hand_over is not None:
             busy |= {metadata.hand_over.source, metadata.hand_over.target}
         copies = Counter(node for each in metadata.changes for node in _copying(ring, each.before, each.after))
 
         for index, task in self._with_indexes():
-            groups = {task.group, task.target} if isinstance(task, HandPartitions) else {task.group}
-            if busy.isdisjoint(groups):
+            replica_set_ids = (
+                {task.replica_set_id, task.target} if isinstance(task, HandPartitions) else {task.replica_set_id}
+            )
+            if busy.isdisjoint(replica_set_ids):
                 rest = _rest_of(task, ring)
                 if rest is None:
                     del self.tasks[index]
@@ -81,13 +84,13 @@ class TaskList:
                 self.tasks[index] = rest
                 if (command := self._begin(now, rest, metadata, ring, down, copies)) is not None:
                     return command
-            busy |= groups  # later tasks of these groups wait for this one
+            busy |= replica_set_ids  # later tasks of these replica sets wait for this one
         return None
 
     def unfinished(self, ring: Ring) -> list[Task]:
         """Return the tasks without the moves that have ended since the last call of `next_command`."""
-        first = {task.group: task for task in reversed(self.tasks)}
-        return [task for task in self.tasks if not (task is first[task.group] and _has_moved(task, ring))]
+        first = {task.replica_set_id: task for task in reversed(self.tasks)}
+        return [task for task in self.tasks if not (task is first[task.replica_set_id] and _has_moved(task, ring))]
 
     def _with_indexes(self) -> Iterator[tuple[int, Task]]:
         """Yield each task with its index, while the caller removes some."""
@@ -102,9 +105,9 @@ class TaskList:
         """
         match task:
             case AddGroup():
-                if self._waits(ring, task.group, (), _absent(ring, task.replicas, down)):
+                if self._waits(ring, task.replica_set_id, (), _absent(ring, task.replicas, down)):
                     return None
-                self._name_group(task, GroupId(metadata.next_group))
+                self._name_group(task, RaftGroupId(metadata.next_group))
                 return CreateGroups((task.replicas,))
 
             case HandPartitions():
@@ -114,7 +117,11 @@ class TaskList:
                 # If the last hand-over was of this partition, it has failed. A pause precedes the next attempt.
                 is_resting = self._last_handed_over == partition and now < self._retry_at
                 obstacle = _absent(ring, place.partition.replicas, down)
-                if self._waits(ring, task.group, task.partitions, obstacle) or metadata.hand_over or is_resting:
+                if (
+                    self._waits(ring, task.replica_set_id, task.partitions, obstacle)
+                    or metadata.hand_over
+                    or is_resting
+                ):
                     return None
                 self._last_handed_over = partition
                 self._retry_at = Millis(now + HAND_OVER_RETRY_MS)
@@ -125,7 +132,7 @@ class TaskList:
                     return None
                 self._check_size(task, ring)
 
-                command = BeginChange(task.group, task.after)
+                command = BeginChange(task.replica_set_id, task.after)
                 obstacle = (
                     unsafe_because(ring, task, down)
                     or self._lack_of_room(now, task, metadata)
@@ -134,10 +141,10 @@ class TaskList:
                 partitions = [item.partition for item in task.items] if obstacle else ()
                 # If all its partitions were dropped, a new plan removes the group instead of waiting.
                 _expect(not partitions or any(map(ring.place_of, partitions)))
-                return None if self._waits(ring, task.group, partitions, obstacle) else command
+                return None if self._waits(ring, task.replica_set_id, partitions, obstacle) else command
 
             case RemoveGroup():
-                return DropGroup(task.group)
+                return DropGroup(task.replica_set_id)
 
     def _lack_of_room(self, now: Millis, task: ChangeMembers, metadata: Metadata) -> str:
         """Return why the disk of the new replica cannot take it now; empty if it can. Raises OutdatedPlanError."""
@@ -153,30 +160,35 @@ class TaskList:
         _expect(now < self._lacks_room_since + ROOM_WAIT_MS)
         return no_room(task.arriving, needed_bytes, int(room_bytes))
 
-    def _waits(self, ring: Ring, group: GroupId, partitions: Collection[GroupId], obstacle: str) -> bool:
+    def _waits(
+        self, ring: Ring, replica_set_id: ReplicaSetId, partitions: Collection[PartitionId], obstacle: str
+    ) -> bool:
         """Return whether there is an obstacle, and record it for the operator."""
         if obstacle:
-            self.waits_for.append(f"{describe_group(ring, group, partitions)}: {obstacle}")
+            self.waits_for.append(f"{describe_replica_set(ring, replica_set_id, partitions)}: {obstacle}")
         return bool(obstacle)
 
-    def _name_group(self, created: AddGroup, number: GroupId) -> None:
+    def _name_group(self, created: AddGroup, group_id: RaftGroupId) -> None:
         """Remove the task that creates a group, and put the group's number into the others."""
 
         def renamed(task: Task) -> Task:
-            if isinstance(task, HandPartitions) and task.target == created.group:
-                return replace(task, target=number)
-            return replace(task, group=number) if task.group == created.group else task
+            if isinstance(task, HandPartitions) and task.target == created.replica_set_id:
+                return replace(task, target=group_id)
+            return replace(task, replica_set_id=group_id) if task.replica_set_id == created.replica_set_id else task
 
         self.tasks = [renamed(task) for task in self.tasks if task is not created]
 
     def _check_size(self, task: ChangeMembers, ring: Ring) -> None:
         """Raise OutdatedPlanError if a group is to shrink below what a keyspace needs that it got after the plan."""
         shrinks = task.leaving is not None and task.arriving is None and ring.nodes[task.leaving].is_member
-        if not shrinks or task.group == METADATA_GROUP:
+        if not shrinks or task.replica_set_id == METADATA_GROUP:
             return
         for keyspace in ring.keyspaces:
             needed = self._goal.replicas.get(keyspace.id, keyspace.settings.replicas)
-            _expect(needed <= len(task.after) or all(each.carrier != task.group for each in keyspace.partitions))
+            _expect(
+                needed <= len(task.after)
+                or all(each.shared_group != task.replica_set_id for each in keyspace.partitions)
+            )
 
 
 def _has_moved(task: Task, ring: Ring) -> bool:
@@ -186,15 +198,15 @@ def _has_moved(task: Task, ring: Ring) -> bool:
 
 
 def _rest_of(task: Task, ring: Ring) -> Task | None:
-    """Return what is left of a task whose groups are not busy; None if it is done. Raises OutdatedPlanError."""
+    """Return what is left of a task whose replica sets are not busy; None if it is done. Raises OutdatedPlanError."""
     if isinstance(task, AddGroup):
         return task
-    present = ring.replica_set(task.group)
+    present = ring.replica_set(task.replica_set_id)
     if present is None:
         return None  # its keyspace was dropped, or the group was removed
 
     if isinstance(task, RemoveGroup):
-        _expect(not any(group.id == task.group and group.size for group in ring.groups))
+        _expect(not any(group.id == task.replica_set_id and group.size for group in ring.groups))
         return task
     if isinstance(task, ChangeMembers):
         _expect(present.replicas in (task.before, task.after))
@@ -202,10 +214,14 @@ def _rest_of(task: Task, ring: Ring) -> Task | None:
 
     # Partitions are handed over in order. The task continues with the first that is neither dropped nor there.
     for done, partition in enumerate(task.partitions):
-        carrier = ring.keyspaces.carrier_of(partition)
-        if carrier not in (None, task.target):
+        raft_group = ring.keyspaces.shared_group_of(partition)
+        if raft_group not in (None, task.target):
             target = ring.replica_set(task.target)
-            _expect(carrier == task.group and target is not None and set(target.replicas) == set(present.replicas))
+            _expect(
+                raft_group == task.replica_set_id
+                and target is not None
+                and set(target.replicas) == set(present.replicas)
+            )
             return replace(task, partitions=task.partitions[done:]) if done else task
     return None
 
@@ -235,8 +251,8 @@ def _absent(ring: Ring, nodes: Collection[NodeId], down: Collection[NodeId]) -> 
 
 
 def unsafe_because(ring: Ring, task: ChangeMembers, down: Collection[NodeId]) -> str:
-    """Return why a change must not begin: it would hang, or leave the group with a quorum that is down."""
-    place = ring.place_of(task.group)
+    """Return why a change must not begin: it would hang, or leave the replica set with a quorum that is down."""
+    place = ring.place_of(task.replica_set_id)
     kind = Kind.RAFT if place is None else KIND_OF_MODE[place.keyspace.settings.mode]
     living = [node for node in dict.fromkeys(task.before + task.after) if ring.nodes[node].is_member]
     if not set(living).intersection(task.before):
@@ -261,7 +277,7 @@ def unsafe_because(ring: Ring, task: ChangeMembers, down: Collection[NodeId]) ->
 def _refusal(metadata: Metadata, command: BeginChange) -> str:
     """Return why the metadata group would refuse a command; empty if it would not."""
     try:
-        assert change_of(apply_change(metadata, command).changes, command.group), "a task changes its group"
+        assert change_of(apply_change(metadata, command).changes, command.replica_set_id), "a task changes its group"
     except KvError as error:
         return str(error)
     return ""

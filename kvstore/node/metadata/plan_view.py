@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId
 from kvstore.node.metadata.plan_actions import plan_commit
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_state import Activity
@@ -70,8 +70,10 @@ def show_plan(
     else:
         target = MovePlan((), tuple(present), ring.voters, _passed_over(ring, goal, present))
         tasks = ()
-    begun = {(change.group, change.after) for change in metadata.changes if not change.is_cancelled}
-    changes = [task for task in tasks if isinstance(task, ChangeMembers) and (task.group, task.after) not in begun]
+    begun = {(change.replica_set_id, change.after) for change in metadata.changes if not change.is_cancelled}
+    changes = [
+        task for task in tasks if isinstance(task, ChangeMembers) and (task.replica_set_id, task.after) not in begun
+    ]
     moves = tuple(_move(ring, task) for task in changes if task.arriving or task.leaving)
     running = tuple(_running(ring, each, present, progress.get(each.number, MoveProgress())) for each in ring.changes)
     left = _bytes_left(moves, running)
@@ -134,8 +136,8 @@ def _move(ring: Ring, task: ChangeMembers) -> Move:
     source = task.leaving
     target = task.arriving
     return Move(
-        group=GroupId(task.group),
-        what=plan_review.describe_group(ring, task.group, [item.partition for item in task.items]),
+        group=task.replica_set_id,
+        what=plan_review.describe_replica_set(ring, task.replica_set_id, [item.partition for item in task.items]),
         partitions=len(task.items),
         source=source or "",
         target=target or "",
@@ -146,9 +148,9 @@ def _move(ring: Ring, task: ChangeMembers) -> Move:
 
 
 def _running(ring: Ring, change: ReplicaChange, present: Iterable[Bundle], progress: MoveProgress) -> RunningMove:
-    items: list[Item] = [item for bundle in present if bundle.origin == change.group for item in bundle.items]
+    items: list[Item] = [item for bundle in present if bundle.origin == change.replica_set_id for item in bundle.items]
     return RunningMove(
-        move=_move(ring, ChangeMembers(change.group, change.before, change.after, tuple(items))),
+        move=_move(ring, ChangeMembers(change.replica_set_id, change.before, change.after, tuple(items))),
         number=change.number,
         step=change.present_step.name,
         bytes_copied=progress.copied_bytes,
@@ -172,7 +174,7 @@ def _members(
     ring: Ring, executor: PlanExecutor, down: Collection[NodeId], present: Iterable[Bundle], target: Iterable[Bundle]
 ) -> Iterator[Member]:
     # A replica that is being moved counts for the nodes that it had before.
-    copying = {change.group: change.before for change in ring.changes}
+    copying = {change.replica_set_id: change.before for change in ring.changes}
     replicas, size = _load((copying.get(bundle.origin, bundle.before), bundle) for bundle in present)
     replicas_after, size_after = _load((bundle.row, bundle) for bundle in target)
     preferred = Counter(row[0] for row in (ring.voters, *(group.replicas for group in ring.groups)))

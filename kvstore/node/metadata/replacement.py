@@ -178,12 +178,12 @@ def _single_copies(metadata: Metadata, node: NodeId, outages: Mapping[NodeId, Ou
     """Name the keyspaces in which the node may have acknowledged writes alone. With a leader, such writes do not
     outlast the next election, whether the node is replaced or not.
     """
-    moving = {change.group for change in metadata.changes if node in change.before + change.after}
+    moving = {change.replica_set_id for change in metadata.changes if node in change.before + change.after}
     held = [
         keyspace
         for keyspace in metadata.keyspaces.with_own_replicas
         if keyspace.settings.mode != "leader"
-        and any(node in each.replicas or each.group in moving for each in keyspace.partitions)
+        and any(node in each.replicas or each.id in moving for each in keyspace.partitions)
     ]
 
     risk = "it may have the only copy of writes to"

@@ -10,7 +10,7 @@ all are done, the next step is proposed.
 
 from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId, ReplicaSetId
 from kvstore.core.request_failures import before_any_change
 from kvstore.node.leaderless.change_checks import check_direct_move, is_outdated, must_cancel
 from kvstore.node.members.liveness import Liveness
@@ -40,7 +40,7 @@ class ChangeCoordinator:
 
     def _plan(self, metadata: Metadata, request: ChangeReplicasRequest) -> Change:
         require_level(Feature.REPLICA_CHANGES, metadata.level)
-        target = _group_of(metadata, request.partition)
+        target = _replica_set_of(metadata, request.target)
         if not request.replicas:
             return _cancellation(metadata, target)
 
@@ -113,15 +113,15 @@ class ChangeCoordinator:
         return node == self._liveness.identity.me or self._liveness.is_up(node)
 
 
-def _group_of(metadata: Metadata, number: GroupId) -> GroupId:
-    """Return the group that replicates a partition, or the group with this number."""
-    return number if number == METADATA_GROUP else metadata.keyspaces.carrier_of(number) or number
+def _replica_set_of(metadata: Metadata, target: ReplicaSetId) -> ReplicaSetId:
+    """Return the shared group of a partition that is in one. Any other id is that of a replica set already."""
+    return target if target == METADATA_GROUP else metadata.keyspaces.shared_group_of(PartitionId(target)) or target
 
 
-def _cancellation(metadata: Metadata, group: GroupId) -> CancelChange:
-    change = change_of(metadata.changes, group)
+def _cancellation(metadata: Metadata, replica_set_id: ReplicaSetId) -> CancelChange:
+    change = change_of(metadata.changes, replica_set_id)
     if change is None:
-        raise InvalidRequest(f"no change of group {group} is in progress")
+        raise InvalidRequest(f"no change of group {replica_set_id} is in progress")
     if not (change.present_step.can_cancel or change.is_cancelled):
         raise InvalidRequest(f"it is too late to cancel the change of {change}; move the replicas back after its end")
     return CancelChange(change.number)

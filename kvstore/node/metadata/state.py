@@ -9,7 +9,7 @@ import msgspec
 from kvstore.core import format_levels
 from kvstore.core.access.state import Access
 from kvstore.core.errors import NotReady
-from kvstore.core.ids import ClusterId, GroupId, NodeId, TimelineId
+from kvstore.core.ids import ClusterId, NodeId, ReplicaSetId, TimelineId
 from kvstore.node.metadata.plan_state import PlanState
 from kvstore.placement.hand_over import HandOver, MetadataView
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
@@ -17,7 +17,7 @@ from kvstore.placement.member_list import MemberList
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.replica_change import Lineage, ReplicaChange
 from kvstore.placement.ring import Ring
-from kvstore.placement.ring_plan import CarrierGroup
+from kvstore.placement.ring_plan import SharedGroupInfo
 from kvstore.placement.split import EndedSplit, Split
 from kvstore.placement.spreading import SpreadTrial
 
@@ -40,7 +40,7 @@ class Metadata(msgspec.Struct, frozen=True):
     next_keyspace: int = 1
     level: int = format_levels.FIRST_LEVEL
     """The format level of the cluster. Nodes may write what needs this level or an earlier one."""
-    groups: tuple[CarrierGroup, ...] = ()
+    groups: tuple[SharedGroupInfo, ...] = ()
     """The groups that carry many partitions. A partition in none of them has a group with its own number."""
     hand_over: HandOver | None = None
     """The move of a partition to another Raft group that is in progress."""
@@ -56,8 +56,8 @@ class Metadata(msgspec.Struct, frozen=True):
     changes: tuple[ReplicaChange, ...] = ()
     """The moves of replicas to other nodes that are in progress."""
     next_change: int = 1
-    lineages: dict[GroupId, Lineage] = {}
-    """For each group whose replicas have moved: which change brought each of them."""
+    lineages: dict[ReplicaSetId, Lineage] = {}
+    """For each replica set whose replicas have moved: which change brought each of them."""
     plan: PlanState = PlanState()
     """The changes of the cluster that operators have staged or committed."""
     access: Access = Access()

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from kvstore.core import format_levels
 from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import KvError
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, RaftGroupId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition, has_commands
 from kvstore.node.metadata.commands.apply import apply_change, decode_change
 from kvstore.node.metadata.state import Metadata
@@ -48,10 +48,10 @@ def level_of_row(record: bytes) -> int:
     return level
 
 
-def _with_nodes(keyspace: Keyspace, groups: Mapping[GroupId, tuple[NodeId, ...]]) -> Keyspace:
+def _with_nodes(keyspace: Keyspace, groups: Mapping[RaftGroupId, tuple[NodeId, ...]]) -> Keyspace:
     """Return a keyspace whose partitions have the nodes of their shared groups. The row does not repeat them."""
     partitions = [
-        Partition(each.group, groups.get(each.carrier, ()), each.carrier) if each.carrier else each
+        Partition(each.id, groups.get(each.shared_group, ()), each.shared_group) if each.shared_group else each
         for each in keyspace.partitions
     ]
     return replace(keyspace, partitions=tuple(partitions))

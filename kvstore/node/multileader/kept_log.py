@@ -10,7 +10,7 @@ come back, so it goes to the conflict ledger instead.
 
 from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId, ReplicaSetId
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
 from kvstore.replication.multileader.kept_log import without_deleted_values
@@ -26,13 +26,13 @@ RESTORED_PER_STEP = 100
 class KeptLogReader:
     """The position of one replica in its kept log."""
 
-    def __init__(self, engine: Engine, partition: GroupId, replica: MultileaderReplica) -> None:
+    def __init__(self, engine: Engine, partition: PartitionId, replica: MultileaderReplica) -> None:
         self._engine = engine
         self._partition = partition
         self._replica = replica
         self._read_up_to = Index(0)
 
-    def next_commits(self, out: StepOutput, kept: GroupId, begins_after: Index) -> list[bytes] | None:
+    def next_commits(self, out: StepOutput, kept: ReplicaSetId, begins_after: Index) -> list[bytes] | None:
         """Return the commits of the next entries of the log `kept`; None at its end, or where it is damaged."""
         try:
             entries = entry_log.load(self._engine, kept, max(self._read_up_to, begins_after), RESTORED_PER_STEP)

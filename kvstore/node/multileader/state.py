@@ -7,7 +7,7 @@ A leader that is too far behind for the logs of the others fetches their records
 the protocol asks both sides for a Merkle tree (`build_tree`).
 """
 
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.causal.state import CausalState
@@ -62,7 +62,7 @@ class MultileaderState(CausalState):
         self.advance(LogPosition(entry.term, entry.index))
 
 
-def open_log(engine: Engine, partition: GroupId, starts_after: Index, state: MultileaderState) -> Log:
+def open_log(engine: Engine, partition: PartitionId, starts_after: Index, state: MultileaderState) -> Log:
     """Return the log on disk, after applying to the state what that lacks. Raises Corruption."""
     flushed = state.applied.index
     entries = entry_log.load(engine, partition, max(starts_after, Index(flushed - 1)))

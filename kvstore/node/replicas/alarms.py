@@ -8,7 +8,7 @@ the later one is set then.
 
 from heapq import heappop, heappush
 
-from kvstore.core.ids import NEVER, GroupId, Millis
+from kvstore.core.ids import NEVER, Millis, PartitionId, ReplicaSetId
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.step_output import StepOutput
 
@@ -19,8 +19,8 @@ class Alarms:
     def __init__(self, replicas: Replicas, heartbeat_ms: int) -> None:
         self._replicas = replicas
         self._heartbeat_ms = heartbeat_ms
-        self._heap: list[tuple[Millis, GroupId]] = []
-        self._alarm_of: dict[GroupId, Millis] = {}
+        self._heap: list[tuple[Millis, ReplicaSetId]] = []
+        self._alarm_of: dict[ReplicaSetId, Millis] = {}
         self.first_at = NEVER
         """The time of the first alarm in the heap."""
 
@@ -28,9 +28,9 @@ class Alarms:
         """End the step for the touched replicas, and record when they have to run next."""
         for replica in self._replicas.end_step():
             when = replica.wake_at
-            if when is not None and when < self._alarm_of.get(replica.group, NEVER):
-                self._alarm_of[replica.group] = when
-                heappush(self._heap, (when, replica.group))
+            if when is not None and when < self._alarm_of.get(replica.id, NEVER):
+                self._alarm_of[replica.id] = when
+                heappush(self._heap, (when, replica.id))
                 self.first_at = min(self.first_at, when)
 
     def fire(self, out: StepOutput, *, is_heartbeat: bool) -> None:
@@ -42,15 +42,17 @@ class Alarms:
         now = out.now.monotonic
         until = now + self._heartbeat_ms - 1 if is_heartbeat else now
         while self.first_at <= until:
-            when, group = self._pop()
-            if self._alarm_of.get(group) != when:
+            when, replica_set_id = self._pop()
+            if self._alarm_of.get(replica_set_id) != when:
                 continue  # replaced by an earlier alarm, which has fired
-            del self._alarm_of[group]
-            replica = self._replicas.touch(group) or self._replicas.touch_hint_store(group)
+            del self._alarm_of[replica_set_id]
+            replica = self._replicas.touch(replica_set_id) or self._replicas.touch_hint_store(
+                PartitionId(replica_set_id)
+            )
             if replica is not None and replica.wake_at is not None and replica.wake_at <= now:
                 replica.on_time(out)
 
-    def _pop(self) -> tuple[Millis, GroupId]:
+    def _pop(self) -> tuple[Millis, ReplicaSetId]:
         first = heappop(self._heap)
         self.first_at = NEVER
         if self._heap:

@@ -7,7 +7,7 @@ A periodic pass over all archives removes the writes that are too old. After a s
 from typing import Final
 
 from kvstore.core.hybrid_clock import stamp_at
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.node.config.sections import StorageConfig
 from kvstore.node.step_output import StepOutput
 from kvstore.storage.feed_archive import NodeArchives
@@ -27,7 +27,7 @@ class ArchiveTrimmer:
         self._bytes_max = config.archive_bytes_max
         self._age_ms_max = 1000 * config.archive_age_s_max
         self._pass_began_at = Millis(0)
-        self._next: GroupId | None = None
+        self._next: PartitionId | None = None
         """The partition at which the present pass continues."""
 
     def run(self, out: StepOutput, *, is_clock_trusted: bool) -> None:
@@ -37,7 +37,7 @@ class ArchiveTrimmer:
         now = out.now.wall
         if self._next is None and abs(now - self._pass_began_at) >= min(PASS_INTERVAL_MS, self._age_ms_max):
             self._pass_began_at = now
-            self._next = GroupId(0)
+            self._next = PartitionId(0)
         if self._next is not None:
             oldest_kept = max(0, now - self._age_ms_max) if is_clock_trusted else 0
             self._next = self._trim_old(out, self._next, stamp_at(Millis(oldest_kept)))
@@ -55,7 +55,7 @@ class ArchiveTrimmer:
                 return
             effort += archives.trim(out.batch, partition, bytes_max=kept_bytes)
 
-    def _trim_old(self, out: StepOutput, start: GroupId, stamp_min: int) -> GroupId | None:
+    def _trim_old(self, out: StepOutput, start: PartitionId, stamp_min: int) -> PartitionId | None:
         """Continue the pass. Return where it goes on; None at its end."""
         for _ in range(ARCHIVES_AT_ONCE):
             if not self._archives.is_loaded(self, start):
@@ -65,5 +65,5 @@ class ArchiveTrimmer:
                 return None
             if self._archives.trim(out.batch, partition, stamp_min=stamp_min):
                 return partition  # it may have more old writes
-            start = GroupId(partition + 1)
+            start = PartitionId(partition + 1)
         return start

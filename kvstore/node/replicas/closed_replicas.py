@@ -13,60 +13,67 @@ it would share their log. A replica is closed for one of three reasons:
 from collections import deque
 from typing import NamedTuple
 
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.node.replicas.replica_factory import ReplicaFactory
 from kvstore.node.storage.state_store import StateStore
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import GroupMetadata, delete_metadata, load_partitions
 from kvstore.storage.keys import hard_state_key, stop_summary_key
+from kvstore.storage.replica_metadata import ReplicaMetadata, delete_metadata, load_partitions
 
 
 class _Dropped(NamedTuple):
     removed_at: Index
     """The index in the log of the metadata group from which the replica is no longer on this node."""
-    group: GroupId
-    group_metadata: GroupMetadata
+    replica_set_id: ReplicaSetId
+    replica_metadata: ReplicaMetadata
 
 
 class ClosedReplicas:
-    """Knows each replica by its `GroupMetadata`, the row that says where its other rows are."""
+    """Knows each replica by its `ReplicaMetadata`, the row that says where its other rows are."""
 
     def __init__(self, engine: Engine, states: StateStore, factory: ReplicaFactory) -> None:
         self._engine = engine
         self._states = states
         self._factory = factory
-        self.ahead: dict[GroupId, GroupMetadata] = {}
-        self.unwritten: set[GroupId] = set()
+        self.ahead: dict[ReplicaSetId, ReplicaMetadata] = {}
+        self.unwritten: set[PartitionId] = set()
         self._dropped: deque[_Dropped] = deque()
-        self.clearing: set[GroupId] = set()
+        self.clearing: set[ReplicaSetId] = set()
 
-    def has(self, group: GroupId) -> bool:
-        return group in self.ahead or group in self.clearing or any(each.group == group for each in self._dropped)
+    def has(self, replica_set_id: ReplicaSetId) -> bool:
+        return (
+            replica_set_id in self.ahead
+            or replica_set_id in self.clearing
+            or any(each.replica_set_id == replica_set_id for each in self._dropped)
+        )
 
-    def ids(self) -> set[GroupId]:
-        return self.ahead.keys() | self.clearing | {each.group for each in self._dropped}
+    def ids(self) -> set[ReplicaSetId]:
+        return self.ahead.keys() | self.clearing | {each.replica_set_id for each in self._dropped}
 
-    def add_dropped(self, group: GroupId, group_metadata: GroupMetadata, removed_at: Index) -> None:
-        self._dropped.append(_Dropped(removed_at, group, group_metadata))
+    def add_dropped(self, replica_set_id: ReplicaSetId, replica_metadata: ReplicaMetadata, removed_at: Index) -> None:
+        self._dropped.append(_Dropped(removed_at, replica_set_id, replica_metadata))
 
     def delete_dropped(self, batch: DiskBatch, flushed: Index) -> None:
         """Delete the replicas whose removal is on disk, now that the metadata is written up to this index."""
         while self._dropped and self._dropped[0].removed_at <= flushed:
             dropped = self._dropped.popleft()
-            self.delete_rows(batch, dropped.group, dropped.group_metadata)
-            self.clearing.add(dropped.group)
+            self.delete_rows(batch, dropped.replica_set_id, dropped.replica_metadata)
+            self.clearing.add(dropped.replica_set_id)
 
-    def delete_rows(self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata) -> None:
+    def delete_rows(self, batch: DiskBatch, replica_set_id: ReplicaSetId, replica_metadata: ReplicaMetadata) -> None:
         """Delete the log and the votes of a replica now, and its state and any partial snapshot in the background."""
-        self._states.schedule_deletion(batch, group_metadata.data_id)
-        if group_metadata.staging:
-            self._states.schedule_deletion(batch, group_metadata.staging)
+        self._states.schedule_deletion(batch, replica_metadata.data_id)
+        if replica_metadata.staging:
+            self._states.schedule_deletion(batch, replica_metadata.staging)
+
+        # The row does not tell the kind of the replica, so the rows of both kinds are deleted.
+        group, partition_id = RaftGroupId(replica_set_id), PartitionId(replica_set_id)
         for partition, row in load_partitions(self._engine, group):
             self._states.delete_partition(batch, partition, row, self._factory.archive_of(group))
-        entry_log.reset(batch, group)
-        batch.delete(hard_state_key(group))
-        batch.delete(stop_summary_key(group))
-        self._factory.archive_of(group).discard(batch, group)
+        entry_log.reset(batch, replica_set_id)
+        batch.delete(hard_state_key(replica_set_id))
+        batch.delete(stop_summary_key(partition_id))
+        self._factory.archive_of(group).discard(batch, partition_id)
         self._factory.on_group_removed(group)
-        delete_metadata(batch, group)
+        delete_metadata(batch, replica_set_id)

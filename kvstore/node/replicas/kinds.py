@@ -2,8 +2,8 @@
 
 A *replica* has a log and a state, and exchanges messages with its peers. In leader mode it belongs to a Raft group,
 which may replicate many partitions; clients address those, and not the group. In the leaderless and multileader modes,
-called *causal* for their version vectors, each partition has replicas of its own. The attribute `group` of a replica is
-the id of its Raft group or of its causal partition.
+called *causal* for their version vectors, each partition has replicas of its own. The `id` of a replica is that of its
+Raft group or of its causal partition.
 """
 
 from kvstore.node.leader.group.partition_group import PartitionGroup

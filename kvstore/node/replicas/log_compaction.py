@@ -71,7 +71,7 @@ class LogCompaction:
         assert state is not None, "it tells what is flushed"
         if log.damaged_upto > log.start.index:
             problem = f"the log was damaged on disk, and is cut after entry {log.damaged_upto}"
-            out.damaged.append((self._group.group, problem))
+            out.damaged.append((self._group.id, problem))
             self.cut(out, log.damaged_upto, whole=True)
         # After a start, the entries are committed once more.
         evictable = min(state.flushed.index, self._raft.commit, self._raft.persisted)
@@ -99,7 +99,7 @@ class LogCompaction:
 
     def _needed_after(self) -> Index | None:
         """Return the index after which followers that are catching up need the log; None: the limits alone count."""
-        learners = self._raft.configuration.learners if self._group.group != METADATA_GROUP else ()
+        learners = self._raft.configuration.learners if self._group.id != METADATA_GROUP else ()
         return self._needed_by_followers() if learners else None
 
     def _needed_by_followers(self) -> Index | None:

@@ -23,7 +23,7 @@ configuration. Both have the same version, so only one of them is committed, and
 
 from collections.abc import Callable, Iterable
 
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, RaftGroupId
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import RAFT_ABANDONED, RAFT_PREPARING, Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.raft import membership
@@ -63,7 +63,9 @@ def preference_of(
 class MemberChanges:
     """Logs nothing unless this replica leads."""
 
-    def __init__(self, group: GroupId, raft: RaftReplica, step_replica: Callable[[StepOutput, Event], Effects]) -> None:
+    def __init__(
+        self, group: RaftGroupId, raft: RaftReplica, step_replica: Callable[[StepOutput, Event], Effects]
+    ) -> None:
         self._group = group
         self._raft = raft
         self._step_replica = step_replica

@@ -4,10 +4,9 @@
 each change; the *ring* is the part of the metadata that says where partitions are. The node calls `finish` and
 `on_heartbeat` for what had to wait.
 
-Here `metadata` is always that of the cluster. Each replica is described on disk by its *row* (`group_metadata`). It has
-the id of its *group*: a Raft group, or the replicas of one leaderless or multileader partition. A *shared group* is a
-Raft group for many partitions, their *carrier*. The row names the move that brought the replica (`joined`), which tells
-it from an earlier replica of the same group. A replica that is not simply open is in one of these states:
+Here `metadata` is always that of the cluster. Each replica is described on disk by its *row* (`replica_metadata`). The
+row names the move that brought the replica (`joined`), which tells it from an earlier replica of the same replica set.
+A replica that is not simply open is in one of these states:
 
     ahead     After a restart, the metadata is older than its row. It stays closed until the node has caught up.
               So does the child of a split, until the row that the switch has given it is on disk.
@@ -23,7 +22,17 @@ from collections.abc import Iterable
 
 from kvstore.core.errors import KvError, NoLeader, NotReady, UnknownKeyspace, WrongPartition
 from kvstore.core.format_levels import Feature
-from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, NodeId
+from kvstore.core.ids import (
+    METADATA_GROUP,
+    Index,
+    Instant,
+    NodeId,
+    PartitionId,
+    RaftGroupId,
+    ReplicaSetId,
+    level1_group,
+    level1_partition,
+)
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import NodeConfig
 from kvstore.node.config.founders import check_founders
@@ -48,7 +57,7 @@ from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
 from kvstore.placement.spreading import UsageCounter
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import GroupMetadata, load_all_metadata, load_metadata, put_metadata
+from kvstore.storage.replica_metadata import ReplicaMetadata, load_all_metadata, load_metadata, put_metadata
 
 DROPPED = "the keyspace was dropped"
 MOVED = "the partition has moved to another group"
@@ -81,9 +90,9 @@ class ReplicaLifecycle:
         self._recovery_floor: Index | None = None
         """After the loss of a disk: replicas from before this index of group 0 may have been on it."""
         self._kept = KeptReplicas(replicas)
-        self._unopened: dict[GroupId, GroupMetadata] | None = None
+        self._unopened: dict[ReplicaSetId, ReplicaMetadata] | None = None
         """The replicas on the disk, while the metadata that describes them is damaged."""
-        self._inactive: set[GroupId] = set()
+        self._inactive: set[PartitionId] = set()
         """Only leaderless and multileader replicas can be inactive."""
 
     # ── opening ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -96,10 +105,11 @@ class ReplicaLifecycle:
         """
         # Rows that describe no running replica go to their owners, and leave `found`.
         found = dict(load_all_metadata(self._engine))
-        self._replicas.hint_stores.unopened.update(_take(found, VoterStatus.HINTS_ONLY))
+        for replica_set_id, row in _take(found, VoterStatus.HINTS_ONLY).items():
+            self._replicas.hint_stores.unopened[PartitionId(replica_set_id)] = row
         self._kept.add(_take(found, VoterStatus.KEPT))
-        for group, row in _take(found, VoterStatus.EMPTIED).items():
-            self._sealed_rows.emptied[group] = row.data_id
+        for replica_set_id, row in _take(found, VoterStatus.EMPTIED).items():
+            self._sealed_rows.emptied[RaftGroupId(replica_set_id)] = row.data_id
 
         self._recovery_floor = load_floor(self._engine)
         self._discard_broken_snapshots(batch, found)
@@ -120,47 +130,50 @@ class ReplicaLifecycle:
                 check_founders(self._config, [node.id for node in metadata.nodes], must_be_all=True)
             self._open_found(batch, found, metadata, now)
         else:  # no metadata was flushed yet
-            self._closed.ahead = {group: row for group, row in found.items() if group != METADATA_GROUP}
+            self._closed.ahead = {
+                replica_set_id: row for replica_set_id, row in found.items() if replica_set_id != METADATA_GROUP
+            }
 
-    def _discard_broken_snapshots(self, batch: DiskBatch, found: dict[GroupId, GroupMetadata]) -> None:
+    def _discard_broken_snapshots(self, batch: DiskBatch, found: dict[ReplicaSetId, ReplicaMetadata]) -> None:
         """Delete the partly received snapshots that have no cursor from which they could continue."""
-        for group, row in found.items():
+        for replica_set_id, row in found.items():
             if row.staging and not row.staging_cursor:
                 self._snapshots.states.schedule_deletion(batch, row.staging)
-                found[group] = row.with_staging(0)
-                put_metadata(batch, group, found[group])
+                found[replica_set_id] = row.with_staging(0)
+                put_metadata(batch, replica_set_id, found[replica_set_id])
 
     def _open_found(
-        self, batch: DiskBatch, found: dict[GroupId, GroupMetadata], metadata: Metadata, now: Instant
+        self, batch: DiskBatch, found: dict[ReplicaSetId, ReplicaMetadata], metadata: Metadata, now: Instant
     ) -> None:
         """Open the replicas that the metadata on disk assigns to this node, and delete those that it has dropped."""
         self._replicas.ring = ring = metadata.ring()
-        wanted = self._groups_here(ring, ring.keyspaces.with_own_replicas)
+        wanted = self._replica_sets_here(ring, ring.keyspaces.with_own_replicas)
         del found[METADATA_GROUP]
-        found |= self._adopt_children(batch, metadata)
+        found.update(self._adopt_children(batch, metadata).items())
 
         # Each row on the disk is of one of four kinds: it is ahead of the metadata, it is still assigned, it was
         # emptied, or its replica has left.
-        for group, row in list(found.items()):
-            if self._is_ahead(metadata, group, row):
-                self._closed.ahead[group] = found.pop(group)
-                wanted.pop(group, None)
-            elif group in wanted and self._is_assigned(row, wanted[group]):
+        for replica_set_id, row in list(found.items()):
+            if self._is_ahead(metadata, replica_set_id, row):
+                self._closed.ahead[replica_set_id] = found.pop(replica_set_id)
+                wanted.pop(replica_set_id, None)
+            elif replica_set_id in wanted and self._is_assigned(row, wanted[replica_set_id]):
                 continue
-            elif self._was_emptied(metadata, group):
-                self._sealed_rows.add_emptied(batch, group, row, is_complete=True)
+            elif self._was_emptied(metadata, replica_set_id):
+                self._sealed_rows.add_emptied(batch, RaftGroupId(replica_set_id), row, is_complete=True)
             else:
-                self._closed.delete_rows(batch, group, row)
-                self._closed.clearing.add(group)
-                wanted.pop(group, None)
+                self._closed.delete_rows(batch, replica_set_id, row)
+                self._closed.clearing.add(replica_set_id)
+                wanted.pop(replica_set_id, None)
 
-        for group, replica_set in wanted.items():
-            if group in self._replicas.hint_stores:
-                self._closed.clearing.add(group)
+        for replica_set_id, replica_set in wanted.items():
+            if replica_set_id in self._replicas.hint_stores:
+                self._closed.clearing.add(replica_set_id)
                 continue
-            if group not in found:  # the metadata came with a snapshot, before the group's own rows were written
-                found[group] = self._create_row(batch, group, replica_set, None)
-            self._open_replica(batch, group, found[group], replica_set, now, ring)
+            # the metadata came with a snapshot, before the replica's own rows were written
+            if replica_set_id not in found:
+                found[replica_set_id] = self._create_row(batch, replica_set_id, replica_set, None)
+            self._open_replica(batch, replica_set_id, found[replica_set_id], replica_set, now, ring)
 
         self._notify_groups(metadata)
         self._open_hint_stores(batch, ring, metadata.next_group)
@@ -169,40 +182,40 @@ class ReplicaLifecycle:
         for partition_id in self._replicas.hint_stores.open(batch, ring, next_group):
             self._replicas.touch_hint_store(partition_id)
 
-    def _groups_here(self, ring: Ring, keyspaces: Iterable[Keyspace]) -> dict[GroupId, ReplicaSet]:
+    def _replica_sets_here(self, ring: Ring, keyspaces: Iterable[Keyspace]) -> dict[ReplicaSetId, ReplicaSet]:
         """Return the shared groups on this node, and its own replicas of these keyspaces."""
-        own = [each.group for keyspace in keyspaces for each in keyspace.partitions if not each.carrier]
+        own = [each.id for keyspace in keyspaces for each in keyspace.partitions if not each.shared_group]
         shared = [each.id for each in ring.groups]
 
-        here = {}
-        for group in own + shared:
-            replica_set = None if group in self._sealed_rows.emptied else ring.replica_set(group)
+        here: dict[ReplicaSetId, ReplicaSet] = {}
+        for replica_set_id in own + shared:
+            replica_set = None if replica_set_id in self._sealed_rows.emptied else ring.replica_set(replica_set_id)
             if replica_set is not None and self._me in replica_set.nodes:
-                here[group] = replica_set
+                here[replica_set_id] = replica_set
         return here
 
-    def _is_assigned(self, row: GroupMetadata, replica_set: ReplicaSet) -> bool:
+    def _is_assigned(self, row: ReplicaMetadata, replica_set: ReplicaSet) -> bool:
         """Return whether a row belongs to the replica that the metadata assigns to this node."""
         return row.joined == replica_set.joined_by(self._me)
 
     def _create_row(
-        self, batch: DiskBatch, group: GroupId, replica_set: ReplicaSet, notified_up_to: Index | None
-    ) -> GroupMetadata:
+        self, batch: DiskBatch, replica_set_id: ReplicaSetId, replica_set: ReplicaSet, notified_up_to: Index | None
+    ) -> ReplicaMetadata:
         """Write the row of a new replica. One that a move brings has to copy its data before it votes.
 
         So does the child of a split: it would have a row already if this disk had the seal of its parent.
         """
         joined = replica_set.joined_by(self._me) or 0
         voter_status = self._initial_voter_status(notified_up_to)
-        if joined or self._is_child(group):
+        if joined or self._is_child(replica_set_id):
             voter_status = VoterStatus.RECOVERING
-        return self._factory.create_metadata(batch, group, voter_status, joined)
+        return self._factory.create_metadata(batch, replica_set_id, voter_status, joined)
 
-    def _is_child(self, group: GroupId) -> bool:
-        place = self._replicas.metadata.keyspaces.place_of(group)
+    def _is_child(self, replica_set_id: ReplicaSetId) -> bool:
+        place = self._replicas.metadata.keyspaces.place_of(replica_set_id)
         return place is not None and bool(place.keyspace.ancestors)
 
-    def _adopt_children(self, batch: DiskBatch, metadata: Metadata) -> dict[GroupId, GroupMetadata]:
+    def _adopt_children(self, batch: DiskBatch, metadata: Metadata) -> dict[PartitionId, ReplicaMetadata]:
         children = self._split_copies.adopt_children(batch, metadata)
         self._closed.unwritten.update(children)
         return children
@@ -220,43 +233,46 @@ class ReplicaLifecycle:
     def _open_replica(
         self,
         batch: DiskBatch,
-        group: GroupId,
-        row: GroupMetadata,
+        replica_set_id: ReplicaSetId,
+        row: ReplicaMetadata,
         replica_set: ReplicaSet,
         now: Instant,
         ring: Ring,
     ) -> None:
         """Open a replica from its row, and add it to the registry."""
-        place = ring.place_of(group)
+        place = ring.place_of(replica_set_id)
         if place is None:  # the id is not that of a partition
-            shared = self._factory.create_shared_group(batch, group, row, replica_set.replicas, now, self._sealed_rows)
+            shared = self._factory.create_shared_group(
+                batch, RaftGroupId(replica_set_id), row, replica_set.replicas, now, self._sealed_rows
+            )
             self._replicas.add(shared, replica_set)
             return
 
-        partition = self._factory.create_partition(batch, group, row, place, now, ring)
+        partition_id = place.partition.id
+        partition = self._factory.create_partition(batch, partition_id, row, place, now, ring)
         self._replicas.add(partition, replica_set, place)
         if isinstance(partition, CausalReplica):
             self._split_copies.apply_fence(partition)
             self._split_feeds.on_opened(partition, place)
         if isinstance(partition, MultileaderPartition):
-            partition.replica.has_kept_log = self._kept.has_copy_of(group)
+            partition.replica.has_kept_log = self._kept.has_copy_of(partition_id)
 
         # After the loss of the disk, the metadata may be older than what the replica knew before.
         if isinstance(partition, LeaderlessPartition) and not partition.replica.configuration.is_current:
-            self._inactive.add(group)
+            self._inactive.add(partition_id)
         elif isinstance(partition, MultileaderPartition) and not self.is_metadata_current():
             partition.deactivate()
-            self._inactive.add(group)
+            self._inactive.add(partition_id)
 
     def open_as_complete(self, out: StepOutput, partition: CausalReplica) -> None:
         """Open a new, empty replica again as a complete one: its partition has no other replica to fill it."""
-        if partition.group_metadata.is_recovering and self._replicas.ring is not None:
+        if partition.replica_metadata.is_recovering and self._replicas.ring is not None:
             self._close(out, partition, NotReady("the replica is opened again"))
-            row = partition.group_metadata.with_voter_status(VoterStatus.VOTER)
-            put_metadata(out.batch, partition.group, row)
-            self._open_replica(out.batch, partition.group, row, partition.replica_set, out.now, self._replicas.ring)
+            row = partition.replica_metadata.with_voter_status(VoterStatus.VOTER)
+            put_metadata(out.batch, partition.id, row)
+            self._open_replica(out.batch, partition.id, row, partition.replica_set, out.now, self._replicas.ring)
 
-    def _partition_group(self, group: GroupId) -> PartitionGroup | None:
+    def _partition_group(self, group: RaftGroupId) -> PartitionGroup | None:
         replica = self._replicas.by_id(group)
         return replica if isinstance(replica, PartitionGroup) else None
 
@@ -277,8 +293,8 @@ class ReplicaLifecycle:
         for replica in replicas.raft_groups():
             if isinstance(replica, PartitionGroup):
                 replica.changes.follow(view)
-                if replica.seals() or (hand_over is not None and hand_over.source == replica.group):
-                    replicas.touch(replica.group)
+                if replica.seals() or (hand_over is not None and hand_over.source == replica.id):
+                    replicas.touch(replica.id)
 
     # ── changes of the ring ───────────────────────────────────────────────────────────────────────────────────────────
 
@@ -300,7 +316,7 @@ class ReplicaLifecycle:
 
         # The children of a split stay closed until their rows are on disk.
         children = self._adopt_children(out.batch, metadata)
-        self._closed.ahead |= children
+        self._closed.ahead.update(children.items())
         if older is not None:
             self._split_feeds.on_switch(children, older)
 
@@ -325,30 +341,30 @@ class ReplicaLifecycle:
         self._replicas.untouch(self._replicas.hint_stores.remove_dropped(out.batch, ring))
         for store in self._replicas.hint_stores:
             self._replicas.hint_stores.follow_ring(store, ring)
-            self._replicas.touch_hint_store(store.group)
+            self._replicas.touch_hint_store(store.id)
 
     def _open_or_update(
         self, out: StepOutput, ring: Ring, keyspaces: Iterable[Keyspace], notified_up_to: Index | None
     ) -> None:
         """Open the missing shared groups and replicas of these keyspaces, and pass the ring to the open ones."""
         closed = self._closed.ids()
-        for group, replica_set in self._groups_here(ring, keyspaces).items():
-            if group in closed:
+        for replica_set_id, replica_set in self._replica_sets_here(ring, keyspaces).items():
+            if replica_set_id in closed:
                 continue
 
-            known = self._replicas.by_id(group)
-            if known is None and self._has_hint_log(group):
-                self._closed.clearing.add(group)
+            known = self._replicas.by_id(replica_set_id)
+            if known is None and self._has_hint_log(PartitionId(replica_set_id)):
+                self._closed.clearing.add(replica_set_id)
             elif known is None:
-                row = load_metadata(self._engine, group)
+                row = load_metadata(self._engine, replica_set_id)
                 if row is None or not self._is_assigned(row, replica_set):
-                    row = self._create_row(out.batch, group, replica_set, notified_up_to)
-                self._open_replica(out.batch, group, row, replica_set, out.now, ring)
+                    row = self._create_row(out.batch, replica_set_id, replica_set, notified_up_to)
+                self._open_replica(out.batch, replica_set_id, row, replica_set, out.now, ring)
             elif isinstance(known, LeaderlessPartition):
-                self._replicas.touch(group)
+                self._replicas.touch(replica_set_id)
                 known.follow_ring(out, ring)
             elif isinstance(known, MultileaderPartition):
-                place = ring.place_of(group)
+                place = ring.place_of(replica_set_id)
                 assert place is not None, "the ring names the partition"
                 known.update_offline_leaders(place)
 
@@ -367,73 +383,77 @@ class ReplicaLifecycle:
         if before.settings != after.settings or before.revision != after.revision:
             self._replicas.follow_settings(after)
         for number, partition in enumerate(before.partitions):
-            if after.partitions[number].carrier != partition.carrier:
+            if after.partitions[number].shared_group != partition.shared_group:
                 self._remove_partition(out, partition, NoLeader(MOVED))
 
     def _remove_parent(self, out: StepOutput, partition: Partition, successor: Keyspace) -> None:
-        parent = self._replicas.causal_partition(partition.group)
-        if parent is not None and not parent.has_other_source and not self._split_copies.has_switched(parent.group):
-            set_aside(out, parent.group, parent.state, successor)
+        parent = self._replicas.causal_partition(partition.id)
+        if parent is not None and not parent.has_other_source and not self._split_copies.has_switched(parent.id):
+            set_aside(out, parent.id, parent.state, successor)
         self._remove_partition(out, partition, WrongPartition.of_split())
 
     def _follow_replica_sets(self, out: StepOutput, ring: Ring) -> None:
         """Pass changes of their sets to the replicas, and close those that have moved to other nodes."""
         for replica in list(self._replicas.all()):
-            replica_set = ring.replica_set(replica.group)
+            replica_set = ring.replica_set(replica.id)
             if replica_set is None or replica_set == replica.replica_set:
                 continue
-            if replica.group == METADATA_GROUP or self._is_assigned(replica.group_metadata, replica_set):
-                self._replicas.touch(replica.group)
+            if replica.id == METADATA_GROUP or self._is_assigned(replica.replica_metadata, replica_set):
+                self._replicas.touch(replica.id)
                 replica.follow_replicas(out, replica_set)
             else:
                 self._close(out, replica, NoLeader(REMOVED))
-                self._delete_later(replica.group, replica.group_metadata)
+                self._delete_later(replica.id, replica.replica_metadata)
 
     def _resolve_ahead(self, out: StepOutput, ring: Ring) -> None:
         """Handle the replicas with which the metadata has caught up. Those that it still assigns are opened next."""
         metadata = self._replicas.metadata
-        for group, row in list(self._closed.ahead.items()):
-            if self._is_ahead(metadata, group, row):
+        for replica_set_id, row in list(self._closed.ahead.items()):
+            if self._is_ahead(metadata, replica_set_id, row):
                 continue
-            del self._closed.ahead[group]
-            if self._was_emptied(metadata, group) and ring.replica_set(group) is None:
-                self._sealed_rows.add_emptied(out.batch, group, row, is_complete=True)
-            elif (replica_set := ring.replica_set(group)) is None or not self._is_assigned(row, replica_set):
-                self._delete_later(group, row)
+            del self._closed.ahead[replica_set_id]
+            if self._was_emptied(metadata, replica_set_id) and ring.replica_set(replica_set_id) is None:
+                self._sealed_rows.add_emptied(out.batch, RaftGroupId(replica_set_id), row, is_complete=True)
+            elif (replica_set := ring.replica_set(replica_set_id)) is None or not self._is_assigned(row, replica_set):
+                self._delete_later(replica_set_id, row)
 
-    def _is_ahead(self, metadata: Metadata, group: GroupId, row: GroupMetadata) -> bool:
-        return group >= metadata.next_group or row.joined >= metadata.next_change or group in self._closed.unwritten
+    def _is_ahead(self, metadata: Metadata, replica_set_id: ReplicaSetId, row: ReplicaMetadata) -> bool:
+        return (
+            replica_set_id >= metadata.next_group
+            or row.joined >= metadata.next_change
+            or replica_set_id in self._closed.unwritten
+        )
 
     def _close_removed_groups(self, out: StepOutput, older: Ring, ring: Ring) -> None:
         """Close the replicas of shared groups that were emptied and removed."""
         for group in sorted({each.id for each in older.groups} - {each.id for each in ring.groups}):
             if (replica := self._replicas.by_id(group)) is not None:
                 self._close(out, replica, NoLeader(MOVED))
-                self._delete_later(group, replica.group_metadata)
+                self._delete_later(group, replica.replica_metadata)
 
-    def _delete_later(self, group: GroupId, row: GroupMetadata) -> None:
+    def _delete_later(self, replica_set_id: ReplicaSetId, row: ReplicaMetadata) -> None:
         """Delete the data of a closed replica when the present metadata is on disk."""
         state = self._replicas.metadata_group.state
         assert state is not None, "the ring was just read from it"
-        self._closed.add_dropped(group, row, removed_at=state.applied.index)
+        self._closed.add_dropped(replica_set_id, row, removed_at=state.applied.index)
 
     def _remove_partition(self, out: StepOutput, partition: Partition, error: KvError) -> None:
         """Handle that a partition was dropped, or has left its group."""
-        replica = self._replicas.by_id(partition.group)
+        replica = self._replicas.by_id(partition.id)
         if replica is None:
-            self._replicas.remove_carried(out, partition.group, error)
-        elif isinstance(replica, PartitionGroup) and self._was_emptied(self._replicas.metadata, replica.group):
+            self._replicas.remove_carried(out, partition.id, error)
+        elif isinstance(replica, PartitionGroup) and self._was_emptied(self._replicas.metadata, replica.id):
             self._close_emptied(out, replica)
         else:
             self._close(out, replica, error)
-            self._delete_later(replica.group, replica.group_metadata)
+            self._delete_later(replica.id, replica.replica_metadata)
 
     def _initial_voter_status(self, notified_up_to: Index | None) -> VoterStatus:
         """Return how a replica starts that the node learns of from a change after this index (None: unknown).
 
-        If the disk was lost, the replica may have been on it, unless its group is certainly younger.
+        If the disk was lost, the replica may have been on it, unless its replica set is certainly younger.
         """
-        recovering = self._replicas.metadata_group.group_metadata.voter_status == VoterStatus.RECOVERING
+        recovering = self._replicas.metadata_group.replica_metadata.voter_status == VoterStatus.RECOVERING
         may_be_old = self._recovery_floor is not None and (
             notified_up_to is None or notified_up_to < self._recovery_floor
         )
@@ -443,24 +463,27 @@ class ReplicaLifecycle:
         """Return whether this disk has every replica that the current metadata assigns to it, and none recovers."""
         if self._replicas.ring is None or not self.is_metadata_current():
             return False
-        return not any(replica.group_metadata.is_recovering for replica in self._replicas.all())
+        return not any(replica.replica_metadata.is_recovering for replica in self._replicas.all())
 
     def _close(self, out: StepOutput, replica: AnyReplica, error: KvError) -> None:
         """Close a replica, and answer its open requests with this error."""
         self._replicas.remove(out, replica, error)
-        self._snapshots.close_all(replica.group)
+        self._snapshots.close_all(replica.id)
 
     @staticmethod
-    def _was_emptied(metadata: Metadata, group: GroupId) -> bool:
+    def _was_emptied(metadata: Metadata, replica_set_id: ReplicaSetId) -> bool:
         """Return whether a group that the metadata no longer has lost its partition in a hand-over."""
-        if metadata.hand_over is not None and metadata.hand_over.source == metadata.hand_over.partition == group:
+        if (
+            metadata.hand_over is not None
+            and metadata.hand_over.source == replica_set_id == metadata.hand_over.partition
+        ):
             return True
-        return metadata.keyspaces.carrier_of(group) is not None
+        return metadata.keyspaces.shared_group_of(PartitionId(replica_set_id)) is not None
 
     def _close_emptied(self, out: StepOutput, replica: PartitionGroup) -> None:
-        is_complete = replica.flushed_seal(replica.group) is not None
+        is_complete = replica.flushed_seal(level1_partition(replica.id)) is not None
         self._close(out, replica, NoLeader(MOVED))
-        self._sealed_rows.add_emptied(out.batch, replica.group, replica.group_metadata, is_complete=is_complete)
+        self._sealed_rows.add_emptied(out.batch, replica.id, replica.replica_metadata, is_complete=is_complete)
 
     def _remove_emptied(self, out: StepOutput) -> None:
         """Delete emptied groups, once the metadata on disk shows that their hand-overs have ended."""
@@ -470,32 +493,32 @@ class ReplicaLifecycle:
             return
 
         metadata = state.now
-        needed = {each.group for _, each in single_partitions(metadata.keyspaces)}
+        needed = {level1_group(each.id) for _, each in single_partitions(metadata.keyspaces)}
         needed |= {group for group in self._sealed_rows.emptied if group >= metadata.next_group}
         if metadata.hand_over is not None:
             needed.add(metadata.hand_over.source)
 
         for group in [group for group in self._sealed_rows.emptied if group not in needed]:
             self._sealed_rows.remove_emptied(out.batch, group)
-            self._factory.archive_of(group).discard(out.batch, group)
+            self._factory.archive_of(group).discard(out.batch, level1_partition(group))
 
     def _create_returning(self, out: StepOutput) -> None:
         """Create the replicas that waited while their ids were clearing."""
         ring = self._replicas.ring
         assert ring is not None, "a ring has removed them"
-        for group in sorted(self._closed.clearing):
-            if group in self._replicas.hint_stores or load_metadata(self._engine, group) is not None:
+        for replica_set_id in sorted(self._closed.clearing):
+            if replica_set_id in self._replicas.hint_stores or load_metadata(self._engine, replica_set_id) is not None:
                 continue
-            self._closed.clearing.remove(group)
-            self._factory.archive_of(group).drop_cached(group)
-            replica_set = ring.replica_set(group)
+            self._closed.clearing.remove(replica_set_id)
+            self._factory.archive_of(RaftGroupId(replica_set_id)).drop_cached(PartitionId(replica_set_id))
+            replica_set = ring.replica_set(replica_set_id)
             if replica_set is not None and self._me in replica_set.nodes:
-                row = self._create_row(out.batch, group, replica_set, None)
-                self._open_replica(out.batch, group, row, replica_set, out.now, ring)
+                row = self._create_row(out.batch, replica_set_id, replica_set, None)
+                self._open_replica(out.batch, replica_set_id, row, replica_set, out.now, ring)
                 self._notify_groups(self._replicas.metadata)
 
-    def _has_hint_log(self, partition_id: GroupId) -> bool:
-        """Return whether the log of a group has hints, or had some whose deletion is not on disk yet."""
+    def _has_hint_log(self, partition_id: PartitionId) -> bool:
+        """Return whether the log of a partition has hints, or had some whose deletion is not on disk yet."""
         if partition_id in self._replicas.hint_stores:
             return True
         row = load_metadata(self._engine, partition_id)
@@ -504,7 +527,7 @@ class ReplicaLifecycle:
     def is_metadata_current(self) -> bool:
         """Return whether the metadata is as new as any that was on a lost disk."""
         metadata_group = self._replicas.metadata_group
-        if metadata_group.group_metadata.is_recovering or metadata_group.state is None:
+        if metadata_group.replica_metadata.is_recovering or metadata_group.state is None:
             return False
         return metadata_group.state.applied.index >= (self._recovery_floor or 0)
 
@@ -548,9 +571,13 @@ class ReplicaLifecycle:
         self._replicas.untouch(self._replicas.hint_stores.remove_done(out.batch))
 
 
-def _take(found: dict[GroupId, GroupMetadata], status: VoterStatus) -> dict[GroupId, GroupMetadata]:
+def _take(found: dict[ReplicaSetId, ReplicaMetadata], status: VoterStatus) -> dict[ReplicaSetId, ReplicaMetadata]:
     """Remove and return the rows with this status."""
-    return {group: found.pop(group) for group, row in list(found.items()) if row.voter_status == status}
+    return {
+        replica_set_id: found.pop(replica_set_id)
+        for replica_set_id, row in list(found.items())
+        if row.voter_status == status
+    }
 
 
 def _has_same_replica_sets(older: Ring, ring: Ring) -> bool:

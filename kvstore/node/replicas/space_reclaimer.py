@@ -5,7 +5,7 @@ full. Values expire by the time in a group's log, so an idle group that *waits f
 time. That time never goes back, so it is taken only from a clock that peers confirm or that has run steadily.
 """
 
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.step_output import StepOutput
@@ -18,7 +18,7 @@ class SpaceReclaimer:
         self._replicas = replicas
         self._states = replicas.snapshots.states
         self._turn = 0
-        self._logs_due: list[GroupId] = []
+        self._logs_due: list[PartitionId] = []
         """The leaderless and multi-leader partitions that have not had their turn in this round."""
 
     def run(self, out: StepOutput, *, full: bool, is_clock_verified: bool) -> None:
@@ -32,7 +32,7 @@ class SpaceReclaimer:
             if not isinstance(group, PartitionGroup) or not group.waits_for_time:
                 continue
             if is_clock_verified or group.proposals.is_clock_steady(out.now):
-                self._replicas.touch(group.group)
+                self._replicas.touch(group.id)
                 group.advance_time(out)
 
         self._reclaim_logs(out, full=full)
@@ -42,9 +42,9 @@ class SpaceReclaimer:
     def _reclaim_logs(self, out: StepOutput, *, full: bool) -> None:
         """Shorten logs that were kept for readers. A partition keeps its turn while it has more to delete."""
         if full or not self._logs_due:
-            self._logs_due = [each.group for each in self._replicas.leaderless_partitions()]
-            self._logs_due += [each.group for each in self._replicas.multileader_partitions()]
+            self._logs_due = [each.id for each in self._replicas.leaderless_partitions()]
+            self._logs_due += [each.id for each in self._replicas.multileader_partitions()]
         for _ in range(len(self._logs_due) if full else min(1, len(self._logs_due))):
             partition = self._replicas.causal_partition(self._logs_due.pop())
             if partition is not None and partition.reclaim_log(out, full=full) and not full:
-                self._logs_due.append(partition.group)
+                self._logs_due.append(partition.id)

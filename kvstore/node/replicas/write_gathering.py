@@ -14,7 +14,7 @@ any sooner. They do not wait for later ones: the entries of other nodes may keep
 from collections import deque
 from collections.abc import Sequence
 
-from kvstore.core.ids import NEVER, GroupId, Millis
+from kvstore.core.ids import NEVER, Millis, ReplicaSetId
 from kvstore.node.pending_writes import PendingBatch
 from kvstore.node.replicas.kinds import AnyReplica, Steppable
 from kvstore.node.step_output import StepOutput
@@ -28,7 +28,7 @@ class WriteGathering:
     """The replicas with collected writes, and those whose entries are undecided."""
 
     def __init__(self) -> None:
-        self._gathering: dict[GroupId, Steppable] = {}
+        self._gathering: dict[ReplicaSetId, Steppable] = {}
         self._proposed: deque[Steppable] = deque()
         self._proposed_at = Millis(0)
         self._waits_for_batch = 0
@@ -42,7 +42,7 @@ class WriteGathering:
     def holds_writes(self) -> bool:
         return bool(self._gathering)
 
-    def finish(self, out: StepOutput, touched: dict[GroupId, Steppable], pending: Sequence[PendingBatch]) -> None:
+    def finish(self, out: StepOutput, touched: dict[ReplicaSetId, Steppable], pending: Sequence[PendingBatch]) -> None:
         """Let the replicas with events in this step propose and answer. If collected writes are proposed now, their
         replicas are added to `touched`.
         """
@@ -70,7 +70,7 @@ class WriteGathering:
                 proposed.append(replica)
                 self._proposed_at = now
             if replica.has_collected_writes:
-                gathering[replica.group] = replica
+                gathering[replica.id] = replica
 
         # The end of a disk write causes a step anyway, so only the wait for entries needs a timer.
         is_delayed = gathering and self._proposed_at + GATHER_MS > now
@@ -78,5 +78,5 @@ class WriteGathering:
 
     def remove(self, replica: AnyReplica) -> None:
         """Remove a replica that was closed."""
-        self._gathering.pop(replica.group, None)
+        self._gathering.pop(replica.id, None)
         self._proposed = deque(each for each in self._proposed if each is not replica)

@@ -10,32 +10,32 @@ A single slow replica holds up no write while a majority can do without it.
 
 from collections.abc import Callable
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId, ReplicaSetId
 from kvstore.placement.keyspace_table import Place
 
 
 class BusyReplicas:
-    def __init__(self, place_of: Callable[[GroupId], Place | None], is_down: Callable[[NodeId], bool]) -> None:
+    def __init__(self, place_of: Callable[[PartitionId], Place | None], is_down: Callable[[NodeId], bool]) -> None:
         self._place_of = place_of
         self._is_down = is_down
-        self.by_peer: dict[NodeId, list[GroupId]] = {}
+        self.by_peer: dict[NodeId, list[ReplicaSetId]] = {}
         """The busy replicas of the peers that have any."""
 
-    def on_heartbeat(self, peer: NodeId, busy_groups: list[GroupId]) -> None:
-        if busy_groups:
-            self.by_peer[peer] = busy_groups
+    def on_heartbeat(self, peer: NodeId, busy_replica_sets: list[ReplicaSetId]) -> None:
+        if busy_replica_sets:
+            self.by_peer[peer] = busy_replica_sets
         else:
             self.by_peer.pop(peer, None)
 
-    def hold_up(self, partition: GroupId) -> bool:
+    def hold_up(self, partition: PartitionId) -> bool:
         """Return whether a majority for a write to this partition needs a busy replica."""
         place = self._place_of(partition)
         if place is None:
             return False
 
         replicas = place.partition.replicas
-        group = place.partition.carrier or partition
+        replica_set_id = place.partition.shared_group or partition
         running = [node for node in replicas if not self._is_down(node)]
-        ready = [node for node in running if group not in self.by_peer.get(node, ())]
+        ready = [node for node in running if replica_set_id not in self.by_peer.get(node, ())]
         majority = len(replicas) // 2 + 1
         return len(ready) < majority <= len(running)

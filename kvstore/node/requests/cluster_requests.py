@@ -9,7 +9,7 @@ where partitions are. A *report* is repeated by its sender, which does not wait 
 import msgspec
 
 from kvstore.core.access.actions import AccessAction
-from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, KeyspaceId, NodeId
+from kvstore.core.ids import METADATA_GROUP, Incarnation, KeyspaceId, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.core.log_entries import LogPosition
 from kvstore.placement.cluster_plan import PlanAction
 from kvstore.placement.disk_room import DiskUsage
@@ -27,7 +27,7 @@ class AlterKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
     keyspace: KeyspaceId
     revision: int
     settings: Settings
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class KeyspaceSwitch(msgspec.Struct, frozen=True, gc=False):
@@ -44,25 +44,25 @@ class SwitchKeyspacesRequest(msgspec.Struct, frozen=True):
     """End a restore. It needs format level 4. The answer is the epoch of the new ring."""
 
     switches: tuple[KeyspaceSwitch, ...]
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class AccessRequest(msgspec.Struct, frozen=True):
     """Change users, roles or tokens. The answer is the epoch of the metadata with the change."""
 
     action: AccessAction
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class ChangeReplicasRequest(msgspec.Struct, frozen=True, gc=False):
-    """Change the replicas of a group, or of the group that has this partition. Without replicas, cancel its change.
+    """Change a replica set, or the Raft group that has this partition. Without replicas, cancel its change.
 
     The first is the preferred leader. The answer is the epoch of the ring in which the change has begun.
     """
 
-    partition: GroupId
+    target: ReplicaSetId = msgspec.field(name="partition")
     replicas: tuple[str, ...]
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class ChangeReport(msgspec.Struct, frozen=True, gc=False):
@@ -72,7 +72,7 @@ class ChangeReport(msgspec.Struct, frozen=True, gc=False):
     change: int
     step: int
     progress: Progress
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class SplitRequest(msgspec.Struct, frozen=True):
@@ -92,7 +92,7 @@ class SplitRequest(msgspec.Struct, frozen=True):
     """A random number. A retry with the same one does not begin a split again that was cancelled meanwhile."""
     checks: dict[NodeId, NodeCheck] = {}
     """The answers to `SplitCheckRequest`. Without them, a node's obstacle cancels the split after it has begun."""
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class SplitCheckRequest(msgspec.Struct, frozen=True, gc=False):
@@ -101,29 +101,29 @@ class SplitCheckRequest(msgspec.Struct, frozen=True, gc=False):
     node: str
     name: str
     force: bool = False
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class CountRowsRequest(msgspec.Struct, frozen=True, gc=False):
     """Count a page of the rows that `node` has of a partition, for the plan of a split. The answer is a `RowCount`."""
 
     node: str
-    partition: GroupId
+    partition: PartitionId
     start: bytes
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class CancelSplitRequest(msgspec.Struct, frozen=True, gc=False):
     """Cancel the split with this number, unless it has ended. The answer is JSON, a `SplitView`."""
 
     number: int
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class ShowSplitRequest(msgspec.Struct, frozen=True, gc=False):
     """Show the present split and the last one. The answer is JSON, a `SplitView`."""
 
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class SplitReport(msgspec.Struct, frozen=True):
@@ -139,21 +139,21 @@ class SplitReport(msgspec.Struct, frozen=True):
     has_hints: bool = False
     obstacle: str = ""
     """Cancels the split. It names the node, the reason, and what to do."""
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class InventoryRequest(msgspec.Struct, frozen=True, gc=False):
     """List the replicas of `node`. The answer is MessagePack, an `Inventory`."""
 
     node: str
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class AcknowledgeLossRequest(msgspec.Struct, frozen=True, gc=False):
     """End the reports of lost writes at `node` (`storage/lost_writes.py`)."""
 
     node: str
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class RecoverRequest(msgspec.Struct, frozen=True):
@@ -161,26 +161,26 @@ class RecoverRequest(msgspec.Struct, frozen=True):
 
     lost_nodes: tuple[NodeId, ...]
     inventories: dict[NodeId, Inventory]
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class ForceVoterRequest(msgspec.Struct, frozen=True, gc=False):
     """Make the replica of `target` on `node` its only voter, after the recovery with the number `change`."""
 
     node: str
-    target: GroupId
+    target: RaftGroupId
     change: int
     term: int
     last: LogPosition | None = None
     """Group 0, which is forced before the recovery is logged: where its log must end."""
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class PlanRequest(msgspec.Struct, frozen=True, gc=False):
     """Show or change the plan of the cluster (`placement/cluster_plan.py`)."""
 
     action: PlanAction
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class JoinRequest(msgspec.Struct, frozen=True, gc=False):
@@ -194,14 +194,14 @@ class JoinRequest(msgspec.Struct, frozen=True, gc=False):
     newest_level: int
     functions: list[str]
     """The merge functions of the node."""
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class AddressReport(msgspec.Struct, frozen=True, gc=False):
     """A member as its configuration describes it, which differs from the metadata. It ignores the answer."""
 
     node: NodeInfo
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class Outage(msgspec.Struct, frozen=True, gc=False):
@@ -230,11 +230,11 @@ class NodeReport(msgspec.Struct, frozen=True, gc=False):
     hint_stores: int = 0
     ledger_entries: int = 0
     """The size of its conflict ledger; 0 if other nodes have all entries."""
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
     disk: DiskUsage | None = None
     """None if its release does not report it."""
     outage: Outage | None = None
-    uneven_sizes: dict[GroupId, int] = {}
+    uneven_sizes: dict[PartitionId, int] = {}
     """Bytes of its largest partitions in keyspaces with hash tags."""
     calls: dict[KeyspaceId, CallMix] = {}
 
@@ -243,15 +243,15 @@ class QuotaReport(msgspec.Struct, frozen=True, gc=False):
     """The bytes of the partitions on `sender`, in keyspaces with hash tags and a quota (`quota_reports.py`)."""
 
     sender: str
-    sizes: dict[KeyspaceId, dict[GroupId, int]]
-    group: GroupId = METADATA_GROUP
+    sizes: dict[KeyspaceId, dict[PartitionId, int]]
+    group: RaftGroupId = METADATA_GROUP
 
 
 class StopNotice(msgspec.Struct, frozen=True, gc=False):
     """`sender` is stopping: forward requests to other replicas. The answer follows those that were sent before."""
 
     sender: str
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class BackupMarkRequest(msgspec.Struct, frozen=True, gc=False):
@@ -260,7 +260,7 @@ class BackupMarkRequest(msgspec.Struct, frozen=True, gc=False):
     admin.proto describes the requests of backups. Their answer is MessagePack, a `core.backup_data.BackupAnswer`.
     """
 
-    group: GroupId
+    group: PartitionId
     node: str
     closes: int = 0
 
@@ -268,7 +268,7 @@ class BackupMarkRequest(msgspec.Struct, frozen=True, gc=False):
 class BackupPageRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the next rows of the replica on `node`, as they are stored."""
 
-    group: GroupId
+    group: PartitionId
     node: str
     start: bytes
     end: bytes = b""
@@ -281,7 +281,7 @@ class BackupPageRequest(msgspec.Struct, frozen=True, gc=False):
 class BackupLogRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the next writes in the log of the replica on `node`."""
 
-    group: GroupId
+    group: PartitionId
     node: str
     after: bytes
 
@@ -289,7 +289,7 @@ class BackupLogRequest(msgspec.Struct, frozen=True, gc=False):
 class RestorePageRequest(msgspec.Struct, frozen=True, gc=False):
     """Multileader and leaderless: write rows of a backup to the replica on `node`."""
 
-    group: GroupId
+    group: PartitionId
     node: str
     rows: bytes
     after: bytes = b""
@@ -306,20 +306,20 @@ class LedgerPart(msgspec.Struct, frozen=True, gc=False):
     """The stamp of the last entry."""
     entries: bytes
     """MessagePack, a list of `LedgerEntry`."""
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class LedgerPartStored(msgspec.Struct, frozen=True, gc=False):
     """Confirms that a `LedgerPart` is on disk."""
 
     upto: int
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class FeedCopyRequest(msgspec.Struct, frozen=True, gc=False):
     """Send `sender` the page of a change feed after a position; empty: the first page (`feeds/feed_copy.py`)."""
 
-    group: GroupId
+    group: PartitionId
     sender: str
     copy: int
     """Identifies the copy."""
@@ -329,7 +329,7 @@ class FeedCopyRequest(msgspec.Struct, frozen=True, gc=False):
 class FeedCopyPage(msgspec.Struct, frozen=True, gc=False):
     """The response to a `FeedCopyRequest`. `position` is the end of the page, `log_end` that of the sender's log."""
 
-    group: GroupId
+    group: PartitionId
     copy: int
     after: bytes
     feed: bytes

@@ -24,7 +24,7 @@ from kvstore.core.errors import (
     QuorumUnreachable,
     StorageFull,
 )
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ids import Millis, NodeId, ReplicaSetId
 from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.requests.cluster_requests import StopNotice
@@ -110,7 +110,7 @@ class Forwards:
         self._stop_notices: set[int] = set()
         """The handles of this node's own notices."""
 
-        self.named_leaders: dict[GroupId, NodeId] = {}
+        self.named_leaders: dict[ReplicaSetId, NodeId] = {}
         """For each partition, the leader that a peer named when it last refused a request."""
         self.refuses_writes = False
         """Whether this node is about to be removed, after which it would get no answer (`members/node_reports.py`)."""
@@ -268,7 +268,7 @@ class Forwards:
     def hold(self, now: Millis, frame: FrameArrived) -> None:
         """Keep the requests and answers in a frame that came before the first heartbeat of its sender's process.
 
-        That happens after either node has started. Unlike the messages of groups, these are not sent again.
+        That happens after either node has started. Unlike the messages of replica sets, these are not sent again.
         """
         if frame.boot not in (0, self._liveness.peers[frame.sender].boot):
             forwarded = (message for _, message in frame.messages if isinstance(message, Forward | ForwardReply))

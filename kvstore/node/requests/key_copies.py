@@ -8,7 +8,7 @@ import msgspec
 
 from kvstore.core.causality import encode_context
 from kvstore.core.errors import NotReady
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.node.causal.reader_view import check_response_size
 from kvstore.node.leader.rows.row_format import EXPIRES, STAMP, VALUE
 from kvstore.node.leader.serving.partition import LeaderPartition
@@ -31,7 +31,7 @@ class KeyCopy(msgspec.Struct, frozen=True, kw_only=True):
     is_leader: bool = False
 
 
-def read_key_copy(replicas: Replicas, partition_id: GroupId, key: bytes, wall: Millis) -> KeyCopy:
+def read_key_copy(replicas: Replicas, partition_id: PartitionId, key: bytes, wall: Millis) -> KeyCopy:
     """Return this node's copy of a key. Raises Corruption, NotReady or RequestTooLarge."""
     partition = replicas.partition(partition_id)
     if partition is None:
@@ -54,7 +54,7 @@ def read_key_copy(replicas: Replicas, partition_id: GroupId, key: bytes, wall: M
 
 def _applied_copy(partition: LeaderPartition, key: bytes, wall: Millis) -> KeyCopy:
     state = partition.state
-    group_state = partition.carrier.state
+    group_state = partition.raft_group.state
     if state is None or group_state is None:
         raise NotReady("it is installing a snapshot, or the partition is moving")
 

@@ -7,7 +7,7 @@ came from a peer and not from a client.
 """
 
 from kvstore.core.errors import NotReady, WrongMode
-from kvstore.core.ids import METADATA_GROUP, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.request_failures import before_any_change
 from kvstore.node.metadata.group import MetadataGroup
@@ -45,9 +45,9 @@ class LeaderRequests:
 
         # A node without a replica of the partition passes the request to a node that has one. Every founded node has
         # a replica of the metadata group.
-        replica = self._replicas.touch_partition(request.group)
+        replica = self._replicas.touch_partition(PartitionId(request.group))
         if replica is None and request.group != METADATA_GROUP:
-            replicas = self._replicas.place_of(request.group).partition.replicas
+            replicas = self._replicas.place_of(PartitionId(request.group)).partition.replicas
             self._redirects.to_leader(out, handle, request, self._redirects.preferred_replica(out, replicas), forwarded)
             return
         if replica is None:

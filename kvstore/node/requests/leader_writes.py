@@ -69,7 +69,7 @@ class LeaderWrites:
         else:
             self._intake.check_clock(out, place, batch)
             partition.write(out, handle, request, batch)
-            self._replicas.touch(partition.carrier.group)
+            self._replicas.touch(partition.raft_group.id)
             self._intake.count(request, place, batch, is_own=is_own)
 
     def _write_intents(

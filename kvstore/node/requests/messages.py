@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from kvstore.core.errors import KvError, NotLeader, error_from_wire
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId, RaftGroupId
 from kvstore.core.log_entries import Seal
 from kvstore.core.text_format import shortened
 from kvstore.node.requests.cluster_requests import (
@@ -92,9 +92,9 @@ class Sloppy(IntEnum):
 
 
 class WriteRequest(msgspec.Struct, frozen=True, gc=False):
-    """Append a batch of commands, as encoded by the client, to the group's log."""
+    """Append a batch of commands, as encoded by the client, to the partition's log."""
 
-    group: GroupId
+    group: PartitionId
     commands: bytes
     acks: int = 0
     """A value of `Acks`."""
@@ -126,7 +126,7 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the current versions of some keys of one partition. `max_staleness_ms` 0: any."""
 
-    group: GroupId
+    group: PartitionId
     keys: list[bytes]
     level: int = 0
     """A value of `ReadLevel`."""
@@ -162,7 +162,7 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
 class PageRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the next rows of a partition, from `start` to before `end` (empty: to the end)."""
 
-    group: GroupId
+    group: PartitionId
     start: bytes
     end: bytes = b""
     limit: int = 0
@@ -187,7 +187,7 @@ class PageRequest(msgspec.Struct, frozen=True, gc=False):
 class HistoryRequest(msgspec.Struct, frozen=True, gc=False):
     """Leader mode: read the stored versions of a key, newest first, at most `limit` (0: all). Answer: a PageFound."""
 
-    group: GroupId
+    group: PartitionId
     key: bytes
     limit: int = 0
     before: int = 0
@@ -205,7 +205,7 @@ class OutcomeRequest(msgspec.Struct, frozen=True, gc=False):
     field is not forwarded: the node that a request is forwarded to answers it.
     """
 
-    group: GroupId
+    group: PartitionId
     client: int
     sequence: int
     node: str = ""
@@ -218,7 +218,7 @@ class FeedRequest(msgspec.Struct, frozen=True, gc=False):
     the present position.
     """
 
-    group: GroupId
+    group: PartitionId
     after: bytes = b""
     prefix: bytes = b""
     """Only keys with this prefix."""
@@ -236,7 +236,7 @@ class CreateKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
 
     settings: Settings
     if_absent: bool = False
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
     home: HomeCluster | None = None
     """The home cluster, if an embedded database joins its keyspace."""
 
@@ -245,7 +245,7 @@ class DropKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
     """Drop a keyspace with all its data."""
 
     name: str
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
     id: int | None = None
     """The id that it must have: the name may be in use again when a late or repeated request arrives."""
     revision: int | None = None
@@ -261,14 +261,14 @@ class AdmitRequest(msgspec.Struct, frozen=True, gc=False):
     keyspace: str
     leader: OfflineLeader
     before: tuple[int, ...]
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class ForgetRequest(msgspec.Struct, frozen=True, gc=False):
     """Remove an offline leader, so that no node waits for it any more."""
 
     name: NodeId
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class ChangeHomeRequest(msgspec.Struct, frozen=True, gc=False):
@@ -276,13 +276,13 @@ class ChangeHomeRequest(msgspec.Struct, frozen=True, gc=False):
 
     keyspace: str
     home: HomeCluster
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class TransferRequest(msgspec.Struct, frozen=True, gc=False):
     """Transfer the leadership of a group to a node; empty: to the best follower."""
 
-    group: GroupId
+    group: PartitionId
     to: str = ""
 
 
@@ -292,9 +292,9 @@ class HandOverRequest(msgspec.Struct, frozen=True, gc=False):
     The answer is the epoch of the ring in which the hand-over has begun.
     """
 
-    partition: GroupId
+    partition: PartitionId
     to: str
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class HandOverReport(msgspec.Struct, frozen=True, gc=False):
@@ -304,7 +304,7 @@ class HandOverReport(msgspec.Struct, frozen=True, gc=False):
     hand_over: int
     stage: int
     seal: Seal | None = None
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class UsageReport(msgspec.Struct, frozen=True, gc=False):
@@ -312,16 +312,16 @@ class UsageReport(msgspec.Struct, frozen=True, gc=False):
 
     node: str
     usage: NodeUsage
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class RepairRequest(msgspec.Struct, frozen=True, gc=False):
-    """Leaderless: compare the replica of a group on `node` with those of `peers` now.
+    """Leaderless: compare the replica of a partition on `node` with those of `peers` now.
 
     The answer is JSON, a `ComparedPeer` for each.
     """
 
-    group: GroupId
+    group: PartitionId
     node: str
     peers: list[str]
     check: bool = False
@@ -332,7 +332,7 @@ class ScrubRequest(msgspec.Struct, frozen=True, gc=False):
     """Read every row of the partitions on `node`. The answer is JSON, a `Scrubbed`."""
 
     node: str
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class WhyNotGcRequest(msgspec.Struct, frozen=True, gc=False):
@@ -341,13 +341,13 @@ class WhyNotGcRequest(msgspec.Struct, frozen=True, gc=False):
     The answer is JSON, a `WhyNotGc`.
     """
 
-    group: GroupId
+    group: PartitionId
     node: str
     key: bytes
 
 
 class ConflictsRequest(msgspec.Struct, frozen=True, gc=False):
-    """Read the conflict ledger of `node` for these groups, newest entries first. The answer is MessagePack, a
+    """Read the conflict ledger of `node` for these partitions, newest entries first. The answer is MessagePack, a
     `LedgerPage`.
     """
 
@@ -361,13 +361,13 @@ class ConflictsRequest(msgspec.Struct, frozen=True, gc=False):
     """Only the value of this write."""
     brief: bool = False
     """Without the values."""
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class KeyCopyRequest(msgspec.Struct, frozen=True, gc=False):
     """Read what `node` itself has of a key. The answer is MessagePack, a `key_copies.KeyCopy`."""
 
-    group: GroupId
+    group: PartitionId
     node: str
     key: bytes
 
@@ -376,7 +376,7 @@ class StatusRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the status report of `node`, as JSON."""
 
     node: str
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 class HoldLevelRequest(msgspec.Struct, frozen=True, gc=False):
@@ -384,7 +384,7 @@ class HoldLevelRequest(msgspec.Struct, frozen=True, gc=False):
 
     node: str
     held: bool
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
 
 
 LEADERS_EPOCH = 0
@@ -396,7 +396,7 @@ class RingRequest(msgspec.Struct, frozen=True, gc=False):
 
     node: str
     epoch: int
-    group: GroupId = METADATA_GROUP
+    group: RaftGroupId = METADATA_GROUP
     is_stored: bool = False
     """Wait until the ring is in its rows on disk. Needs format level 2."""
 
@@ -484,7 +484,7 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
 
     mode: str
     """The mode of the keyspace: "leader", "leaderless" or "multileader"."""
-    group: int
+    group: PartitionId
     """The id of the partition in the cluster, as in the request."""
     partition: int
     """The number of the partition in its keyspace, from 0."""

@@ -21,7 +21,7 @@ import msgspec
 from kvstore.core.commands import CommandBatch
 from kvstore.core.errors import InvalidRequest, VersionSkew
 from kvstore.core.format_levels import FIRST_LEVEL, Feature
-from kvstore.core.ids import GroupId, KeyspaceId, Millis
+from kvstore.core.ids import KeyspaceId, Millis, PartitionId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.core.transaction_messages import decode_any, partitions_of_commit
 from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
@@ -144,11 +144,11 @@ class OlderSession:
         self.use(request.group)
         if isinstance(request, WriteRequest):
             for partition in partitions_of_commit(request.commands):  # they may be in other keyspaces
-                self.use(GroupId(partition))
+                self.use(PartitionId(partition))
             self._check_consumer_group(request)
 
     def _check_consumer_group(self, write: WriteRequest) -> None:
-        """Refuse a member of a group of a split keyspace. It joins by writing a key that begins with the id."""
+        """Refuse a group's consumer in a split keyspace. It joins by writing a key that begins with the id."""
         keyspaces = self._keyspaces()
         place = keyspaces.place_of(write.group)
         if place is None or place.keyspace.name != WATCH_GROUPS:
@@ -164,7 +164,7 @@ class OlderSession:
                 raise _refusal(watched, "was split, and a consumer group of this client would skip events")
             self.use(watched.first_partition)  # also for a member that has no partition to read yet
 
-    def use(self, partition: GroupId) -> None:
+    def use(self, partition: PartitionId) -> None:
         """Record a call to a partition. Raises VersionSkew if its keyspace has hash tags."""
         keyspaces = self._keyspaces()
         place = keyspaces.place_of(partition)
@@ -204,7 +204,7 @@ class OlderClients:
         if len(self._disconnected) > 2 * len(keyspaces):
             self._disconnected = {each: left for each, left in self._disconnected.items() if keyspaces.by_id(each)}
 
-    def admit_single_call(self, client: OlderClient, partition: GroupId, now: Millis) -> None:
+    def admit_single_call(self, client: OlderClient, partition: PartitionId, now: Millis) -> None:
         """Record a call that has no session. Raises VersionSkew if its keyspace has hash tags."""
         session = self.connect(client)
         try:

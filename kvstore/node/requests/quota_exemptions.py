@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from kvstore.core.causality import EMPTY_VERSIONS, decode
 from kvstore.core.commands import StoredValue
 from kvstore.core.errors import KvError, NotReady, StorageFull, reason_of
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.staged_names import owner_name
 from kvstore.core.transaction_messages import (
@@ -62,7 +62,7 @@ class QuotaExemptions:
         self._weigh(out, parts, refusal, on_verdict)
 
     def weigh_commit(
-        self, out: StepOutput, shares: Mapping[int, PrepareRequest], refusal: StorageFull, on_verdict: OnVerdict
+        self, out: StepOutput, shares: Mapping[PartitionId, PrepareRequest], refusal: StorageFull, on_verdict: OnVerdict
     ) -> None:
         """Decide about a two-phase commit of which a quota has refused one share."""
         self._weigh(out, [self._writes_in(refusal.quota_of, shares)], refusal, on_verdict)
@@ -80,8 +80,8 @@ class QuotaExemptions:
             return [self._writes_in(name, {request.group: batch})]
         return []
 
-    def _writes_in(self, name: str, shares: Mapping[int, PrepareRequest]) -> AtomicWrites:
-        own = [share for group, share in shares.items() if self._name_of(GroupId(group)) == name]
+    def _writes_in(self, name: str, shares: Mapping[PartitionId, PrepareRequest]) -> AtomicWrites:
+        own = [share for partition_id, share in shares.items() if self._name_of(partition_id) == name]
         commands = [command for share in own for command in share.commands]
         checks = [check for share in own for check in share.checks]
 
@@ -90,7 +90,7 @@ class QuotaExemptions:
         snapshot = snapshots.pop() if len(snapshots) == 1 else 0
         return AtomicWrites(commands, checks, snapshot, is_transaction=True)
 
-    def _name_of(self, partition: GroupId) -> str:
+    def _name_of(self, partition: PartitionId) -> str:
         place = self._replicas.metadata.keyspaces.place_of(partition)
         return "" if place is None else owner_name(place.keyspace.name)
 
@@ -116,9 +116,9 @@ class QuotaExemptions:
 
 def _reads_of(keyspace: Keyspace, parts: list[AtomicWrites]) -> list[ReadRequest]:
     keys = list(dict.fromkeys(command.key for part in parts for command in part.commands))
-    by_partition: defaultdict[GroupId, list[bytes]] = defaultdict(list)
+    by_partition: defaultdict[PartitionId, list[bytes]] = defaultdict(list)
     for key, number in zip(keys, keyspace.partitions_of(keys), strict=True):
-        by_partition[keyspace.partitions[number].group].append(key)
+        by_partition[keyspace.partitions[number].id].append(key)
 
     as_of = 0
     if keyspace.settings.mode != "leader":
@@ -128,7 +128,7 @@ def _reads_of(keyspace: Keyspace, parts: list[AtomicWrites]) -> list[ReadRequest
         as_of = parts[0].snapshot
     else:  # a linearizable read would wait for the decision of the very transaction that is weighed
         level = ReadLevel.LEADER
-    return [ReadRequest(group, some, level, as_of=as_of) for group, some in by_partition.items()]
+    return [ReadRequest(partition_id, some, level, as_of=as_of) for partition_id, some in by_partition.items()]
 
 
 def _rows_of(

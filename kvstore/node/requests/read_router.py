@@ -2,7 +2,7 @@
 
 `RequestRouter` calls `read` and `feed`. Without a suitable replica here, the request goes to another node. `forwarded`
 means that a request came from a peer and not from a client. A replica that got work is *touched*, so that the node
-completes the step for it; in leader mode that is the partition's Raft group, its *carrier*.
+completes the step for it; in leader mode that is the partition's Raft group.
 
 Pages are expensive, so each step has a budget for them, its *effort*, and further ones wait in a backlog. A client in
 the same process can read a single key without a request or a step (`read_key`).
@@ -11,7 +11,7 @@ the same process can read a single key without a request or a step (`read_key`).
 from collections.abc import Iterator
 
 from kvstore.core.errors import NotReady
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.staged_names import is_intents
 from kvstore.node.feeds.first_readers import FirstReaders, lacks_retention
@@ -121,15 +121,15 @@ class ReadRouter:
                 self._operations["outcome"] += 1
 
         if isinstance(partition, LeaderPartition):
-            self._replicas.touch(partition.carrier.group)
+            self._replicas.touch(partition.raft_group.id)
             if type(request) is ReadRequest and request.spans and request.lock and partition.raft.is_leader:
                 # The read also locks keys in other partitions of the group, so these have work from now on.
                 spanned = partition_ids_of(place.keyspace, request.keys)
-                partition.carrier.queues.add_active(self._replicas.partitions_beside(partition, spanned))
+                partition.raft_group.queues.add_active(self._replicas.partitions_beside(partition, spanned))
             partition.read(out, handle, request, forwarded=forwarded)
         else:
             assert not isinstance(request, HistoryRequest), "`check_read` refuses it in this mode"
-            self._replicas.touch(partition.group)
+            self._replicas.touch(partition.id)
             partition.read(out, handle, request, self._open_requests.deadline_of(handle))
 
     def feed(self, out: StepOutput, handle: int, request: FeedRequest, forwarded: bool) -> None:
@@ -159,7 +159,7 @@ class ReadRouter:
             self._first_readers.retain_at_leaders(out, partition, is_announcement=forwarded and not request.after)
         self._feeds.on_request(out, handle, request, partition, place)
 
-    def read_key(self, partition_id: GroupId, key: bytes, now: Millis) -> bytes | None:
+    def read_key(self, partition_id: PartitionId, key: bytes, now: Millis) -> bytes | None:
         """Return the value that a linearizable read of the key returns; None if it does not exist.
 
         Raises NotReady if only a request can find out: in other modes, without a lease, if a prepared transaction may

@@ -51,7 +51,7 @@ class Redirects:
         if place.keyspace.settings.mode != "leader":
             return self.find_replica(out, place)
 
-        named = self._forwards.named_leaders.get(place.partition.group)
+        named = self._forwards.named_leaders.get(place.partition.id)
         leader = named if named is not None and named in replicas else replicas[0]
         if self._works(leader, out.now.monotonic) and not self._liveness.slowness(leader, out.now.monotonic):
             return leader
@@ -68,7 +68,7 @@ class Redirects:
         all were removed.
         Raises NotReady for the child of a split that this node is about to open: the others are no further.
         """
-        if place.partition.group in self._replicas.closed.unwritten:
+        if place.partition.id in self._replicas.closed.unwritten:
             raise NotReady(f"{self._me} is opening the partitions of a split; nothing was done", split=True)
 
         replicas = place.partition.replicas
@@ -108,7 +108,7 @@ class Redirects:
 
     def forward_to_first_leader(self, out: StepOutput, handle: int, request: Request, place: Place) -> bool:
         """Forward a request of a causal transaction, unless this node is the first leader that works."""
-        for node in commit_order(place.partition.group, place.partition.replicas):
+        for node in commit_order(place.partition.id, place.partition.replicas):
             if node == self._me:
                 break
             if self._works(node, out.now.monotonic):

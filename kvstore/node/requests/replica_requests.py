@@ -3,7 +3,7 @@
 import msgspec
 
 from kvstore.core.errors import InvalidRequest, NotReady, WrongMode
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.request_failures import before_any_change
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.disaster_recovery import inventory_of
@@ -54,7 +54,7 @@ class ReplicaRequests:
     def _key_copy(self, out: StepOutput, request: KeyCopyRequest) -> object:
         return read_key_copy(self._replicas, request.group, request.key, out.now.wall)
 
-    def _leaderless_partition(self, partition_id: GroupId) -> LeaderlessPartition:
+    def _leaderless_partition(self, partition_id: PartitionId) -> LeaderlessPartition:
         """Return this node's leaderless replica of a partition. Raises WrongMode or InvalidRequest if there is none."""
         place = self._replicas.place_of(partition_id)
         replica = self._replicas.touch(partition_id)

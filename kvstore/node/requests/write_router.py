@@ -51,7 +51,7 @@ class WriteRouter:
         if seeks_first_leader and self._redirects.forward_to_first_leader(out, handle, request, place):
             return
         partition = self._replicas.partition(request.group)
-        if partition is None or (isinstance(partition, LeaderPartition) and not partition.carrier.raft.is_leader):
+        if partition is None or (isinstance(partition, LeaderPartition) and not partition.raft_group.raft.is_leader):
             known_leader = partition.raft.leader if partition is not None else None
             leader = known_leader or self._redirects.find_leader(out, place)
             self._redirects.to_leader(out, handle, request, leader, forwarded)

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.errors import Corruption, MalformedFrame
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId, RaftGroupId, level1_partition
 from kvstore.core.log_entries import Entry, shares_of
 from kvstore.replication.raft.log import Log
 from kvstore.storage.engine import DiskBatch
@@ -44,7 +44,7 @@ ROW_BYTES: Final = 64
 class Extension(NamedTuple):
     """With these writes, oldest first, the history of a partition has all writes after the position `after`."""
 
-    partition: GroupId
+    partition: PartitionId
     after: int
     writes: list[LoggedWrites]
 
@@ -65,15 +65,15 @@ class HistoryReader:
 
     def __init__(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         log: Log,
         upto: Index,
-        spans: Mapping[GroupId, LogSpan],
+        spans: Mapping[PartitionId, LogSpan],
         archive: FeedArchive,
         part_bytes: int,
         *,
         state_bytes: int,
-        cursors: Mapping[GroupId, int],
+        cursors: Mapping[PartitionId, int],
     ) -> None:
         """`upto` is the mark of the snapshot. `cursors` has the position of each partition's slowest watch."""
         self._part_bytes = part_bytes
@@ -86,7 +86,7 @@ class HistoryReader:
         self._archive = archive
         self._unfinished = dict.fromkeys(spans)
         """The partitions whose history has not reached a limit."""
-        self._sizes: Counter[GroupId] = Counter()
+        self._sizes: Counter[PartitionId] = Counter()
         self._size_bytes = 0
         self._findings = self._read(log, upto)
         self._part_number = -1
@@ -137,17 +137,17 @@ class HistoryReader:
             found = [self._in_archive(partition, self._position_of(partition, upto))]
             yield self._size_bytes - before, found
 
-    def _position_of(self, partition: GroupId, index: Index) -> int:
+    def _position_of(self, partition: PartitionId, index: Index) -> int:
         """Return the position of a partition at an entry, or where the log begins for it if that is later."""
         after, offset = self._spans[partition]
         return max(after, index) + offset
 
     def _in_entry(self, entry: Entry) -> list[Extension]:
-        def is_wanted(partition: GroupId) -> bool:
+        def is_wanted(partition: PartitionId) -> bool:
             return partition in self._unfinished and entry.index > self._spans[partition].after
 
         first_stamp, shares = shares_of(entry.payload, self._group, is_wanted)
-        by_partition: dict[GroupId, LoggedWrites] = {}
+        by_partition: dict[PartitionId, LoggedWrites] = {}
         for share in shares:
             position = entry.index + self._spans[share.partition].offset
             by_partition.setdefault(share.partition, LoggedWrites(position, first_stamp, [])).shares.append(share)
@@ -160,8 +160,8 @@ class HistoryReader:
                 del self._unfinished[partition]
         return found
 
-    def _in_archive(self, partition: GroupId, upto: int) -> Extension:
-        if partition == self._group and self._archive.upto(partition) < upto:
+    def _in_archive(self, partition: PartitionId, upto: int) -> Extension:
+        if partition == level1_partition(self._group) and self._archive.upto(partition) < upto:
             # a group with a single partition cuts its log without regard to the archive
             return Extension(partition, upto, [])
         found: list[LoggedWrites] = []
@@ -171,7 +171,7 @@ class HistoryReader:
             found.append(writes)
         raise AssertionError("the last item has no writes")
 
-    def _fits(self, partition: GroupId, writes: LoggedWrites) -> bool:
+    def _fits(self, partition: PartitionId, writes: LoggedWrites) -> bool:
         """Count the writes if the limits allow them."""
         size = ROW_BYTES + sum(len(batch) for share in writes.shares for batch in share.batches)
         is_awaited = writes.position > self._watch_positions.get(partition, writes.position)
@@ -188,8 +188,8 @@ class ReceivedHistory:
     """The history that has come with a snapshot."""
 
     def __init__(self) -> None:
-        self._after: dict[GroupId, int] = {}
-        self._newest_first: dict[GroupId, list[LoggedWrites]] = {}
+        self._after: dict[PartitionId, int] = {}
+        self._newest_first: dict[PartitionId, list[LoggedWrites]] = {}
         self.size_bytes = 0
 
     def add(self, part: bytes) -> None:
@@ -208,10 +208,10 @@ class ReceivedHistory:
             self._after[partition] = after
             self._newest_first.setdefault(partition, []).extend(reversed(writes))
 
-    def has(self, partition: GroupId) -> bool:
+    def has(self, partition: PartitionId) -> bool:
         return partition in self._after
 
-    def begin_archive(self, batch: DiskBatch, archive: FeedArchive, partition: GroupId, upto: int) -> None:
+    def begin_archive(self, batch: DiskBatch, archive: FeedArchive, partition: PartitionId, upto: int) -> None:
         """Give a partition that has no archive one that ends at the position where its log begins."""
         writes = self._newest_first.get(partition, [])[::-1]
         archive.add(batch, partition, self._after.get(partition, upto), upto, writes)

@@ -18,12 +18,12 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.errors import MalformedFrame
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.log_entries import LogPosition
 
 ITEMS_TAG: Final = b"\xc1"
 """No MessagePack value begins with it."""
-OWN_ROWS: Final = GroupId(0)
+OWN_ROWS: Final = PartitionId(0)
 """In place of a partition: the rows of the group itself."""
 
 
@@ -50,9 +50,9 @@ class Action(IntEnum):
     """Remove a partition."""
 
 
-Item = tuple[Action, GroupId, bytes, bytes]
+Item = tuple[Action, PartitionId, bytes, bytes]
 """An action, its partition and its two strings. It is a plain tuple, because there is one for each row."""
-Section = tuple[Action, GroupId, list[tuple[bytes, bytes]]]
+Section = tuple[Action, PartitionId, list[tuple[bytes, bytes]]]
 """Consecutive items with the same action and partition."""
 _SECTIONS = msgspec.msgpack.Decoder(list[Section])
 _ACTION_AND_PARTITION = itemgetter(0, 1)

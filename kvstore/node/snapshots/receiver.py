@@ -1,8 +1,8 @@
 """Stores the snapshot that a follower receives, and installs it in place of the follower's state.
 
 A Raft group calls `store` for each chunk, and `install` after the last. Until then the rows are *staged*: they are
-stored under a new data id, `GroupMetadata.staging`, beside the present state. So installing is one small atomic write,
-which switches the ids. The *mark* of a snapshot is the last log entry that it includes.
+stored under a new data id, `ReplicaMetadata.staging`, beside the present state. So installing is one small atomic
+write, which switches the ids. The *mark* of a snapshot is the last log entry that it includes.
 
 A chunk has one of three kinds of content:
 
@@ -11,7 +11,7 @@ A chunk has one of three kinds of content:
 * *History*: the latest writes before the mark. They begin the feed archive, from which older watches continue.
 """
 
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId, RaftGroupId, level1_partition
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.snapshots.history import HISTORY_CURSOR, ReceivedHistory
 from kvstore.node.snapshots.parts import ITEMS_TAG, Action, decode_part, decode_sections
@@ -21,10 +21,10 @@ from kvstore.replication.raft.messages import ROLLING_CURSOR, SnapshotChunk
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive
-from kvstore.storage.group_metadata import (
+from kvstore.storage.replica_metadata import (
     NO_DATA,
-    GroupMetadata,
     PartitionRow,
+    ReplicaMetadata,
     decode_partition,
     put_metadata,
     put_partition,
@@ -34,7 +34,7 @@ from kvstore.storage.group_metadata import (
 class SnapshotReceiver:
     """Stores the snapshot that a group receives. Its methods return the group's new metadata."""
 
-    def __init__(self, group: GroupId, snapshots: SnapshotStore, archive: FeedArchive | None = None) -> None:
+    def __init__(self, group: RaftGroupId, snapshots: SnapshotStore, archive: FeedArchive | None = None) -> None:
         """`archive` is that of the group's only partition."""
         self._group = group
         self._engine = snapshots.engine
@@ -42,7 +42,7 @@ class SnapshotReceiver:
         self._own_archive = archive
         self._history = ReceivedHistory()
 
-    def store(self, batch: DiskBatch, metadata: GroupMetadata, chunk: SnapshotChunk) -> GroupMetadata:
+    def store(self, batch: DiskBatch, metadata: ReplicaMetadata, chunk: SnapshotChunk) -> ReplicaMetadata:
         """Store a chunk. The first one of a snapshot replaces what was received before."""
         if not chunk.cursor or not metadata.staging:
             metadata = self.discard(batch, metadata).with_staging(self._states.new_data_id(), chunk.mark)
@@ -78,7 +78,7 @@ class SnapshotReceiver:
                 case Action.REMOVE:
                     states.unstage_partition(batch, staging, partition)
 
-    def discard(self, batch: DiskBatch, metadata: GroupMetadata) -> GroupMetadata:
+    def discard(self, batch: DiskBatch, metadata: ReplicaMetadata) -> ReplicaMetadata:
         """Delete the rows of a snapshot that was received in part. The caller has to store the metadata."""
         self._history = ReceivedHistory()
         if not metadata.staging:
@@ -86,14 +86,15 @@ class SnapshotReceiver:
         self._states.schedule_deletion(batch, metadata.staging)
         return metadata.with_staging(0)
 
-    def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
+    def install(self, batch: DiskBatch, metadata: ReplicaMetadata, mark: LogPosition) -> ReplicaMetadata:
         """Replace the state and the log with the complete snapshot."""
         if metadata.data_id != NO_DATA:
             self._states.schedule_deletion(batch, metadata.data_id)
         entry_log.compact(batch, self._group, mark.index)
-        if self._own_archive is not None and self._history.has(self._group):
-            self._own_archive.discard(batch, self._group)
-            self._history.begin_archive(batch, self._own_archive, self._group, mark.index)
+        partition = level1_partition(self._group)
+        if self._own_archive is not None and self._history.has(partition):
+            self._own_archive.discard(batch, partition)
+            self._history.begin_archive(batch, self._own_archive, partition, mark.index)
         self._history = ReceivedHistory()
         metadata = metadata.with_installed_snapshot(mark)
         put_metadata(batch, self._group, metadata)
@@ -104,14 +105,14 @@ class SharedSnapshotReceiver(SnapshotReceiver):
     """Also stores the states of the partitions that the group carries, each under a data id of its own."""
 
     def __init__(
-        self, group: GroupId, snapshots: SnapshotStore, rows: dict[GroupId, PartitionRow], archive: FeedArchive
+        self, group: RaftGroupId, snapshots: SnapshotStore, rows: dict[PartitionId, PartitionRow], archive: FeedArchive
     ) -> None:
         """`rows` are those of the group's partitions. `install` replaces them."""
         super().__init__(group, snapshots)
         self._rows = rows
         self._archive = archive
 
-    def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
+    def install(self, batch: DiskBatch, metadata: ReplicaMetadata, mark: LogPosition) -> ReplicaMetadata:
         for partition, row in self._rows.items():
             self._states.delete_partition(batch, partition, row, self._archive)
         received = self._states.keep_partitions(batch, metadata.staging)

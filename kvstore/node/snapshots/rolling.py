@@ -20,15 +20,15 @@ from itertools import islice
 from typing import Final
 
 from kvstore.core.errors import Unavailable
-from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.ids import Index, Millis, PartitionId, RaftGroupId
 from kvstore.core.log_entries import LOG_START
 from kvstore.node.snapshots.parts import OWN_ROWS, Action, Item, Part, encode_items
 from kvstore.node.snapshots.throttle import PartSize
 from kvstore.node.storage.state_rows import DATA_ID_BYTES, check_row, checked_rows, load_applied, row_key, row_range
 from kvstore.storage.engine import Engine, Operation, Snapshot
-from kvstore.storage.group_metadata import NO_DATA, PartitionRow, encode_partition, load_partitions
 from kvstore.storage.keys import STATE_TABLES
 from kvstore.storage.prefetch import Span
+from kvstore.storage.replica_metadata import NO_DATA, PartitionRow, encode_partition, load_partitions
 
 ROUND_MS: Final = 30_000
 ROUND_BYTES: Final = 16 << 20
@@ -55,7 +55,7 @@ _NAME_AT: Final = 1 + DATA_ID_BYTES
 class _State:
     """The rows of one data id. The name of a row is its key without that id."""
 
-    partition: GroupId
+    partition: PartitionId
     data_id: int
     row: PartitionRow | None = None
     """The settings and position of the partition in its group; None for the group's own rows."""
@@ -72,7 +72,7 @@ class RollingSnapshot:
         self,
         engine: Engine,
         unfinished_writes: Callable[[], Iterable[list[Operation]]],
-        group: GroupId,
+        group: RaftGroupId,
         data_id: int,
         *,
         prefix: bytes,
@@ -93,9 +93,9 @@ class RollingSnapshot:
         self._own = _State(OWN_ROWS, data_id)
         self._states = {OWN_ROWS: self._own}
         self._by_data_id: dict[bytes, _State] = {}
-        self._removed: deque[GroupId] = deque()
+        self._removed: deque[PartitionId] = deque()
         """Partitions that the receiver has yet to remove."""
-        self._changed: dict[GroupId, _State] = {}
+        self._changed: dict[PartitionId, _State] = {}
         """The states with due rows or ranges."""
         self._incomplete: deque[_State] = deque()
         """The states with rows that were never sent."""
@@ -188,7 +188,9 @@ class RollingSnapshot:
         self._snapshot = snapshot = self._engine.snapshot()
         mark = load_applied(snapshot, self._own.data_id)
         found = load_partitions(snapshot, self._group) if self._with_partitions else ()
-        self._follow_partitions({number: row for number, row in found if not 0 < row.dropped_at <= mark.index})
+        self._follow_partitions(
+            {partition_id: row for partition_id, row in found if not 0 < row.dropped_at <= mark.index}
+        )
         for operations in self._unfinished_writes():  # the snapshot may have them already
             self.on_written(operations)
         for key, end in self._written:
@@ -198,15 +200,17 @@ class RollingSnapshot:
         self.mark = mark
         self._round_ends_at = now + ROUND_MS
 
-    def _follow_partitions(self, rows: dict[GroupId, PartitionRow]) -> None:
+    def _follow_partitions(self, rows: dict[PartitionId, PartitionRow]) -> None:
         """Remove partitions that have left the group, and copy new ones. One whose row has changed is both."""
-        for number, state in list(self._states.items()):
-            if state.row != rows.get(number):
-                del self._states[number]
-                self._changed.pop(number, None)
-                self._removed.append(number)
+        for partition_id, state in list(self._states.items()):
+            if state.row != rows.get(partition_id):
+                del self._states[partition_id]
+                self._changed.pop(partition_id, None)
+                self._removed.append(partition_id)
         self._states |= {
-            number: _State(number, row.data_id, row) for number, row in rows.items() if number not in self._states
+            partition_id: _State(partition_id, row.data_id, row)
+            for partition_id, row in rows.items()
+            if partition_id not in self._states
         }
         states = self._states.values()
         self._by_data_id = {

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import msgspec
 
 from kvstore.core.errors import Corruption, Unavailable
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, RaftGroupId, ReplicaSetId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.snapshots.parts import Part
 from kvstore.node.snapshots.rolling import RollingSnapshot
@@ -48,12 +48,12 @@ class SnapshotStore:
         self.chunk_bytes = chunk_bytes
         self.states = StateStore(engine, next_data_id)
         """Takes the snapshots that the node receives."""
-        self._open: dict[tuple[GroupId, NodeId], _FixedSnapshot] = {}
-        self.rolling: dict[tuple[GroupId, NodeId], RollingSnapshot] = {}
+        self._open: dict[tuple[RaftGroupId, NodeId], _FixedSnapshot] = {}
+        self.rolling: dict[tuple[RaftGroupId, NodeId], RollingSnapshot] = {}
         self.unfinished_writes = unfinished_writes
         """Returns the batches that were not passed to `on_written` yet."""
 
-    def read(self, group: GroupId, wanted: SnapshotChunkRequest, data_id: int) -> Part | None:
+    def read(self, group: RaftGroupId, wanted: SnapshotChunkRequest, data_id: int) -> Part | None:
         """Return the part of a fixed snapshot after the cursor. If the requested snapshot is closed, a new one begins.
         Return None while the rows on disk are older than the follower needs.
 
@@ -71,7 +71,7 @@ class SnapshotStore:
         self.close(group, wanted.peer)
         return self._first_part(group, wanted, data_id)
 
-    def _first_part(self, group: GroupId, wanted: SnapshotChunkRequest, data_id: int) -> Part | None:
+    def _first_part(self, group: RaftGroupId, wanted: SnapshotChunkRequest, data_id: int) -> Part | None:
         snapshot = self.engine.snapshot()
         try:
             outgoing = _FixedSnapshot(load_applied(snapshot, data_id), snapshot, data_id)
@@ -99,7 +99,7 @@ class SnapshotStore:
             size += len(row) + len(value)
         return Part(outgoing.mark, cursor, msgspec.msgpack.encode(rows), next_cursor, is_done)
 
-    def marks(self, group: GroupId) -> list[LogPosition]:
+    def marks(self, group: RaftGroupId) -> list[LogPosition]:
         """Return the log positions of the snapshots of a group that are being sent."""
         return [sent.mark for kind in (self._open, self.rolling) for (each, _), sent in kind.items() if each == group]
 
@@ -108,16 +108,16 @@ class SnapshotStore:
         for rolling in self.rolling.values():
             rolling.on_written(operations)
 
-    def close(self, group: GroupId, peer: NodeId) -> None:
+    def close(self, group: RaftGroupId, peer: NodeId) -> None:
         outgoing = self._open.pop((group, peer), None)
         if outgoing is not None:
             outgoing.snapshot.close()
         if (group, peer) in self.rolling:
             self.rolling.pop((group, peer)).close()
 
-    def close_all(self, group: GroupId) -> None:
+    def close_all(self, replica_set_id: ReplicaSetId) -> None:
         for opened, peer in [*self._open, *self.rolling]:
-            if opened == group:
+            if opened == replica_set_id:
                 self.close(opened, peer)
 
 

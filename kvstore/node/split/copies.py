@@ -6,7 +6,7 @@ record, and may not even know the split. The parent is fenced and mirrored all t
 
 from msgspec.structs import replace
 
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.split.children import create_children
@@ -16,8 +16,8 @@ from kvstore.node.storage.state_store import StateStore
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.split import Split, SplitStage
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import GroupMetadata, load_metadata
 from kvstore.storage.keys import split_key
+from kvstore.storage.replica_metadata import ReplicaMetadata, load_metadata
 from kvstore.storage.split_records import Division, SplitPosition, SplitRecord, load_split_records, put_split_record
 
 
@@ -36,9 +36,9 @@ class SplitCopies:
         count = split.partitions // len(parent.keyspace.partitions)
         children = {child: self._states.new_data_id() for child in range(number * count, (number + 1) * count)}
         division = Division(split.partitions, split.hash_tags, children)
-        record = SplitRecord(parent.group, parent.state.data, self._incarnation, position_of(split), division)
+        record = SplitRecord(parent.id, parent.state.data, self._incarnation, position_of(split), division)
         put_split_record(rows, record)
-        self.by_parent[parent.group] = ParentCopy(self._engine, record)
+        self.by_parent[parent.id] = ParentCopy(self._engine, record)
 
     def mirror(self, rows: DiskBatch, flushed: DiskBatch) -> None:
         """Repeat the slice of a flush for the children. `rows` must be the commit that has the slice."""
@@ -57,15 +57,15 @@ class SplitCopies:
 
     def apply_fence(self, parent: CausalReplica) -> None:
         """Fence and seal a replica, or let it serve, as its record says."""
-        copy = self.by_parent.get(parent.group)
+        copy = self.by_parent.get(parent.id)
         if copy is None:
             parent.follow_split(None, is_sealed=False)
         else:
             parent.follow_split(SplitStage(copy.record.position.stage), is_sealed=copy.record.seal is not None)
 
-    def adopt_children(self, batch: DiskBatch, metadata: Metadata) -> dict[GroupId, GroupMetadata]:
+    def adopt_children(self, batch: DiskBatch, metadata: Metadata) -> dict[PartitionId, ReplicaMetadata]:
         """Make replicas of the children of all parents that have switched, once. Return their metadata rows."""
-        children: dict[GroupId, GroupMetadata] = {}
+        children: dict[PartitionId, ReplicaMetadata] = {}
         for copy in self.by_parent.values():
             record = copy.record
             if record.seal is None or not record.division.children:
@@ -79,11 +79,11 @@ class SplitCopies:
             copy.store(batch, replace(record, division=record.division._replace(children={})))
         return children
 
-    def has_switched(self, parent: GroupId) -> bool:
+    def has_switched(self, parent: PartitionId) -> bool:
         """Return whether the children of a parent have become replicas, with its rows."""
         return parent in self.by_parent and not self.by_parent[parent].record.division.children
 
-    def remove(self, rows: DiskBatch, parent: GroupId) -> None:
+    def remove(self, rows: DiskBatch, parent: PartitionId) -> None:
         """Delete the record of a parent, and the children that have not become replicas."""
         for data_id in self.by_parent.pop(parent).record.division.children.values():
             self._states.schedule_deletion(rows, data_id)

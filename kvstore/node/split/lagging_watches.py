@@ -6,7 +6,7 @@ catching up for a short time after each answer that has ended before the feed di
 
 from typing import Final, NamedTuple
 
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.placement.split import Split, SplitStage
 
@@ -34,7 +34,7 @@ class LaggingWatches:
         """The stage and attempt that were last delayed."""
         self._gives_up_at = Millis(0)
 
-    def delays(self, now: Millis, split: Split, parent: GroupId) -> bool:
+    def delays(self, now: Millis, split: Split, parent: PartitionId) -> bool:
         """Return whether a parent that is done with its stage has to wait before it reports that."""
         patience = PATIENCE.get(split.stage)
         behind_at = self._feeds.last_behind_at(parent)

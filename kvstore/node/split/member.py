@@ -114,29 +114,29 @@ class SplitMember:
         if state is None or self._replicas.closed.unwritten:
             return
 
-        for group, copy in list(self._copies.by_parent.items()):
+        for partition_id, copy in list(self._copies.by_parent.items()):
             record = copy.record
-            replica = self._replicas.causal_partition(group)
+            replica = self._replicas.causal_partition(partition_id)
             if replica is None:
                 if has_ended(record.position.split, state.on_disk):  # until then a restart opens the parent again
-                    self._copies.remove(rows, group)
+                    self._copies.remove(rows, partition_id)
             elif has_ended(record.position.split, state.now) or replica.state.data != record.data_id:
-                self._copies.remove(rows, group)
+                self._copies.remove(rows, partition_id)
                 self._apply_fence(replica)
 
     def _follow(self, rows: DiskBatch, split: Split, keyspace: Keyspace) -> Iterator[_Parent]:
         """Bring the parents to the stage of the metadata, and yield them. After a restart, some may be ahead of it."""
         position = position_of(split)
         for number, partition in enumerate(keyspace.partitions):
-            replica = self._replicas.causal_partition(partition.group)
+            replica = self._replicas.causal_partition(partition.id)
             if replica is None:
                 continue
 
-            if replica.group not in self._copies.by_parent:
+            if replica.id not in self._copies.by_parent:
                 self._copies.begin(rows, split, replica, number)
                 self._apply_fence(replica)
 
-            copy = self._copies.by_parent[replica.group]
+            copy = self._copies.by_parent[replica.id]
             if copy.record.position.split == split.number and copy.record.position < position:
                 copy.advance(rows, position)
                 self._apply_fence(replica)
@@ -145,7 +145,7 @@ class SplitMember:
 
     def _apply_fence(self, replica: CausalReplica) -> None:
         self._copies.apply_fence(replica)
-        self._replicas.touch(replica.group)
+        self._replicas.touch(replica.id)
 
     def _backfill(self, now: Millis, rows: DiskBatch, split: Split, copies: list[ParentCopy]) -> None:
         """Count or copy the next slice, if it is due."""
@@ -193,7 +193,7 @@ class SplitMember:
                 continue
             if copy.is_backfilled and (split.stage == SplitStage.COPYING or agreement.is_quiet(replica)):
                 copy.reconciled_at = replica.state.applied.index
-                self._replicas.touch(replica.group)
+                self._replicas.touch(replica.id)
                 agreement.reconcile(out, replica)
 
     def _flush_and_seal(self, rows: DiskBatch, split: Split, parents: list[_Parent]) -> None:
@@ -233,7 +233,7 @@ class SplitMember:
         return report
 
     def _has_hints(self, keyspace: Keyspace) -> bool:
-        return any(partition.group in self._replicas.hint_stores for partition in keyspace.partitions)
+        return any(partition.id in self._replicas.hint_stores for partition in keyspace.partitions)
 
     def _report(self, out: StepOutput, report: SplitReport, is_heartbeat: bool) -> None:
         if is_heartbeat or report != self._reported:
@@ -251,4 +251,4 @@ def _report_of(parent: _Parent, stage: SplitStage) -> ParentReport:
         is_done = has_flushed and agreement.is_intact(replica) and agreement.is_close_to_peers(replica)
     else:
         is_done = seal is not None
-    return ParentReport(replica.group, is_done, copy.record.rows_copied, copy.rows_total, seal.digest if seal else b"")
+    return ParentReport(replica.id, is_done, copy.record.rows_copied, copy.rows_total, seal.digest if seal else b"")

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from kvstore.core.causality import decode, descends
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId
 from kvstore.node.causal.state import CausalState
 from kvstore.node.effects import LostKey
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -20,10 +20,10 @@ from kvstore.placement.keyspaces import Keyspace
 from kvstore.replication.multileader.conflict_policies import policy_of
 from kvstore.replication.table_scans import readable_page
 from kvstore.storage.engine import Engine
-from kvstore.storage.group_metadata import GroupMetadata, kept_number
+from kvstore.storage.replica_metadata import ReplicaMetadata, kept_number
 
 
-def set_aside(out: StepOutput, parent: GroupId, state: CausalState, successor: Keyspace) -> None:
+def set_aside(out: StepOutput, parent: PartitionId, state: CausalState, successor: Keyspace) -> None:
     """Save all values of a parent, if it has any."""
     if any(_values_of(state)):
         out.lost_branches += (LostBranch(parent, state.applied, {successor.first_partition: _values_of(state)}, "all"),)
@@ -32,15 +32,15 @@ def set_aside(out: StepOutput, parent: GroupId, state: CausalState, successor: K
 def set_aside_kept(
     out: StepOutput,
     engine: Engine,
-    parent: GroupId,
-    kept: GroupMetadata,
+    parent: PartitionId,
+    kept: ReplicaMetadata,
     successor: Keyspace,
     children: list[MultileaderPartition],
 ) -> None:
     """Do the same for the kept rows of a multileader parent, unless a child has inherited all of its writes."""
     try:
         state = MultileaderState(engine, kept.data_id, policy_of(successor.settings.conflicts))
-        vector = open_log(engine, kept_number(parent), Index(kept.log_start.index), state).step.vector
+        vector = open_log(engine, PartitionId(kept_number(parent)), Index(kept.log_start.index), state).step.vector
     except Corruption:
         out.lost_branches += (LostBranch(parent, kept.log_start, {successor.first_partition: ()}, "none"),)
         return

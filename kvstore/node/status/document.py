@@ -43,7 +43,7 @@ class PeerProgress(msgspec.Struct, frozen=True):
     down: bool
 
 
-class GroupStatus(msgspec.Struct, frozen=True):
+class PartitionStatus(msgspec.Struct, frozen=True):
     """One replica on this node."""
 
     group: int
@@ -215,7 +215,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     hedged: HedgingCounts
     merge_functions: dict[str, MergeFunctionStatus]
     """The merge functions of this node, by NAME@VERSION."""
-    groups: list[GroupStatus]
+    groups: list[PartitionStatus]
     scrub: ScrubStatus
     conflicts: ConflictsStatus
     transactions: TransactionsStatus

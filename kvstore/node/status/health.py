@@ -25,7 +25,7 @@ from kvstore.node.storage.lost_writes import LostWrites
 from kvstore.placement.disk_room import margin_bytes
 from kvstore.replication.raft.leader import ProgressState
 from kvstore.storage.engine import Engine
-from kvstore.storage.group_metadata import BEHIND
+from kvstore.storage.replica_metadata import BEHIND
 
 RECOVERY_ADVICE = "keep the other nodes running, or run kvstore cluster recover if their disks are lost, too"
 STALLED_DISK = "the disk has stalled, so other nodes lead where they can; check the device and its load"
@@ -90,7 +90,7 @@ class Health:
             yield self._replicas.metadata_group.damage
         for replica in self._replicas.raft_groups():
             if replica.has_discarded_rows:
-                yield f"group {replica.group} waits for a snapshot: its outdated rows were deleted to make room"
+                yield f"group {replica.id} waits for a snapshot: its outdated rows were deleted to make room"
         yield from _far_behind(self._replicas)
 
     def _missing_members(self) -> Iterator[str]:
@@ -112,7 +112,7 @@ class Health:
 
     def _recovering_replicas(self) -> Iterator[str]:
         incomplete = [
-            replica for replica in counted_replicas(self._replicas, self._me) if replica.group_metadata.is_recovering
+            replica for replica in counted_replicas(self._replicas, self._me) if replica.replica_metadata.is_recovering
         ]
         if merging := sum(isinstance(replica, MultileaderPartition) for replica in incomplete):
             yield (
@@ -123,7 +123,7 @@ class Health:
             yield f"{recovering} replicas are recovering from the loss of this node's disk; {RECOVERY_ADVICE}"
 
         if any(
-            replica.group_metadata.is_recovering and replica.raft.is_only_voter
+            replica.replica_metadata.is_recovering and replica.raft.is_only_voter
             for replica in self._replicas.settled_raft_groups()
         ):
             yield "the lost disk had the only replica of some partitions: kvstore cluster recover lists them"
@@ -177,7 +177,7 @@ def disk_space_problem(disk_space: DiskSpace, engine: Engine) -> str | None:
 def recovers_from_older_disk(replicas: Replicas) -> bool:
     """Return whether replicas still catch up because the disk is an older copy (`storage/rollback.py`)."""
     return any(
-        replica.group_metadata.disk == BEHIND and replica.group_metadata.is_recovering for replica in replicas.all()
+        replica.replica_metadata.disk == BEHIND and replica.replica_metadata.is_recovering for replica in replicas.all()
     )
 
 
@@ -187,7 +187,7 @@ def _far_behind(replicas: Replicas) -> Iterator[str]:
         for each in replica.raft.followers():
             is_voter = each.peer not in replica.raft.configuration.learners
             if each.pace == ProgressState.SNAPSHOT.value and is_voter and not (each.down or each.recovering):
-                yield f"{each.peer} is far behind in group {replica.group}, and gets a snapshot"
+                yield f"{each.peer} is far behind in group {replica.id}, and gets a snapshot"
     leaders = (partition.replica for partition in replicas.multileader_partitions())
     if copying := sum(each.state_transfer is not None and not each.is_recovering for each in leaders):
         yield f"{copying} multileader replicas are far behind, and copy the state of another leader"

@@ -100,7 +100,7 @@ class Readiness:
 
     def _is_served(self, keyspace: Keyspace, partition: Partition) -> bool:
         settings = keyspace.settings
-        raft_group = self._replicas.raft_group(partition.carrier or partition.group)
+        raft_group = self._replicas.raft_group(partition.shared_group or partition.id)
         if raft_group is not None and self._replicas.is_settled(raft_group):
             return raft_group.raft.leader is not None
         up = sum(replica == self._me or self._liveness.is_up(replica) for replica in partition.replicas)
@@ -115,20 +115,20 @@ class Readiness:
 def counted_replicas(replicas: Replicas, me: str) -> Iterator[AnyReplica]:
     """Yield the replicas that the cluster relies on: all but those that a move has yet to copy to this node."""
     copying = (each for each in replicas.metadata.changes if each.present_step.can_cancel or each.is_cancelled)
-    arriving = {change.group for change in copying if me in change.arriving}
-    return (replica for replica in replicas.all() if replica.group not in arriving)
+    arriving = {change.replica_set_id for change in copying if me in change.arriving}
+    return (replica for replica in replicas.all() if replica.id not in arriving)
 
 
 def lacks_data(replicas: Replicas, me: str, keyspace: Keyspace | None = None) -> bool:
     """Return whether a replica of this keyspace, or of any, recovers or waits for a copy of its damaged state."""
-    lacking = {replica.group for replica in counted_replicas(replicas, me) if _is_incomplete(replica)}
+    lacking = {replica.id for replica in counted_replicas(replicas, me) if _is_incomplete(replica)}
     if keyspace is None:
         return bool(lacking)
-    return any((partition.carrier or partition.group) in lacking for partition in keyspace.partitions)
+    return any((partition.shared_group or partition.id) in lacking for partition in keyspace.partitions)
 
 
 def _is_incomplete(replica: AnyReplica) -> bool:
-    return bool(replica.group_metadata.is_recovering) or (isinstance(replica, RaftGroup) and replica.raft.damaged)
+    return bool(replica.replica_metadata.is_recovering) or (isinstance(replica, RaftGroup) and replica.raft.damaged)
 
 
 def reaches_majority(replicas: Collection[NodeId], liveness: Liveness) -> bool:

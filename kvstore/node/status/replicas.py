@@ -1,9 +1,8 @@
 """Describes the replicas of a node for its status report: one entry for each partition, in one form for all modes.
 
-A *shared group* is a Raft group that replicates (*carries*) many partitions in one log. Each of them gets an entry with
-the figures of that log. A cluster may have so many that only the oldest are listed, and the others counted. A `Place`
-names a partition's keyspace and number; the metadata group and shared groups have none. An entry's field `group` has
-the id of its partition, and `raft_group` that of the Raft group.
+Each partition of a shared group gets an entry with the figures of the group's log. A cluster may have so many that only
+the oldest are listed, and the others counted. A `Place` names a partition's keyspace and number; the metadata group and
+shared groups have none. An entry's field `group` has the id of its partition, and `raft_group` that of the Raft group.
 """
 
 from collections.abc import Iterator
@@ -11,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from kvstore.core.ids import METADATA_GROUP, GroupId, Instant, PartitionId
+from kvstore.core.ids import METADATA_GROUP, Instant, PartitionId, PartitionNumber, ReplicaSetId, level1_partition
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -19,7 +18,7 @@ from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.status.document import GroupStatus, PeerProgress
+from kvstore.node.status.document import PartitionStatus, PeerProgress
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 
@@ -30,7 +29,7 @@ LISTED_PARTITIONS_MAX = 4096
 class ReplicaListing(NamedTuple):
     """The replicas of a node. The counts include the unlisted partitions, but not the metadata group."""
 
-    entries: list[GroupStatus]
+    entries: list[PartitionStatus]
     unlisted: dict[int, int]
     """The number of partitions without an entry, by their Raft group."""
     partition_count: int
@@ -39,28 +38,27 @@ class ReplicaListing(NamedTuple):
 
 def list_replicas(replicas: Replicas, now: Instant) -> ReplicaListing:
     """Return an entry for the metadata group and each listed partition, and count those that are not listed."""
-    entries: list[GroupStatus] = []
+    entries: list[PartitionStatus] = []
     listed = listed_partitions(replicas.metadata)
     unlisted = {}
     unlisted_leads = 0
 
     for replica in replicas.raft_groups():
-        status = _group_status(replica, _place_of(replicas, replica.group))
+        status = _raft_status(replica, _place_of(replicas, level1_partition(replica.id)))
         if not isinstance(replica, SharedGroup):
             entries.append(status)
             continue
-        entries += _partition_statuses(replica, listed[replica.group], status)
-        if unlisted_count := replica.size - len(listed[replica.group]):
-            unlisted[int(replica.group)] = unlisted_count
+        entries += _partition_statuses(replica, listed[replica.id], status)
+        if unlisted_count := replica.size - len(listed[replica.id]):
+            unlisted[int(replica.id)] = unlisted_count
             unlisted_leads += unlisted_count * replica.raft.is_leader
 
     entries += [
-        _leaderless_status(replica, _place_of(replicas, replica.group), now)
+        _leaderless_status(replica, _place_of(replicas, replica.id), now)
         for replica in replicas.leaderless_partitions()
     ]
     entries += [
-        _multileader_status(replica, _place_of(replicas, replica.group))
-        for replica in replicas.multileader_partitions()
+        _multileader_status(replica, _place_of(replicas, replica.id)) for replica in replicas.multileader_partitions()
     ]
 
     partitions = [entry for entry in entries if entry.group != METADATA_GROUP]
@@ -72,9 +70,9 @@ def list_replicas(replicas: Replicas, now: Instant) -> ReplicaListing:
     )
 
 
-def listed_partitions(metadata: Metadata) -> dict[GroupId, list[Place]]:
+def listed_partitions(metadata: Metadata) -> dict[ReplicaSetId, list[Place]]:
     """Return the partitions of each shared group that reports list: the oldest ones, so all nodes list the same."""
-    listed: dict[GroupId, list[Place]] = {group.id: [] for group in metadata.groups}
+    listed: dict[ReplicaSetId, list[Place]] = {group.id: [] for group in metadata.groups}
     left = LISTED_PARTITIONS_MAX
     without_entry = {group.id for group in metadata.groups if group.size}
 
@@ -83,21 +81,21 @@ def listed_partitions(metadata: Metadata) -> dict[GroupId, list[Place]]:
         if left <= 0 and not without_entry:
             break
         for number, partition in enumerate(keyspace.partitions):
-            if partition.carrier and (left > 0 or partition.carrier in without_entry):
-                listed[partition.carrier].append(Place(keyspace, PartitionId(number), partition))
-                without_entry.discard(partition.carrier)
+            if partition.shared_group and (left > 0 or partition.shared_group in without_entry):
+                listed[partition.shared_group].append(Place(keyspace, PartitionNumber(number), partition))
+                without_entry.discard(partition.shared_group)
                 left -= 1
     return listed
 
 
-def _place_of(replicas: Replicas, partition_id: GroupId) -> Place | None:
+def _place_of(replicas: Replicas, partition_id: PartitionId) -> Place | None:
     return None if replicas.ring is None else replicas.ring.place_of(partition_id)
 
 
-def _group_status(group: RaftGroup, place: Place | None) -> GroupStatus:
+def _raft_status(group: RaftGroup, place: Place | None) -> PartitionStatus:
     state = group.state
-    return GroupStatus(
-        group=group.group,
+    return PartitionStatus(
+        group=group.id,
         keyspace=place.keyspace.name if place is not None else "",
         partition=place.number if place is not None else 0,
         role=group.raft.role.value,
@@ -107,39 +105,39 @@ def _group_status(group: RaftGroup, place: Place | None) -> GroupStatus:
         applied=state.applied.index if state is not None else 0,
         last=group.raft.last.index,
         log_start=group.raft.log_start.index,
-        standing="recovering" if group.group_metadata.is_recovering else "voter",
+        standing="recovering" if group.replica_metadata.is_recovering else "voter",
         quiesced=group.raft.quiesced,
         unflushed_rows=state.dirty_rows if isinstance(state, PartitionState) else 0,
-        raft_group=group.group,
+        raft_group=group.id,
         followers=[PeerProgress(*progress) for progress in group.raft.followers()],
         expired_rows=state.expired_rows if isinstance(state, PartitionState) else 0,
     )
 
 
-def _partition_statuses(group: SharedGroup, places: list[Place], status: GroupStatus) -> Iterator[GroupStatus]:
+def _partition_statuses(group: SharedGroup, places: list[Place], status: PartitionStatus) -> Iterator[PartitionStatus]:
     """Describe the partitions of a group that carries many: in the same form, with the log of the group."""
     group_state = group.state
     for keyspace, number, partition in places:
-        state = group_state.partitions.states.get(partition.group) if group_state is not None else None
+        state = group_state.partitions.states.get(partition.id) if group_state is not None else None
         yield msgspec.structs.replace(
             status,
-            group=partition.group,
+            group=partition.id,
             keyspace=keyspace.name,
             partition=number,
-            unflushed_rows=group_state.unflushed_rows(partition.group) if group_state is not None else 0,
+            unflushed_rows=group_state.unflushed_rows(partition.id) if group_state is not None else 0,
             expired_rows=state.reclaimer.expired_rows if state is not None else 0,
         )
 
 
-def _leaderless_status(partition: LeaderlessPartition, place: Place | None, now: Instant) -> GroupStatus:
+def _leaderless_status(partition: LeaderlessPartition, place: Place | None, now: Instant) -> PartitionStatus:
     """Describe a leaderless replica in the same form: it has no leader, and everything that it has is committed."""
     replica = partition.replica
     last = partition.replica.last.index
     counts = replica.anti_entropy.counts if replica.anti_entropy is not None else Counts()
     hints: dict[str, int] = {peer: count for peer in replica.peers if (count := replica.hints.count(peer))}
 
-    return GroupStatus(
-        group=partition.group,
+    return PartitionStatus(
+        group=partition.id,
         keyspace=place.keyspace.name if place is not None else "",
         partition=place.number if place is not None else 0,
         role="replica",
@@ -169,14 +167,14 @@ def _leaderless_status(partition: LeaderlessPartition, place: Place | None, now:
     )
 
 
-def _multileader_status(partition: MultileaderPartition, place: Place | None) -> GroupStatus:
+def _multileader_status(partition: MultileaderPartition, place: Place | None) -> PartitionStatus:
     """Describe a multileader replica in the same form."""
     replica = partition.replica
     last = partition.replica.log.last
     lags: dict[str, int] = {link.peer: lag for link in replica.peers if (lag := link.lag(replica))}
 
-    return GroupStatus(
-        group=partition.group,
+    return PartitionStatus(
+        group=partition.id,
         keyspace=place.keyspace.name if place is not None else "",
         partition=place.number if place is not None else 0,
         role="replica",

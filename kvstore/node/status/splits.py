@@ -99,9 +99,9 @@ class SplitObserver:
         metadata = self._replicas.metadata
         if metadata.split is not None and metadata.split.is_pausing:
             return keyspace_of(metadata, metadata.split).name
-        for group in self._copies.by_parent:  # after a restart, a stored fence may be ahead of the metadata
-            parent = self._replicas.causal_partition(group)
-            place = metadata.keyspaces.place_of(group)
+        for partition_id in self._copies.by_parent:  # after a restart, a stored fence may be ahead of the metadata
+            parent = self._replicas.causal_partition(partition_id)
+            place = metadata.keyspaces.place_of(partition_id)
             if parent is not None and place is not None and parent.is_fenced:
                 return place.keyspace.name
         return ""

@@ -20,7 +20,7 @@ def transactions_status(replicas: Replicas, transaction_coordinators: Transactio
         partition for partition in replicas.leader_partitions(only_used=True) if partition.admission.is_transactional
     ]
     leading = [group for group in replicas.raft_groups() if isinstance(group, PartitionGroup) and group.raft.is_leader]
-    states = [group.state_of(number) for group in leading for number in group.with_open_transactions()]
+    states = [group.state_of(partition_id) for group in leading for partition_id in group.with_open_transactions()]
     causal = [partition.replica.writes.transactions for partition in replicas.multileader_partitions()]
 
     committed = sum(each.admission.committed for each in partitions) + sum(each.committed for each in causal)

@@ -18,7 +18,7 @@ import msgspec
 
 from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, RaftGroupId
 from kvstore.core.log_entries import LOG_START, LogPosition
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.step_output import StepOutput
@@ -26,7 +26,7 @@ from kvstore.storage.engine import Reader
 from kvstore.storage.keys import COMMITS
 
 SAVE_INTERVAL_MS: Final = 10
-_DECODER = msgspec.msgpack.Decoder(dict[GroupId, LogPosition])
+_DECODER = msgspec.msgpack.Decoder(dict[RaftGroupId, LogPosition])
 
 
 class CommitRecord:
@@ -44,7 +44,7 @@ class CommitRecord:
     def restore(self, group: RaftGroup) -> None:
         """Tell a replica that was just opened how far its log was committed."""
         flushed = LOG_START if group.state is None else group.state.flushed
-        known = (group.raft.log_start, flushed, self._stored.get(group.group, LOG_START))
+        known = (group.raft.log_start, flushed, self._stored.get(group.id, LOG_START))
         group.raft.earlier_commit = max(each.index for each in known if group.raft.log.has(each))
 
     def save(self, out: StepOutput, groups: Iterable[RaftGroup], *, at_once: bool) -> None:
@@ -53,7 +53,7 @@ class CommitRecord:
             return
         self._save_at = Millis(out.now.monotonic + SAVE_INTERVAL_MS)
         positions = {
-            group.group: group.raft.log.position_at(group.raft.known_commit)
+            group.id: group.raft.log.position_at(group.raft.known_commit)
             for group in groups
             if group.raft.peers and (group.state is None or group.state.flushed.index < group.raft.known_commit)
         }
@@ -62,7 +62,7 @@ class CommitRecord:
             out.batch.put_log(COMMITS, with_checksum(msgspec.msgpack.encode(positions)))
 
 
-def _load(reader: Reader) -> dict[GroupId, LogPosition]:
+def _load(reader: Reader) -> dict[RaftGroupId, LogPosition]:
     row = reader.get(COMMITS)
     if row is None:
         return {}

@@ -19,7 +19,7 @@ of log entries and votes, and the *rows* of flushes. A *ticket* is the number of
 from typing import Final
 
 from kvstore.core.errors import Overloaded, StorageFull
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.core.text_format import format_names
 from kvstore.node.effects import DiskCondition
 from kvstore.node.members.liveness import Liveness
@@ -87,10 +87,10 @@ class DiskHealth:
         for group in list(self._replicas.raft_groups()):
             unfit = self._unfit_to_lead(group.raft)
             if unfit != group.unfit_to_lead:
-                self._replicas.touch(group.group)
+                self._replicas.touch(group.id)
                 group.avoid_as_leaders(out, unfit)
 
-    def check_write(self, partition: GroupId, fits_here: bool) -> None:
+    def check_write(self, partition: PartitionId, fits_here: bool) -> None:
         """Check a write that needs room against the disks of the other replicas, if this node leads the partition.
 
         Raises Overloaded if the next leader will take it, or StorageFull.

@@ -17,7 +17,7 @@ from typing import Final
 
 from kvstore.core.causality import decode
 from kvstore.core.errors import KvError
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import ReplicaSetId
 from kvstore.core.log_entries import Entry, batches_of
 from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
 from kvstore.node.effects import PeerMessage
@@ -102,9 +102,9 @@ class DiskSpace:
         if size_bytes > self.unflushed_bytes_left and self._can_allocate and not self.exceeds_unflushed_limit:
             self.measure(size_bytes)
 
-    def is_light(self, group: GroupId, size_bytes: int = 0) -> bool:
+    def is_light(self, replica_set_id: ReplicaSetId, size_bytes: int = 0) -> bool:
         """Return whether a replica may take a write although those of others have to wait for the disk."""
-        replica = self._replicas.by_id(group)
+        replica = self._replicas.by_id(replica_set_id)
         if size_bytes >= self.light_bytes_left or not isinstance(replica, DataReplica) or replica.state is None:
             return False
         unflushed_bytes = replica.state.dirty_bytes + replica.state.flushing_bytes + size_bytes
@@ -115,15 +115,15 @@ class DiskSpace:
         """Whether the node drops the messages of peers that `needs_disk_space`."""
         return self.is_full and self.lacks_room(0)
 
-    def drops_for_flush(self, group: GroupId, message: PeerMessage) -> bool:
+    def drops_for_flush(self, replica_set_id: ReplicaSetId, message: PeerMessage) -> bool:
         """Return whether a message is dropped while the node `exceeds_unflushed_limit`, and count it."""
-        if self.is_light(group):
+        if self.is_light(replica_set_id):
             return False
-        return needs_disk_space(message) and self._waits_for_flush(self._replicas.by_id(group))
+        return needs_disk_space(message) and self._waits_for_flush(self._replicas.by_id(replica_set_id))
 
-    def drops_page(self, group: GroupId, page: PageFetched) -> bool:
+    def drops_page(self, replica_set_id: ReplicaSetId, page: PageFetched) -> bool:
         """Return whether a page is dropped that a leaderless replica would store. Pages of scans never are."""
-        replica = self._replicas.by_id(group)
+        replica = self._replicas.by_id(replica_set_id)
         if not (page.records and isinstance(replica, LeaderlessPartition) and replica.replica.would_store(page)):
             return False
 

@@ -1,9 +1,8 @@
 """Schedules the writing of applied values to disk: slice by slice, oldest first, and never much at once.
 
 Replicas apply writes to memory, where they are *dirty*. A *flush* writes them as rows, after which the log can be cut.
-The node calls `step` at the end of each of its steps. A group with dirty rows is *waiting* for `flush_interval_ms`, or
-until it has many or space is short. Then it is *due*. After the flush, its memory is freed a little in each step.
-A *group* is what has a log of its own: a Raft group, or the replicas of a leaderless or multileader partition.
+The node calls `step` at the end of each of its steps. A replica with dirty rows is *waiting* for `flush_interval_ms`,
+or until it has many or space is short. Then it is *due*. After the flush, its memory is freed a little in each step.
 
 A *slice* is the content of one commit: as many rows as a transaction can have without delaying the next one noticeably.
 It is built in *pieces*, one in each step, because everything in that step waits for the piece. For the same reason, a
@@ -16,7 +15,7 @@ down evenly. Otherwise they would reach `unflushed_bytes_max`, and wait seconds 
 
 from typing import Final
 
-from kvstore.core.ids import NEVER, GroupId, Millis
+from kvstore.core.ids import NEVER, Millis, ReplicaSetId
 from kvstore.node.config import StorageConfig
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.replicas.kinds import AnyReplica, DataReplica
@@ -53,27 +52,27 @@ SPARSE_INTERVALS_MAX: Final = 4
 
 
 class FlushScheduler:
-    """Chooses the groups to flush, and builds their slices."""
+    """Chooses the replicas to flush, and builds their slices."""
 
     def __init__(self, config: StorageConfig) -> None:
         self._config = config
 
-        self._waiting: dict[GroupId, Millis] = {}
-        """When the flush of each group is due; in that order, because all wait equally long."""
-        self._due: dict[GroupId, None] = {}
-        """Groups whose flush is due or in progress, in the order of their turns."""
-        self._unflushed: set[GroupId] = set()
-        """Groups that may have values in memory. Idle ones are not among them."""
+        self._waiting: dict[ReplicaSetId, Millis] = {}
+        """When the flush of each replica is due; in that order, because all wait equally long."""
+        self._due: dict[ReplicaSetId, None] = {}
+        """Replicas whose flush is due or in progress, in the order of their turns."""
+        self._unflushed: set[ReplicaSetId] = set()
+        """Replicas that may have values in memory. Idle ones are not among them."""
 
         self.piece_rows = max(1, min(PIECE_ROWS_MAX, config.flush_slice_rows // PIECES_PER_SLICE))
         self._slice = DiskBatch(urgent=True)  # accepted by a full disk, because the log can be cut afterwards
-        self._slice_groups: dict[GroupId, None] = {}
+        self._slice_replicas: dict[ReplicaSetId, None] = {}
         self._rows_left = config.flush_slice_rows
         """Number of rows that still fit into the slice."""
-        self._being_written: set[GroupId] = set()
-        """Groups of the slice that is being written to disk."""
-        self._groups_to_free: dict[GroupId, None] = {}
-        """Groups that may have flushed rows to free."""
+        self._being_written: set[ReplicaSetId] = set()
+        """Replicas of the slice that is being written to disk."""
+        self._replicas_to_free: dict[ReplicaSetId, None] = {}
+        """Replicas that may have flushed rows to free."""
 
         self._pauses = SlicePacer(config.flush_interval_ms)
         self._is_hurried = False
@@ -81,7 +80,7 @@ class FlushScheduler:
         self._hurried_rows = min(EXTRA_ROWS_MAX, HURRIED_SLICES * config.flush_slice_rows)
         """Rows that such a step adds to its piece."""
         self._is_short_of_space = False
-        """Whether groups are flushed before they are due, because their rows are large for the disk or the memory."""
+        """Whether replicas are flushed before they are due, because their rows are large for the disk or the memory."""
         self._is_closing = False
         self._is_postponed = False
         """Whether the last step has left its piece to this one, which must not do the same."""
@@ -118,37 +117,39 @@ class FlushScheduler:
         self._is_active |= self._is_short_of_space
 
     def flush_now(self, replica: AnyReplica, *, is_urgent: bool = False) -> None:
-        """Let the flush of a group be due. `is_urgent`: requests wait for it, so this step does not pause, and
+        """Let the flush of a replica be due. `is_urgent`: requests wait for it, so this step does not pause, and
         builds a large piece.
         """
         self._is_hurried = is_urgent
         self._is_active = True
         if replica.state is not None and replica.state.needs_flush:
-            self._waiting.pop(replica.group, None)
-            self._due[replica.group] = None
+            self._waiting.pop(replica.id, None)
+            self._due[replica.id] = None
 
     def flush_all(self) -> None:
-        """Flush all groups without pauses, from now on."""
+        """Flush all replicas without pauses, from now on."""
         self._is_closing = True
         self._is_short_of_space = True
         self._is_active = True
 
     @property
     def is_idle(self) -> bool:
-        """Whether no group waits for its flush, or is being flushed."""
-        return not (self._waiting or self._due or self._slice_groups or self._being_written)
+        """Whether no replica waits for its flush, or is being flushed."""
+        return not (self._waiting or self._due or self._slice_replicas or self._being_written)
 
     def step(self, out: StepOutput, replicas: Replicas) -> DiskBatch | None:
-        """Schedule the groups that have applied something in this step, and continue the flushes that are due.
+        """Schedule the replicas that have applied something in this step, and continue the flushes that are due.
 
         Return the slice that this step writes, if any.
         """
-        for group, replica in replicas.touched.items():
+        for replica_set_id, replica in replicas.touched.items():
             if replica.dirty_since is not None:
-                self._unflushed.add(group)
-                if group in self._due:
+                self._unflushed.add(replica_set_id)
+                if replica_set_id in self._due:
                     self._is_active = True  # it may have become urgent
-                elif (is_large := _dirty_rows(replica) >= self._config.flush_rows_max) or group not in self._waiting:
+                elif (
+                    is_large := _dirty_rows(replica) >= self._config.flush_rows_max
+                ) or replica_set_id not in self._waiting:
                     self._schedule(replica, is_large=is_large)
 
         now = out.now.monotonic
@@ -163,7 +164,7 @@ class FlushScheduler:
         return begun
 
     def _plan_next_step(self, now: Millis) -> None:
-        if self._slice_groups or self._is_postponed:
+        if self._slice_replicas or self._is_postponed:
             self.wake_at = now
         else:
             self.wake_at = next(iter(self._waiting.values()), NEVER)
@@ -171,7 +172,7 @@ class FlushScheduler:
         if is_pausing:
             self.wake_at = min(self.wake_at, self._pauses.pause_until)
         can_build = not (self._being_written or is_pausing) and (self._due or self._pauses.is_busy)
-        self._is_active = bool(can_build or self._slice_groups or self._groups_to_free or self._is_short_of_space)
+        self._is_active = bool(can_build or self._slice_replicas or self._replicas_to_free or self._is_short_of_space)
 
     def _advance(self, out: StepOutput, replicas: Replicas) -> None:
         """Build the next piece of what is due, and write the slice when it is complete."""
@@ -180,15 +181,15 @@ class FlushScheduler:
         may_postpone = not (self._is_postponed or is_hurried or self._is_short_of_space)
         self._is_postponed = False
 
-        if self._groups_to_free:
+        if self._replicas_to_free:
             self._free(replicas, FREED_PER_STEP)
         if self._waiting:
             self._end_waits(replicas, out.now.monotonic)
 
-        # One slice is written at a time. The next begins after a pause, and only if a group is due.
+        # One slice is written at a time. The next begins after a pause, and only if a replica is due.
         if self._being_written:
             return
-        if not self._slice_groups:
+        if not self._slice_replicas:
             if not self._due and not self._pauses.is_busy:
                 return
             self._pauses.end_slice(out.now.monotonic)
@@ -208,17 +209,17 @@ class FlushScheduler:
                 self._write_slice(out)
 
     def _end_waits(self, replicas: Replicas, now: Millis) -> None:
-        """Make the groups due that have waited long enough, or all if space is short."""
+        """Make the replicas due that have waited long enough, or all if space is short."""
         while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= now):
-            group = next(iter(self._waiting))
-            del self._waiting[group]
-            if self._may_wait_longer(replicas.by_id(group), now):
-                self._waiting[group] = Millis(now + self._config.flush_interval_ms)
+            replica_set_id = next(iter(self._waiting))
+            del self._waiting[replica_set_id]
+            if self._may_wait_longer(replicas.by_id(replica_set_id), now):
+                self._waiting[replica_set_id] = Millis(now + self._config.flush_interval_ms)
             else:
-                self._due[group] = None
+                self._due[replica_set_id] = None
 
     def _may_wait_longer(self, replica: AnyReplica | None, now: Millis) -> bool:
-        """Return whether a group has only a few writes in each of many partitions, so that it should collect more."""
+        """Return whether a replica has only a few writes in each of many partitions, so that it should collect more."""
         if self._is_short_of_space or replica is None or replica.dirty_since is None:
             return False
         is_sparse = isinstance(replica.state, SharedState) and replica.state.is_sparse
@@ -245,11 +246,11 @@ class FlushScheduler:
         return max(backlog, int(waiting * self._excess_share))
 
     def _has_replaced_state(self, replicas: Replicas) -> bool:
-        """Return whether a group of the slice was dropped, or is getting another state. Its rows have to be written
+        """Return whether a replica of the slice was dropped, or is getting another state. Its rows have to be written
         before those of the new state, and before the rows of the old one are deleted.
         """
-        for group in self._slice_groups:
-            replica = replicas.by_id(group)
+        for replica_set_id in self._slice_replicas:
+            replica = replicas.by_id(replica_set_id)
             if replica is None or replica.state is None or not replica.state.is_flushing:
                 return True
         return False
@@ -262,21 +263,21 @@ class FlushScheduler:
         self._free(replicas, FREED_PER_EXTRA_ROW * extra_rows)
 
         rows_left = min(self.piece_rows, self._rows_left) + extra_rows
-        for group in list(self._due):
-            replica = replicas.by_id(group)
+        for replica_set_id in list(self._due):
+            replica = replicas.by_id(replica_set_id)
             if replica is None or replica.state is None or not (replica.state.has_slices or replica.state.needs_flush):
-                del self._due[group]  # dropped, or its state is being replaced
+                del self._due[replica_set_id]  # dropped, or its state is being replaced
                 continue
 
             rows = replica.flush_piece(out, self._slice, rows_left)
             if not rows:
                 continue  # it waits for its log or for rows; another step follows when the disk is done
 
-            self._slice_groups[group] = None
+            self._slice_replicas[replica_set_id] = None
             rows_left -= rows
             self._rows_left -= rows
             if replica.state is None or not replica.state.has_slices:
-                del self._due[group]
+                del self._due[replica_set_id]
 
             if self._slice.size_bytes >= SLICE_BYTES_MAX:
                 return True
@@ -285,42 +286,42 @@ class FlushScheduler:
         return True
 
     def _write_slice(self, out: StepOutput) -> None:
-        if self._slice_groups:
-            out.write(self._slice, list(self._slice_groups))
-            self._being_written.update(self._slice_groups)
+        if self._slice_replicas:
+            out.write(self._slice, list(self._slice_replicas))
+            self._being_written.update(self._slice_replicas)
         self._slice = DiskBatch(urgent=True)
-        self._slice_groups = {}
+        self._slice_replicas = {}
         self._rows_left = self._config.flush_slice_rows
 
-    def on_slice_written(self, group: GroupId) -> None:
-        """Handle that a slice of this group is on disk."""
-        self._being_written.discard(group)
-        self._groups_to_free[group] = None
+    def on_slice_written(self, replica_set_id: ReplicaSetId) -> None:
+        """Handle that a slice of this replica is on disk."""
+        self._being_written.discard(replica_set_id)
+        self._replicas_to_free[replica_set_id] = None
         self._is_active = True
 
     def _free(self, replicas: Replicas, entries: int) -> None:
-        """Free this many entries of rows that have been flushed, or a share of a group that has many more."""
-        while self._groups_to_free and entries > 0:
-            group = next(iter(self._groups_to_free))
-            replica = replicas.by_id(group)
+        """Free this many entries of rows that have been flushed, or a share of a replica that has many more."""
+        while self._replicas_to_free and entries > 0:
+            replica_set_id = next(iter(self._replicas_to_free))
+            replica = replicas.by_id(replica_set_id)
             state = replica.state if isinstance(replica, DataReplica) else None
             if state is None or not state.deferred_free:
-                del self._groups_to_free[group]
+                del self._replicas_to_free[replica_set_id]
                 continue
             waiting = len(state.deferred_free)
             state.deferred_free.free(max(entries, waiting // FREED_SHARE))
             entries -= waiting
 
     def _schedule(self, replica: AnyReplica, *, is_large: bool) -> None:
-        """Schedule the flush of a group that has applied something."""
+        """Schedule the flush of a replica that has applied something."""
         if replica.dirty_since is None or replica.state is None or not replica.state.needs_flush:
             return
         self._is_active = True
         if is_large:
-            self._waiting.pop(replica.group, None)
-            self._due[replica.group] = None
+            self._waiting.pop(replica.id, None)
+            self._due[replica.id] = None
         else:
-            self._waiting[replica.group] = Millis(replica.dirty_since + self._config.flush_interval_ms)
+            self._waiting[replica.id] = Millis(replica.dirty_since + self._config.flush_interval_ms)
 
     def unflushed_bytes(self, replicas: Replicas) -> tuple[int, int]:
         """Return the size of the applied values that wait in memory for a flush, and of those that are being
@@ -328,15 +329,15 @@ class FlushScheduler:
         """
         waiting_bytes = 0
         flushing_bytes = 0
-        for group in self._unflushed.union(replicas.touched):
-            replica = replicas.by_id(group)
+        for replica_set_id in self._unflushed.union(replicas.touched):
+            replica = replicas.by_id(replica_set_id)
             if not isinstance(replica, DataReplica) or replica.state is None:
-                self._unflushed.discard(group)
+                self._unflushed.discard(replica_set_id)
                 continue
             waiting_bytes += replica.state.dirty_bytes
             flushing_bytes += replica.state.flushing_bytes
             if replica.dirty_since is None and not replica.state.is_flushing:
-                self._unflushed.discard(group)
+                self._unflushed.discard(replica_set_id)
         return waiting_bytes, flushing_bytes
 
 

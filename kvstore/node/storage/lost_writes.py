@@ -82,7 +82,7 @@ class LostWrites:
 
 
 def _set_aside(out: StepOutput, branch: LostBranch, keyspace: str, keys: Iterable[LostKey]) -> Loss:
-    stem = f"{FOLDER}/{keyspace}-{branch.group}-{branch.end.term}-{branch.end.index}"
+    stem = f"{FOLDER}/{keyspace}-{branch.replica_set_id}-{branch.end.term}-{branch.end.index}"
     files: list[SetAside] = []
     count = None
 

@@ -9,7 +9,7 @@ the loss of a disk, but nothing is deleted that may be the last copy:
 
 * Replicas in leader mode keep their log and state, and continue from there. So does the only replica of a partition.
 * Others begin empty. Their old records may have values whose tombstones are removed everywhere; merged with the records
-  of other replicas, such values would reappear. These records are put aside, as a group whose number has the top bit,
+  of other replicas, such values would reappear. These records are put aside, under an id that has the top bit,
   until the replica has recovered. A multileader replica then applies the writes of that log that no other leader has.
 
 `accept` is for the case that so many disks are older copies that no replica can recover: it accepts a copy permanently.
@@ -18,7 +18,7 @@ that were accepted together could elect one another, and contradict what a third
 """
 
 from kvstore.core.errors import Corruption, ForeignData
-from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, Index, Term, has_same_origin
+from kvstore.core.ids import METADATA_GROUP, Incarnation, Index, ReplicaSetId, Term, has_same_origin
 from kvstore.core.log_entries import LOG_START, HardState
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.members.identity import Identity
@@ -30,9 +30,10 @@ from kvstore.storage import entry_log
 from kvstore.storage.disk_history import claim, owner_of
 from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.entry_log import load_hard_state, put_hard_state
-from kvstore.storage.group_metadata import (
+from kvstore.storage.keys import deletion_key, hard_state_key, log_key, log_range
+from kvstore.storage.replica_metadata import (
     BEHIND,
-    GroupMetadata,
+    ReplicaMetadata,
     delete_metadata,
     kept_number,
     load_all_metadata,
@@ -40,7 +41,6 @@ from kvstore.storage.group_metadata import (
     next_data_id,
     put_metadata,
 )
-from kvstore.storage.keys import deletion_key, hard_state_key, log_key, log_range
 
 _TERMS_SKIPPED = 1 << 32
 """More terms than can have passed since the copy was made. It is unknown in which of them this node has voted."""
@@ -88,22 +88,25 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
 
     batch = DiskBatch(urgent=True)
     data_id = next_data_id(engine)
-    for group, group_metadata in all_metadata.items():
-        if group_metadata.voter_status in (VoterStatus.HINTS_ONLY, VoterStatus.KEPT, VoterStatus.EMPTIED):
+    for replica_set_id, replica_metadata in all_metadata.items():
+        if replica_metadata.voter_status in (VoterStatus.HINTS_ONLY, VoterStatus.KEPT, VoterStatus.EMPTIED):
             continue  # these rows describe no running replica
-        if _can_continue(engine, group, ring):
-            put_metadata(batch, group, group_metadata.as_behind())
+        if _can_continue(engine, replica_set_id, ring):
+            put_metadata(batch, replica_set_id, replica_metadata.as_behind())
             continue
 
         # The replica begins empty, under a new data id. Its old records are put aside.
-        if kept_number(group) in all_metadata:  # a second older copy: records since the first one are of no use
-            batch.put(deletion_key(group_metadata.data_id), b"")
-            entry_log.reset(batch, group)
+        # a second older copy: records since the first one are of no use
+        if kept_number(replica_set_id) in all_metadata:
+            batch.put(deletion_key(replica_metadata.data_id), b"")
+            entry_log.reset(batch, replica_set_id)
         else:
-            _move_log(engine, batch, group, kept_number(group), group_metadata.log_start.index)
-            kept = group_metadata.with_voter_status(VoterStatus.KEPT).with_retained_log(())
-            put_metadata(batch, kept_number(group), kept)
-        put_metadata(batch, group, GroupMetadata(data_id, LOG_START, joined=group_metadata.joined).as_behind())
+            _move_log(engine, batch, replica_set_id, kept_number(replica_set_id), replica_metadata.log_start.index)
+            kept = replica_metadata.with_voter_status(VoterStatus.KEPT).with_retained_log(())
+            put_metadata(batch, kept_number(replica_set_id), kept)
+        put_metadata(
+            batch, replica_set_id, ReplicaMetadata(data_id, LOG_START, joined=replica_metadata.joined).as_behind()
+        )
         data_id += 1
 
     # The disk gets its new owner in the same commit, so that a crash leaves it either unchanged or prepared.
@@ -111,24 +114,24 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
     engine.commit(batch)
 
 
-def _can_continue(reader: Reader, group: GroupId, ring: Ring | None) -> bool:
-    """Return whether a replica can continue with its state. If the ring lacks the group, a hard state shows leader
-    mode.
+def _can_continue(reader: Reader, replica_set_id: ReplicaSetId, ring: Ring | None) -> bool:
+    """Return whether a replica can continue with its state. If the ring lacks the replica set, a hard state shows
+    leader mode.
     """
-    place = ring.place_of(group) if ring is not None else None
-    if group == METADATA_GROUP or place is None:
-        return group == METADATA_GROUP or reader.get(hard_state_key(group)) is not None
+    place = ring.place_of(replica_set_id) if ring is not None else None
+    if replica_set_id == METADATA_GROUP or place is None:
+        return replica_set_id == METADATA_GROUP or reader.get(hard_state_key(replica_set_id)) is not None
     return place.keyspace.settings.mode == "leader" or len(place.partition.replicas) == 1
 
 
-def _move_log(reader: Reader, batch: DiskBatch, group: GroupId, to: GroupId, after: Index) -> None:
-    for key, row in reader.scan(log_key(group, Index(after + 1)), log_range(group)[1]):
+def _move_log(reader: Reader, batch: DiskBatch, replica_set_id: ReplicaSetId, to: ReplicaSetId, after: Index) -> None:
+    for key, row in reader.scan(log_key(replica_set_id, Index(after + 1)), log_range(replica_set_id)[1]):
         batch.put(log_key(to, entry_log.decode_row(key, row).index), row)
-    entry_log.reset(batch, group)
+    entry_log.reset(batch, replica_set_id)
 
 
-def accept(engine: Engine) -> list[GroupId]:
-    """Accept the content of an older copy permanently. Return its groups, whose replicas vote and serve at once.
+def accept(engine: Engine) -> list[ReplicaSetId]:
+    """Accept the content of an older copy permanently. Return its replica sets, whose replicas vote and serve at once.
 
     Writes are lost that were only on this disk, and on others with older copies, after these copies were made. Raises
     Corruption or StorageFull.
@@ -136,25 +139,25 @@ def accept(engine: Engine) -> list[GroupId]:
     batch = DiskBatch(urgent=True)
     all_metadata = dict(load_all_metadata(engine))
     accepted = [
-        group
-        for group, group_metadata in all_metadata.items()
-        if group_metadata.voter_status == VoterStatus.RECOVERING and group_metadata.disk == BEHIND
+        replica_set_id
+        for replica_set_id, replica_metadata in all_metadata.items()
+        if replica_metadata.voter_status == VoterStatus.RECOVERING and replica_metadata.disk == BEHIND
     ]
 
-    for group in accepted:
-        kept = all_metadata.get(kept_number(group))
+    for replica_set_id in accepted:
+        kept = all_metadata.get(kept_number(replica_set_id))
         if kept is not None:
             # The records that were put aside replace what the replica has got since.
-            batch.put(deletion_key(all_metadata[group].data_id), b"")
-            entry_log.reset(batch, group)
-            _move_log(engine, batch, kept_number(group), group, kept.log_start.index)
-            delete_metadata(batch, kept_number(group))
-            put_metadata(batch, group, kept.with_voter_status(VoterStatus.VOTER))
+            batch.put(deletion_key(all_metadata[replica_set_id].data_id), b"")
+            entry_log.reset(batch, replica_set_id)
+            _move_log(engine, batch, kept_number(replica_set_id), replica_set_id, kept.log_start.index)
+            delete_metadata(batch, kept_number(replica_set_id))
+            put_metadata(batch, replica_set_id, kept.with_voter_status(VoterStatus.VOTER))
         else:
             # The replica may have voted in later terms than the copy shows, and must not vote in them again.
-            term = Term(load_hard_state(engine, group).term + _TERMS_SKIPPED)
-            put_metadata(batch, group, all_metadata[group].with_voter_status(VoterStatus.VOTER))
-            put_hard_state(batch, group, HardState(term, VOTE_USED))
+            term = Term(load_hard_state(engine, replica_set_id).term + _TERMS_SKIPPED)
+            put_metadata(batch, replica_set_id, all_metadata[replica_set_id].with_voter_status(VoterStatus.VOTER))
+            put_hard_state(batch, replica_set_id, HardState(term, VOTE_USED))
 
     if accepted:
         engine.commit(batch)

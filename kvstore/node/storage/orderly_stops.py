@@ -19,9 +19,9 @@ log entry and call, and 12 characters for each partition in tokens and cursors, 
 from collections.abc import Collection
 from typing import Final
 
-from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.ids import Index, Millis, NodeId, PartitionId
 from kvstore.node.members.liveness import Liveness
-from kvstore.storage.group_metadata import StopMark
+from kvstore.storage.replica_metadata import StopMark
 
 WAIT_MS_MAX: Final = 2_000
 """For this time after a start, requests wait for witnesses that are up. Then the replica takes a new actor."""
@@ -32,7 +32,7 @@ class OrderlyStops:
 
     def __init__(self, liveness: Liveness) -> None:
         self._liveness = liveness
-        self._opened: set[GroupId] = set()
+        self._opened: set[PartitionId] = set()
         self._waits_until = Millis(0)
 
     # ── stop ──
@@ -59,16 +59,16 @@ class OrderlyStops:
 
     # ── start ──
 
-    def follows(self, group: GroupId, boot: int) -> bool:
+    def follows(self, partition_id: PartitionId, boot: int) -> bool:
         """Return whether nothing has run on a replica since that start of the node. Call it before `take`."""
         history = self._liveness.history
-        return history is not None and boot == history.previous_boot and group not in self._opened
+        return history is not None and boot == history.previous_boot and partition_id not in self._opened
 
-    def take(self, group: GroupId, mark: StopMark | None, log_end: Index, now: Millis) -> StopMark | None:
+    def take(self, partition_id: PartitionId, mark: StopMark | None, log_end: Index, now: Millis) -> StopMark | None:
         """Return the stored mark of a replica that is opened, if nothing has run on this folder since it was made."""
         history = self._liveness.history
-        is_reopened = group in self._opened
-        self._opened.add(group)
+        is_reopened = partition_id in self._opened
+        self._opened.add(partition_id)
         if mark is None or history is None or is_reopened:
             return None
         self._waits_until = Millis(now + WAIT_MS_MAX)

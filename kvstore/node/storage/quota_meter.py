@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from kvstore.core.causality import decode, fully_expired_at
 from kvstore.core.checksummed import CHECKSUM_BYTES
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Instant, KeyspaceId, Millis, NodeId
+from kvstore.core.ids import Instant, KeyspaceId, Millis, NodeId, PartitionId
 from kvstore.core.watch_groups import quota_of
 from kvstore.node.leader.rows.row_format import expiry_of
 from kvstore.node.members.liveness import Liveness
@@ -132,9 +132,9 @@ class KeyspaceSize:
         self.keyspace = keyspace
         self.inherited_bytes = inherited_bytes
         """The size of one copy before a split. It counts until the new partitions are measured."""
-        self.replicas: dict[GroupId, ReplicaSize] = {}
+        self.replicas: dict[PartitionId, ReplicaSize] = {}
         """The partitions of the latest pass."""
-        self.prefixes: dict[bytes, GroupId] = {}
+        self.prefixes: dict[bytes, PartitionId] = {}
         """The prefixes of their rows."""
         self.reported = ReportedSizes()
 
@@ -143,7 +143,7 @@ class KeyspaceSize:
         if (self.replicas or len(self.reported.by_partition) == len(self.keyspace.partitions)) and not lacks_reports:
             self.inherited_bytes = 0
 
-    def to_report(self, wall: Millis) -> dict[GroupId, int]:
+    def to_report(self, wall: Millis) -> dict[PartitionId, int]:
         """Return the sizes of this node's partitions. An incomplete one must not replace the inherited size."""
         return {
             partition: replica.at(wall)
@@ -275,11 +275,11 @@ class QuotaMeter:
         mode = size.keyspace.settings.mode
         replicas = {}
         prefixes = {}
-        for group in (partition.group for partition in size.keyspace.partitions):
-            if (data_id := self._replicas.data_id_of(group)) is not None:
+        for partition_id in (partition.id for partition in size.keyspace.partitions):
+            if (data_id := self._replicas.data_id_of(partition_id)) is not None:
                 scan = TableScan(self._engine, VALUE, data_id)
-                replicas[group] = ReplicaSize(scan, mode, self._now.wall, size.replicas.get(group))
-                prefixes[value_prefix(data_id)] = group
+                replicas[partition_id] = ReplicaSize(scan, mode, self._now.wall, size.replicas.get(partition_id))
+                prefixes[value_prefix(data_id)] = partition_id
             yield 1, 0  # finding a partition costs as much as reading a row
 
         # From here on, flushes are counted for the new replicas.

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from statistics import median_high
 from typing import Final, NamedTuple
 
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, PartitionId
 
 REPORT_INTERVAL_MS: Final = 500
 REPORT_AGE_MS_MAX: Final = 3_000
@@ -21,18 +21,18 @@ REPORT_AGE_MS_MAX: Final = 3_000
 
 class _Report(NamedTuple):
     received_at: Millis
-    sizes: Mapping[GroupId, int]
+    sizes: Mapping[PartitionId, int]
 
 
 class ReportedSizes:
     """The latest report of each node about one keyspace."""
 
     def __init__(self) -> None:
-        self.by_partition: dict[GroupId, int] = {}
+        self.by_partition: dict[PartitionId, int] = {}
         """The result of `combine`, in bytes."""
         self._reports: dict[str, _Report] = {}
 
-    def add(self, now: Millis, node: str, sizes: Mapping[GroupId, int]) -> None:
+    def add(self, now: Millis, node: str, sizes: Mapping[PartitionId, int]) -> None:
         self._reports[node] = _Report(now, sizes)
 
     def combine(self, now: Millis) -> None:

@@ -10,9 +10,9 @@ and votes that it had given, and does not show it. Only peers can detect it. The
 * Each node keeps the latest such position of each peer, and returns it with its own heartbeats. It also stores these
   positions (`PeerDisks`), so that they are still known after a stop of all nodes.
 * A node whose disk does not have the position that a peer knows, written by the same boot, is *behind*. The peer
-  ignores its messages for groups. The node itself stops at once, takes a new incarnation in its manifest, and starts
-  again. All its replicas then keep what they have but start as RECOVERING, as after the loss of a disk: they do not
-  vote, acknowledge or count until they have caught up (`replication/raft/recovery.py`,
+  ignores its messages for replica sets. The node itself stops at once, takes a new incarnation in its manifest, and
+  starts again. All its replicas then keep what they have but start as RECOVERING, as after the loss of a disk: they do
+  not vote, acknowledge or count until they have caught up (`replication/raft/recovery.py`,
   `replication/leaderless/rebuild.py`, `replication/multileader/state_transfer.py`).
 * A disk is also behind if all replicas of the node have recovered on another one since, as when it started once
   without its volume. The peers then record the position REPLACED for all its earlier disks. If a replica could not

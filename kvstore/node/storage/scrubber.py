@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis
+from kvstore.core.ids import METADATA_PARTITION, NEVER, Instant, Millis, PartitionId
 from kvstore.node.config import StorageConfig
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas.registry import Replicas
@@ -52,7 +52,7 @@ class ScrubStatus(msgspec.Struct, frozen=True):
 class _ScrubPass:
     """One pass through all partitions."""
 
-    def __init__(self, partitions: Iterator[GroupId], began: Millis) -> None:
+    def __init__(self, partitions: Iterator[PartitionId], began: Millis) -> None:
         self.partitions_left = partitions
         self.is_complete = False
         self.began = began
@@ -67,7 +67,7 @@ class _ScrubPass:
 class _Position(NamedTuple):
     """The next row to read: of a partition or the metadata, in a table of its state, from this row key on."""
 
-    partition: GroupId
+    partition: PartitionId
     data_id: int
     table: int
     """An index into `STATE_TABLES`."""
@@ -111,9 +111,9 @@ class Scrubber:
         """At `wake_at`: begin a pass, or read the next slice."""
         now = out.now.monotonic
         if self._pass is None:
-            partitions = [each.group for keyspace in replicas.metadata.keyspaces for each in keyspace.partitions]
+            partitions = [each.id for keyspace in replicas.metadata.keyspaces for each in keyspace.partitions]
             first = self._boot // 100 % max(1, len(partitions))
-            self._pass = _ScrubPass(chain([METADATA_GROUP], partitions[first:], partitions[:first]), now)
+            self._pass = _ScrubPass(chain([METADATA_PARTITION], partitions[first:], partitions[:first]), now)
         size = self._slice(out, replicas, self._pass)
         self._free_at = max(self._free_at, float(now)) + size / self._bytes_per_ms
         self.wake_at = Millis(int(self._free_at) + 1)
@@ -191,7 +191,7 @@ class Scrubber:
             out.reply(handle, AdminResult(msgspec.json.encode(result)))
 
 
-def _repair_row(out: StepOutput, replicas: Replicas, partition: GroupId, key: bytes, error: Corruption) -> bool:
+def _repair_row(out: StepOutput, replicas: Replicas, partition: PartitionId, key: bytes, error: Corruption) -> bool:
     """Have a damaged row repaired. Return whether that is possible."""
     replica = replicas.touch_partition(partition)
     if isinstance(replica, MetadataGroup):

@@ -17,13 +17,13 @@ from typing import NamedTuple
 import msgspec
 
 from kvstore.core.checksummed import verified_body, with_checksum
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.node.snapshots.parts import OWN_ROWS
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.feed_archive import FeedArchive
-from kvstore.storage.group_metadata import NO_DATA, PartitionRow, delete_partition, load_all_metadata
 from kvstore.storage.keys import DELETING, STATE_TABLES, deletion_key, table_range
 from kvstore.storage.prefetch import Span
+from kvstore.storage.replica_metadata import NO_DATA, PartitionRow, delete_partition, load_all_metadata
 
 DELETED_ROWS_PER_BATCH = 1_000
 DELETED_STATES_PER_BATCH = 64
@@ -33,7 +33,7 @@ DELETED_ROW_BYTES = 16 << 10
 """The search for the end of a slice reads the values. So a row counts once more for each part of this size."""
 _MARKERS_END = DELETING + b"\xff" * 5
 """Above the keys of all markers, in which a data id has four bytes."""
-_STAGED = msgspec.msgpack.Decoder(tuple[int, GroupId, PartitionRow])
+_STAGED = msgspec.msgpack.Decoder(tuple[int, PartitionId, PartitionRow])
 
 
 class _StagedPartition(NamedTuple):
@@ -50,7 +50,7 @@ class StateStore:
         self._engine = engine
         self._next_data_id = next_data_id
         self._to_delete: deque[int] = deque()
-        self._staged: dict[int, dict[GroupId, _StagedPartition]] = {}
+        self._staged: dict[int, dict[PartitionId, _StagedPartition]] = {}
         """The partitions of each snapshot that is being received, by the data id of the snapshot."""
         self._load_deletions()
 
@@ -71,7 +71,7 @@ class StateStore:
 
     # ── staged partitions ──
 
-    def stage_partition(self, batch: DiskBatch, staging: int, partition: GroupId, row: PartitionRow) -> None:
+    def stage_partition(self, batch: DiskBatch, staging: int, partition: PartitionId, row: PartitionRow) -> None:
         """Add an empty partition to the snapshot with the data id `staging`. Its rows are deleted with that id."""
         self.unstage_partition(batch, staging, partition)
         data_id = self.new_data_id()
@@ -80,18 +80,18 @@ class StateStore:
         self._staged.setdefault(staging, {})[partition] = _StagedPartition(data_id, row)
         batch.put(deletion_key(data_id), with_checksum(msgspec.msgpack.encode((staging, partition, row))))
 
-    def unstage_partition(self, batch: DiskBatch, staging: int, partition: GroupId) -> None:
+    def unstage_partition(self, batch: DiskBatch, staging: int, partition: PartitionId) -> None:
         """Delete a partition of a snapshot, if it has it."""
         if partition in self._staged.get(staging, ()):
             self.schedule_deletion(batch, self._staged[staging].pop(partition).data_id)
 
-    def staged_data_id(self, staging: int, partition: GroupId) -> int:
+    def staged_data_id(self, staging: int, partition: PartitionId) -> int:
         """Return the data id for the rows of a partition in a snapshot. `OWN_ROWS` stands for the group's own."""
         if partition == OWN_ROWS:
             return staging
         return self._staged[staging][partition].data_id
 
-    def keep_partitions(self, batch: DiskBatch, staging: int) -> dict[GroupId, PartitionRow]:
+    def keep_partitions(self, batch: DiskBatch, staging: int) -> dict[PartitionId, PartitionRow]:
         """Return the partitions of a complete snapshot, and keep their rows."""
         staged = self._staged.pop(staging, {})
         for data_id, _ in staged.values():
@@ -111,7 +111,9 @@ class StateStore:
         for staged, _ in self._staged.pop(data_id, {}).values():
             self.schedule_deletion(batch, staged)
 
-    def delete_partition(self, batch: DiskBatch, partition: GroupId, row: PartitionRow, archive: FeedArchive) -> None:
+    def delete_partition(
+        self, batch: DiskBatch, partition: PartitionId, row: PartitionRow, archive: FeedArchive
+    ) -> None:
         """Delete the row and the archive of a partition in a shared group, and schedule the deletion of its state."""
         delete_partition(batch, partition, row)
         archive.discard(batch, partition)

@@ -54,7 +54,7 @@ class WriteAdmission:
         fits = not space.is_full and WRITES_PER_BYTE * size_bytes <= space.free_bytes
         space.was_short |= not fits
         # This check comes first: if another node can take over as the leader, the client is to retry.
-        self._health.check_write(place.partition.group, fits)
+        self._health.check_write(place.partition.id, fits)
         if not fits:
             raise StorageFull(
                 f"nothing was written: on {self._me} the disk is full or the storage limit "
@@ -62,7 +62,7 @@ class WriteAdmission:
             )
 
         is_at_limit = space.exceeds_unflushed_limit or size_bytes > space.unflushed_bytes_left
-        if is_at_limit and not space.is_light(place.partition.carrier or place.partition.group, size_bytes):
+        if is_at_limit and not space.is_light(place.partition.shared_group or place.partition.id, size_bytes):
             raise Overloaded("applied writes wait for the disk", retry_after_ms=50)
 
         # The figures are not measured for every write, so each admitted one is counted until the next measurement.

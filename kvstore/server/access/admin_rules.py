@@ -6,7 +6,7 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from kvstore.core.errors import PermissionDenied
-from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.core.ids import METADATA_GROUP, METADATA_PARTITION, PartitionId
 from kvstore.core.rights import ALL_RIGHTS, Right
 from kvstore.core.staged_names import final_name, is_staged
 from kvstore.core.text_format import quoted
@@ -112,9 +112,11 @@ def _partition_admin(caller: Caller, node: Node, request: Any) -> None:
     if caller.allows(ADMIN):
         return
     caller.check()
-    group = GroupId(request.group)
-    if group == METADATA_GROUP or not caller.allows(ADMIN, node.replicas.place_of(group).keyspace.name):
-        raise caller.denied(f"admin on the keyspace of partition {group}")
+    partition_id = PartitionId(request.group)
+    if partition_id == METADATA_PARTITION or not caller.allows(
+        ADMIN, node.replicas.place_of(partition_id).keyspace.name
+    ):
+        raise caller.denied(f"admin on the keyspace of partition {partition_id}")
 
 
 def _restore_page(caller: Caller, node: Node, request: pb.RestorePageRequest) -> None:

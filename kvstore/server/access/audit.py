@@ -44,13 +44,13 @@ class RecentCalls:
 
     def is_repeated(self, action: str, request: Message, user: str) -> bool:
         """Record a call. The mark of the metadata group begins a backup, and never counts as repeated."""
-        group = getattr(request, "group", METADATA_GROUP)
-        if action not in REPEATED or (action == "backup_mark" and group == METADATA_GROUP):
+        partition_id = getattr(request, "group", METADATA_GROUP)
+        if action not in REPEATED or (action == "backup_mark" and partition_id == METADATA_GROUP):
             return False
         if time.monotonic() - self._since > REPEAT_S or len(self._calls) > REMEMBERED_MAX:
             self._since = time.monotonic()
             self._calls.clear()
-        call = (user, client_address.get(), action, group)
+        call = (user, client_address.get(), action, partition_id)
         is_known = call in self._calls
         self._calls.add(call)
         return is_known

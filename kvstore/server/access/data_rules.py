@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvstore.core.causal_commits import CausalCommits
 from kvstore.core.commands import Command, CommandBatch, FingerprintedBatch, Kind, PutBatch
 from kvstore.core.errors import InvalidRequest, PermissionDenied
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.rights import ALL_RIGHTS, NO_RIGHTS, Right
 from kvstore.core.staged_names import owner_name
 from kvstore.core.text_format import quoted
@@ -67,12 +67,12 @@ _ALL_KEYS: Final = ((b"", b""),)
 class DataRules:
     """Checks the requests of one caller. All methods raise PermissionDenied, or another KvError."""
 
-    __slots__ = ("_caller", "_groups", "_rights", "_runtime")
+    __slots__ = ("_caller", "_replicas", "_rights", "_runtime")
 
     def __init__(self, caller: Caller, runtime: "NodeRuntime") -> None:
         self._caller = caller
         self._runtime = runtime
-        self._groups = runtime.node.replicas
+        self._replicas = runtime.node.replicas
         self._rights = caller.rights
 
     def check(self, request: DataRequest) -> None:
@@ -84,7 +84,7 @@ class DataRules:
 
     def _keyspace_of(self, partition: int) -> str:
         """Return the keyspace of a partition. The error does not name a keyspace that the caller has no rights in."""
-        name = self._groups.place_of(GroupId(partition)).keyspace.name
+        name = self._replicas.place_of(PartitionId(partition)).keyspace.name
         readable = self._rights.ranges(READ, name)
         writable = self._rights.ranges(WRITE, name)
         if readable == writable == _ALL_KEYS:
@@ -117,7 +117,7 @@ class DataRules:
         state = parse_state_key(key) if keyspace == WATCH_GROUPS else None
         if state is None:
             return False
-        watched = self._groups.metadata.keyspaces.by_any_id(state.keyspace)
+        watched = self._replicas.metadata.keyspaces.by_any_id(state.keyspace)
         names = (state.group, state.group.replace(b":", b"/"))
         return watched is not None and any(self._caller.allows(READ, watched.name, name) for name in names)
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 QUERY_MS_MAX: Final = 2_000
 
 
-class _GroupReport(msgspec.Struct):
+class _PartitionReport(msgspec.Struct):
     group: int
     standing: str
 
@@ -32,7 +32,7 @@ class _NodeReport(msgspec.Struct):
     """Fields that the status report of every version has."""
 
     epoch: int
-    groups: list[_GroupReport]
+    groups: list[_PartitionReport]
 
 
 class Freshness:
@@ -58,7 +58,7 @@ class Freshness:
         node = self._runtime.node
         if not node.replicas.metadata.epoch:
             return
-        if node.replicas.metadata_group.group_metadata.is_recovering and not self._has_caught_up:
+        if node.replicas.metadata_group.replica_metadata.is_recovering and not self._has_caught_up:
             self._compare_with_peers()
         if self.bound_ms and (leader := node.leader_of(METADATA_GROUP)) is not None:
             on_epoch = partial(self._on_epoch, self._runtime.now().monotonic + self.bound_ms)
@@ -86,4 +86,4 @@ class Freshness:
     def _on_status(self, peer: NodeId, answer: Answer) -> None:
         if isinstance(answer, AdminResult):
             report = msgspec.json.decode(answer.json, type=_NodeReport)
-            self._peer_epochs[peer] = report.epoch if _GroupReport(METADATA_GROUP, "voter") in report.groups else 0
+            self._peer_epochs[peer] = report.epoch if _PartitionReport(METADATA_GROUP, "voter") in report.groups else 0

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from kvstore.core.causality import Sibling
 from kvstore.core.errors import Corruption, MalformedFrame
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.rights import ALL_RIGHTS, Right
 from kvstore.core.text_format import quoted
 from kvstore.node.causal.client_records import checked_commit, checked_record
@@ -28,7 +28,7 @@ from kvstore.server.access.stamps import ms_ahead
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime
 
-Messages = list[tuple[GroupId, Message]]
+Messages = list[tuple[PartitionId, Message]]
 
 
 def check_offline_leader(caller: Caller, keyspace: str, prefix: bytes) -> None:
@@ -45,40 +45,44 @@ async def admit_sync_messages(caller: Caller, runtime: "NodeRuntime", messages: 
     while True:
         try:
             writes = [
-                (group, _checked_siblings(caller, runtime.node.replicas, group, each)) for group, each in messages
+                (partition_id, _checked_siblings(caller, runtime.node.replicas, partition_id, each))
+                for partition_id, each in messages
             ]
         except Corruption as error:
             raise MalformedFrame(str(error)) from error
-        ahead_ms = max((ms_until_due(runtime, group, siblings) for group, siblings in writes), default=0)
+        ahead_ms = max((ms_until_due(runtime, partition_id, siblings) for partition_id, siblings in writes), default=0)
         if not ahead_ms or caller.rights is ALL_RIGHTS:
-            return [(group, _with_own_ids(caller, runtime.node.replicas, group, each)) for group, each in messages]
+            return [
+                (partition_id, _with_own_ids(caller, runtime.node.replicas, partition_id, each))
+                for partition_id, each in messages
+            ]
         await asyncio.sleep(ahead_ms / 1000)
 
 
-def ms_until_due(runtime: "NodeRuntime", group: GroupId, writes: list[Sibling]) -> int:
+def ms_until_due(runtime: "NodeRuntime", partition_id: PartitionId, writes: list[Sibling]) -> int:
     """Return the milliseconds until the clock of a node or of the partition has reached the stamps of these writes.
     Raises ClockTooFarAhead.
     """
     stamp = Stamp(max((each.stamp for each in writes), default=0))
-    partition = runtime.node.replicas.multileader_partition(group)
+    partition = runtime.node.replicas.multileader_partition(partition_id)
     if partition is not None and wall_of(stamp) <= wall_of(partition.replica.clock.latest):
         return 0
     return ms_ahead(runtime.node, runtime.now().wall, stamp)
 
 
-def _with_own_ids(caller: Caller, groups: Replicas, group: GroupId, message: Message) -> Message:
+def _with_own_ids(caller: Caller, replicas: Replicas, partition_id: PartitionId, message: Message) -> Message:
     """Give the writes the operation ids of the user. A leader of all keys may forward the writes of others."""
-    if not isinstance(message, Commits) or caller.has_all_keys(groups.place_of(group).keyspace.name):
+    if not isinstance(message, Commits) or caller.has_all_keys(replicas.place_of(partition_id).keyspace.name):
         return message
     return replace(message, commits=[commit_with_ids_of(caller.name, data) for data in message.commits])
 
 
-def _checked_siblings(caller: Caller, groups: Replicas, group: GroupId, message: Message) -> list[Sibling]:
+def _checked_siblings(caller: Caller, replicas: Replicas, partition_id: PartitionId, message: Message) -> list[Sibling]:
     """Check a message, and return its writes.
 
     Hash trees and records of a state transfer cover all keys. A leader with a prefix neither requests nor sends them.
     """
-    settings = groups.place_of(group).keyspace.settings
+    settings = replicas.place_of(partition_id).keyspace.settings
     if isinstance(message, Commits):
         commits = [checked_commit(data, merges=settings.merges) for data in message.commits]
         if not caller.has_all_keys(settings.name):

@@ -27,7 +27,7 @@ from kvstore.core.errors import (
     reason_of,
 )
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId, ReplicaSetId
 from kvstore.core.staged_names import check_not_intents
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.config import LimitsConfig
@@ -257,19 +257,19 @@ class AdminApi(AccessApi, BackupApi):
         if request.to and NodeId(request.to) not in self._ring().nodes:
             raise InvalidRequest(f"there is no node {request.to!r}")
         if request.hand_over:
-            await self._hand_over(GroupId(request.group), request.to, deadline_ms)
+            await self._hand_over(PartitionId(request.group), request.to, deadline_ms)
         else:
-            await self._submit(TransferRequest(GroupId(request.group), request.to), deadline_ms)
+            await self._submit(TransferRequest(PartitionId(request.group), request.to), deadline_ms)
 
-    async def _hand_over(self, partition: GroupId, to: str, deadline_ms: int) -> None:
+    async def _hand_over(self, partition: PartitionId, to: str, deadline_ms: int) -> None:
         """Hand a partition over and wait for the end. Raises Unavailable if it was cancelled."""
         if not Feature.SHARED_GROUPS.is_at(self._settled_level()):
             raise InvalidRequest("a hand-over needs format level 2: `kvstore cluster level` shows what it waits for")
         epoch = int(await self._submit(HandOverRequest(partition, to), deadline_ms))
-        groups = self._host.node.replicas
+        replicas = self._host.node.replicas
 
         def has_ended(ring: Ring) -> bool:
-            hand_over = groups.metadata.hand_over
+            hand_over = replicas.metadata.hand_over
             return ring.epoch >= epoch and (hand_over is None or hand_over.partition != partition)
 
         await self.wait_for_ring(has_ended, deadline_ms)
@@ -299,7 +299,7 @@ class AdminApi(AccessApi, BackupApi):
         require_level(Feature.MEMBER_CHANGES, self._settled_level())
         if not request.replicas:
             raise InvalidRequest("a partition needs at least one replica")
-        await self._commit(ChangeReplicasRequest(GroupId(request.group), tuple(request.replicas)), deadline_ms)
+        await self._commit(ChangeReplicasRequest(ReplicaSetId(request.group), tuple(request.replicas)), deadline_ms)
 
     async def recover(self, request: pb.RecoverRequest, deadline_ms: int) -> pb.RecoverReply:
         recovery = Recovery(self._host, self._submit, list(request.lost_nodes), deadline_ms)
@@ -392,7 +392,7 @@ class AdminApi(AccessApi, BackupApi):
         node = self._host.node
         keyspace = ring.keyspaces.get(name)
         partitions = () if keyspace is None else keyspace.partitions
-        return all(node.replicas.raft_group(part.group) is None or node.leader_of(part.group) for part in partitions)
+        return all(node.replicas.raft_group(part.id) is None or node.leader_of(part.id) for part in partitions)
 
     async def wait_for_ring(self, is_reached: Callable[[Ring], bool], deadline_ms: int) -> None:
         """Wait until this node's ring satisfies `is_reached`. The leader of group 0 has applied the change before.

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from kvstore.core.commands import Status, decode_results
 from kvstore.core.errors import ChangeIncomplete, KvError, MalformedFrame, Unavailable, UnknownKeyspace, reason_of
 from kvstore.core.format_levels import Feature
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import DecisionForgotten
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
@@ -102,7 +102,7 @@ class DropPreparation:
         async def ask_each() -> None:
             while all(found) and (partition := next(partitions, None)) is not None:
                 until = min(ends_at, now() + each_s)
-                found.add(await _has_delivered(self._host, partition.group, keyspace.revision, until))
+                found.add(await _has_delivered(self._host, partition.id, keyspace.revision, until))
 
         await asyncio.gather(*(ask_each() for _ in keyspace.partitions[:PARTITIONS_AT_ONCE]))
         if False in found:
@@ -118,7 +118,7 @@ class DropPreparation:
         return ""
 
 
-async def _has_delivered(host: NodeHandle, partition: GroupId, revision: int, ends_at: float) -> bool | None:
+async def _has_delivered(host: NodeHandle, partition: PartitionId, revision: int, ends_at: float) -> bool | None:
     """Return whether the partition has delivered its earlier decisions by this time; None if it never answered."""
     query = WriteRequest(partition, encode(DecisionForgotten([], revision)), Acks.MAJORITY)
     began = 0  # a stamp after those of all earlier decisions

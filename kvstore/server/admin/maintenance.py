@@ -140,7 +140,7 @@ async def _compare(handle: NodeHandle, work: RepairJob, check: bool, ends_at: fl
         if left_ms <= 0:
             results = [ComparedPeer(peer, "not started: the deadline was too short") for peer in peers]
         else:
-            repair_request = RepairRequest(work.partition.group, node, peers, check)
+            repair_request = RepairRequest(work.partition.id, node, peers, check)
             results = _decode_comparisons(node, peers, await handle.request(repair_request, left_ms))
 
         pairs += [
@@ -187,7 +187,7 @@ async def why_not_gc(handle: NodeHandle, ring: Ring, request: pb.WhyNotGcRequest
     partition = keyspace.partitions[keyspace.partition_of(request.key)]
     collectors = partition.replicas if keyspace.settings.mode == "multileader" else partition.replicas[:1]
     for collector in collectors:
-        answer = await handle.request(WhyNotGcRequest(partition.group, collector, request.key), deadline_ms)
+        answer = await handle.request(WhyNotGcRequest(partition.id, collector, request.key), deadline_ms)
         if not (isinstance(answer, Failure) and answer.code == NoLeader.code):
             break
 
@@ -210,8 +210,8 @@ async def read_replica(
     """Ask a node for its own copy of a key. Raises UnknownKeyspace, or the error of that node."""
     keyspace = ring.keyspace(request.keyspace)
     check_key(request.key)
-    group = keyspace.partitions[keyspace.partition_of(request.key)].group
-    answer = await handle.request(KeyCopyRequest(group, request.node, request.key), deadline_ms)
+    partition_id = keyspace.partitions[keyspace.partition_of(request.key)].id
+    answer = await handle.request(KeyCopyRequest(partition_id, request.node, request.key), deadline_ms)
     if isinstance(answer, Failure):
         raise answer.error()
     assert isinstance(answer, AdminResult), "a node answers this request with AdminResult"
@@ -285,9 +285,10 @@ async def list_conflicts(
     operation = _parse_operation(request.operation) if request.operation else None
 
     names = _members(ring)
-    groups = _groups(keyspace)
+    partition_ids = _partition_ids(keyspace)
     queries = [
-        ConflictsRequest(name, groups, request.prefix, request.before, request.limit, operation) for name in names
+        ConflictsRequest(name, partition_ids, request.prefix, request.before, request.limit, operation)
+        for name in names
     ]
     pages = await asyncio.gather(*(_fetch_page(handle, query, deadline_ms) for query in queries))
 
@@ -327,14 +328,14 @@ async def count_conflicts(
     handle: NodeHandle, ring: Ring, request: pb.CountConflictsRequest, deadline_ms: int
 ) -> pb.CountConflictsReply:
     """Count lost values by reason, each once. Raises UnknownKeyspace."""
-    groups = _groups(ring.keyspace(request.keyspace))
+    partition_ids = _partition_ids(ring.keyspace(request.keyspace))
     ends_at = now() + deadline_ms / 1000
     reasons: dict[OperationId, Reason] = {}
 
     async def is_read(name: str) -> bool:
         before = 0
         while True:
-            page_request = ConflictsRequest(name, groups, request.prefix, before, brief=True)
+            page_request = ConflictsRequest(name, partition_ids, request.prefix, before, brief=True)
             page = await _fetch_page(handle, page_request, int((ends_at - now()) * 1000))
             if page is None:
                 return False
@@ -359,10 +360,10 @@ async def _fetch_page(handle: NodeHandle, request: ConflictsRequest, left_ms: in
     return _PAGES.decode(answer.json) if isinstance(answer, AdminResult) else None
 
 
-def _groups(keyspace: Keyspace) -> list[int]:
+def _partition_ids(keyspace: Keyspace) -> list[int]:
     """Return the present and former partitions. An entry from before a split names one of that time."""
-    former = [group for ancestor in keyspace.ancestors for group in ancestor.groups]
-    return former + [partition.group for partition in keyspace.partitions]
+    former = [partition_id for ancestor in keyspace.ancestors for partition_id in ancestor.partition_ids]
+    return former + [partition.id for partition in keyspace.partitions]
 
 
 def _parse_operation(text: str) -> OperationId:

@@ -8,7 +8,7 @@ import msgspec
 
 from kvstore.core.errors import InvalidRequest, KvError, NotReady, OutcomeUnknown, reason_of
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.ids import METADATA_GROUP, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, RaftGroupId
 from kvstore.node.requests.cluster_requests import ForceVoterRequest, InventoryRequest, RecoverRequest
 from kvstore.node.requests.messages import Request
 from kvstore.placement.recovery_plan import GroupRecovery, Inventory, RecoveryPlan, plan_recovery
@@ -85,7 +85,7 @@ class Recovery:
 
     async def _force(self, recovery: GroupRecovery, change: int) -> None:
         (node,) = recovery.after
-        group = recovery.group
+        group = RaftGroupId(recovery.group)
         states = {name: each.replicas[group] for name, each in self._inventories.items() if group in each.replicas}
         term = max((state.term for state in states.values()), default=0)
         last = states[node].last if group == METADATA_GROUP else None

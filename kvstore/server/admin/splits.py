@@ -107,7 +107,7 @@ class SplitCall:
         ends_at = now() + min(COUNT_MS_MAX, self._deadline_ms // 4) / 1000
         total = RowCount(0, 0, b"")
         while (left_ms := int((ends_at - now()) * 1000)) > 0:
-            answer = await self._host.request(CountRowsRequest(node, partition.group, total.upto), left_ms)
+            answer = await self._host.request(CountRowsRequest(node, partition.id, total.upto), left_ms)
             if not isinstance(answer, AdminResult):
                 break
             page = msgspec.json.decode(answer.json, type=RowCount)

@@ -1,4 +1,4 @@
-"""Answers "may this node stop now?": whether every group with a replica on it keeps its quorum without it (pure).
+"""Answers "may this node stop now?": whether every replica set with a replica on it keeps its quorum without it (pure).
 
 The answer comes from the ring and the status reports of all nodes. Another replica counts only if its node answers, has
 all its data, can write to its disk and is not far behind. The answer reserves nothing, so ask for one node at a time.
@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.placement.keyspaces import Settings, majority_of
 from kvstore.placement.plan_review import shortened_list
@@ -61,11 +61,11 @@ def _faults(ring: Ring, reports: Sequence[Report], failing_disks: Collection[str
 
 
 def _far_behind(report: Report) -> Iterator[str]:
-    for group in report["groups"]:
-        yield from (name for name, lag in group.get("lag", {}).items() if lag > LAG_MAX)
-        for follower in group["followers"]:
+    for entry in report["groups"]:
+        yield from (name for name, lag in entry.get("lag", {}).items() if lag > LAG_MAX)
+        for follower in entry["followers"]:
             needs_copy = follower["recovering"] or follower["pace"] == ProgressState.SNAPSHOT.value
-            if needs_copy or group["commit"] - follower["match"] > LAG_MAX:
+            if needs_copy or entry["commit"] - follower["match"] > LAG_MAX:
                 yield follower["node"]
 
 
@@ -73,15 +73,15 @@ def _quorums(ring: Ring) -> Iterator[_Quorum]:
     for voters in _replica_sets(ring, METADATA_GROUP, ring.voters):
         yield _Quorum("the metadata group", voters, majority_of(len(voters)))
     for keyspace in ring.keyspaces:
-        groups = {partition.carrier or partition.group: partition.replicas for partition in keyspace.partitions}
-        for group, present in groups.items():
-            for replicas in _replica_sets(ring, group, present):
+        nodes_by_id = {partition.shared_group or partition.id: partition.replicas for partition in keyspace.partitions}
+        for replica_set_id, present in nodes_by_id.items():
+            for replicas in _replica_sets(ring, replica_set_id, present):
                 yield _Quorum(f"keyspace {keyspace.name}", replicas, _quorum_size(keyspace.settings, len(replicas)))
 
 
-def _replica_sets(ring: Ring, group: GroupId, present: tuple[NodeId, ...]) -> list[tuple[NodeId, ...]]:
-    """A group that moves needs a quorum of both its old and its new replicas."""
-    change = change_of(ring.changes, group)
+def _replica_sets(ring: Ring, replica_set_id: ReplicaSetId, present: tuple[NodeId, ...]) -> list[tuple[NodeId, ...]]:
+    """A replica set that moves needs a quorum of both its old and its new replicas."""
+    change = change_of(ring.changes, replica_set_id)
     return [present] if change is None else [change.before, change.after]
 
 

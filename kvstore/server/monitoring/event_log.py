@@ -100,11 +100,11 @@ class ClusterEventLog:
 
         running = moves_status(node.replicas, node.metadata_leader) if metadata.changes else ()
         moves = {move.group: move for move in running}
-        for group in sorted(self._moves.keys() - moves.keys()):
-            self._log(INFO, "the move of %s has ended", self._moves.pop(group))
-        for group in sorted(moves.keys() - self._moves.keys()):
-            move = moves[group]
-            self._moves[group] = move.what
+        for partition_id in sorted(self._moves.keys() - moves.keys()):
+            self._log(INFO, "the move of %s has ended", self._moves.pop(partition_id))
+        for partition_id in sorted(moves.keys() - self._moves.keys()):
+            move = moves[partition_id]
+            self._moves[partition_id] = move.what
             self._log(INFO, "%s moves from %s to %s", move.what, " ".join(move.before), " ".join(move.after))
 
     def _log_keyspaces(self, older: KeyspaceTable, keyspaces: KeyspaceTable) -> None:
@@ -221,10 +221,10 @@ class ClusterEventLog:
         """Log keys that have reached the warning level of siblings, each once."""
         for host in node.replicas.leaderless_partitions():
             for key, count in host.replica.sibling_counter.keys.items():
-                if (host.group, key) not in self._reported_keys:
-                    self._reported_keys.add((host.group, key))
+                if (host.id, key) not in self._reported_keys:
+                    self._reported_keys.add((host.id, key))
                     self._log(
                         WARNING,
                         "key %s of group %d has %d siblings: its writers do not send the version that they read, or do "
-                        "not merge siblings; from 100 siblings on writes are refused", quoted(key), host.group, count,
+                        "not merge siblings; from 100 siblings on writes are refused", quoted(key), host.id, count,
                     )  # fmt: skip

@@ -36,6 +36,6 @@ def keyspace_metrics(node: "Node") -> Iterator[Metric]:
     )
     shared = listed_partitions(replicas.metadata)
     for host in chain(replicas.raft_groups(), replicas.leaderless_partitions(), replicas.multileader_partitions()):
-        for place in shared.get(host.group) or filter(None, [keyspaces.place_of(host.group)]):
-            names.add_metric([str(host.group), place.keyspace.name, str(place.number), place.keyspace.settings.mode], 1)
+        for place in shared.get(host.id) or filter(None, [keyspaces.place_of(host.id)]):
+            names.add_metric([str(host.id), place.keyspace.name, str(place.number), place.keyspace.settings.mode], 1)
     yield names

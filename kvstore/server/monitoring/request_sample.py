@@ -12,7 +12,7 @@ from time import monotonic
 from typing import Final
 
 from kvstore.core.errors import KvError
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.staged_names import owner_name
 from kvstore.core.text_format import printable
@@ -38,7 +38,7 @@ _Name = tuple[str, str]
 class RequestSample:
     """`keyspace_of` returns the name of a partition's keyspace, or raises KvError."""
 
-    def __init__(self, keyspace_of: Callable[[GroupId], str], rng: Random) -> None:
+    def __init__(self, keyspace_of: Callable[[PartitionId], str], rng: Random) -> None:
         self._keyspace_of = keyspace_of
         self._rng = rng
         self._keys = _RecentRates()
@@ -53,7 +53,7 @@ class RequestSample:
         with suppress(KvError):  # the node answers an invalid request with its error
             for partition, keys in _keys_of(request):
                 operations += len(keys)
-                self._count_keys(owner_name(self._keyspace_of(GroupId(partition))), keys)
+                self._count_keys(owner_name(self._keyspace_of(PartitionId(partition))), keys)
         if address:
             self._clients.add((user, host_of(address)), max(1, operations) / SAMPLED_SHARE)
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from kvstore.core.errors import ClockTooFarAhead
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.replication.multileader.change_sets import decode_commit
 from kvstore.replication.multileader.messages import Applied, Commits
 from kvstore.server.access.sync_rules import Messages, ms_until_due
@@ -24,22 +24,22 @@ VECTOR_REQUEST_S: Final = 2.0
 """During a pause, the interval of the requests for a node's vector. A replica repeats them until its commits arrive."""
 
 
-def without_early_commits(runtime: "NodeRuntime", messages: Messages) -> tuple[Messages, dict[GroupId, int]]:
+def without_early_commits(runtime: "NodeRuntime", messages: Messages) -> tuple[Messages, dict[PartitionId, int]]:
     """Return valid messages without the commits that are far ahead, and by partition their milliseconds until due."""
-    early_ms: dict[GroupId, int] = {}
+    early_ms: dict[PartitionId, int] = {}
 
-    def is_due(group: GroupId, data: bytes) -> bool:
+    def is_due(partition_id: PartitionId, data: bytes) -> bool:
         try:
-            ms_until_due(runtime, group, [change.sibling for change in decode_commit(data).changes])
+            ms_until_due(runtime, partition_id, [change.sibling for change in decode_commit(data).changes])
         except ClockTooFarAhead as error:
-            early_ms[group] = int(error.facts["ahead_ms"])
-        return group not in early_ms
+            early_ms[partition_id] = int(error.facts["ahead_ms"])
+        return partition_id not in early_ms
 
     due: Messages = []
-    for group, message in messages:
+    for partition_id, message in messages:
         if isinstance(message, Commits):
-            message = replace(message, commits=[data for data in message.commits if is_due(group, data)])
-        due.append((group, message))
+            message = replace(message, commits=[data for data in message.commits if is_due(partition_id, data)])
+        due.append((partition_id, message))
     return due, early_ms
 
 
@@ -49,20 +49,20 @@ class CommitPauses:
     def __init__(self) -> None:
         self.due_at = -inf
         """When the latest write that the node has dropped is due."""
-        self._paused_until: dict[GroupId, float] = {}
-        self._requested_at: dict[GroupId, float] = {}
+        self._paused_until: dict[PartitionId, float] = {}
+        self._requested_at: dict[PartitionId, float] = {}
 
-    def on_early(self, now: float, group: GroupId, early_ms: int) -> None:
+    def on_early(self, now: float, partition_id: PartitionId, early_ms: int) -> None:
         due_at = now + early_ms / 1000
         self.due_at = max(self.due_at, due_at)
-        self._paused_until[group] = min(due_at, now + PAUSE_S_MAX)
+        self._paused_until[partition_id] = min(due_at, now + PAUSE_S_MAX)
 
-    def admits(self, now: float, group: GroupId, message: object) -> bool:
+    def admits(self, now: float, partition_id: PartitionId, message: object) -> bool:
         """Return whether a message is sent."""
-        if now >= self._paused_until.get(group, -inf):
+        if now >= self._paused_until.get(partition_id, -inf):
             return True
         if isinstance(message, Applied) and message.wants_reply:
-            if now < self._requested_at.get(group, -inf) + VECTOR_REQUEST_S:
+            if now < self._requested_at.get(partition_id, -inf) + VECTOR_REQUEST_S:
                 return False
-            self._requested_at[group] = now
+            self._requested_at[partition_id] = now
         return not isinstance(message, Commits)

@@ -131,7 +131,7 @@ class HomeClusterClient:
 
     def _partitions(self, name: str) -> list[MultileaderPartition]:
         keyspace, _ = self._keyspace(name)
-        found = (self._runtime.node.replicas.multileader_partition(each.group) for each in keyspace.partitions)
+        found = (self._runtime.node.replicas.multileader_partition(each.id) for each in keyspace.partitions)
         return [partition for partition in found if partition is not None]
 
     def _keyspace(self, name: str) -> tuple[Keyspace, HomeCluster]:

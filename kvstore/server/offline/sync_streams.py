@@ -14,7 +14,7 @@ import grpc
 
 from kvstore.core import format_levels
 from kvstore.core.errors import KvError, MalformedFrame
-from kvstore.core.ids import NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.node.effects import Addressed, OfflineLeaderConnected, OfflineLeaderDisconnected, OfflineLeaderMessages
 from kvstore.node.requests.older_clients import check_offline_message
@@ -84,10 +84,12 @@ class SyncStream:
         keyspace = ring.keyspaces.get(self._keyspace)
         if keyspace is None:
             return  # dropped while the messages waited for the disk, or later in their step
-        groups = {partition.group for partition in keyspace.partitions}  # the name may have been used again
+        partition_ids = {partition.id for partition in keyspace.partitions}  # the name may have been used again
         now = self._runtime.loop.time()
         to_send = [
-            (group, each) for group, each in messages if group in groups and self.pauses.admits(now, group, each)
+            (replica_set_id, each)
+            for replica_set_id, each in messages
+            if replica_set_id in partition_ids and self.pauses.admits(now, PartitionId(replica_set_id), each)
         ]
         try:
             for _, each in to_send:
@@ -151,7 +153,7 @@ class SyncStream:
             for number, early_ms in message.early_ms.items():
                 if keyspace.home is None or number >= len(keyspace.partitions):
                     raise MalformedFrame(f"unexpected report of early commits for partition {number}")
-                self.pauses.on_early(self._runtime.loop.time(), keyspace.partitions[number].group, early_ms)
+                self.pauses.on_early(self._runtime.loop.time(), keyspace.partitions[number].id, early_ms)
             messages = decode_sync(keyspace, message)
             if self._admit is not None:
                 messages = await self._admit(messages)

@@ -46,7 +46,7 @@ import msgspec
 from kvstore.core import format_levels
 from kvstore.core.errors import ConfigError, Corruption, ForeignData, StorageFull, Unavailable, VersionSkew
 from kvstore.core.format_levels import Feature
-from kvstore.core.ids import ClusterId, GroupId, Incarnation, Millis, NodeId, TimelineId
+from kvstore.core.ids import ClusterId, Incarnation, Millis, NodeId, ReplicaSetId, TimelineId
 from kvstore.node.storage.older_disk import accept
 from kvstore.placement.member_list import MemberList
 from kvstore.server.storage.journal import Journal
@@ -314,7 +314,7 @@ def make_unused(path: Path) -> None:
             (path / name).unlink(missing_ok=True)
 
 
-def accept_older_data(path: Path) -> list[GroupId]:
+def accept_older_data(path: Path) -> list[ReplicaSetId]:
     """Let the replicas of a stopped node serve the older data on its disk (`node/storage/older_disk.py`). Return their
     groups.
 

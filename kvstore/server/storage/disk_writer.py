@@ -8,7 +8,7 @@ A write to the journal takes a third of the time of one to the data file, so the
 (`storage/journal.py` describes why that is safe). Flushes, which write far more, go to the data file in
 parallel. Batches become durable in the order in which they were submitted: a batch for the data file waits until the
 journal is idle, and keeps its place among the rows. Rows in the journal cannot be read through the engine, and a
-flush does not take them along. So a group keeps log entries in memory until it finds them in the data file. It reads
+flush does not take them along. So a replica keeps log entries in memory until it finds them in the data file. It reads
 its hard state only when it is opened, and the conflict ledger keeps its rows in memory as well.
 
 A batch for the data file takes the journal's rows along, and all later batches wait for that commit. To keep it short,

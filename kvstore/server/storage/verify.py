@@ -27,7 +27,7 @@ from lmdb.verify import verify as walk_pages
 
 from kvstore.core.checksummed import verified_body
 from kvstore.core.errors import ConfigError, Corruption, KvError, Unavailable
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import ReplicaSetId
 from kvstore.core.text_format import quoted
 from kvstore.node.leader.rows.row_format import unpack_superseded
 from kvstore.node.storage.state_rows import check_row
@@ -39,7 +39,7 @@ from kvstore.server.storage.data_directory import (
     Manifest,
     parse_manifest,
 )
-from kvstore.storage import entry_log, group_metadata
+from kvstore.storage import entry_log, replica_metadata
 from kvstore.storage.engine import ROW_KEY_BYTES_MAX, DiskBatch, Reader
 from kvstore.storage.journal import PendingRows, load_position, read_records
 from kvstore.storage.keys import (
@@ -51,7 +51,6 @@ from kvstore.storage.keys import (
     EDIT_REPLY,
     EXPIRY,
     FLOOR,
-    GROUP_METADATA,
     HARD_STATE,
     HISTORY,
     JOURNAL_POSITION,
@@ -62,6 +61,7 @@ from kvstore.storage.keys import (
     OUTCOME_RUNS,
     PARTITION,
     POSITION,
+    REPLICA_METADATA,
     SPLIT,
     TRANSACTION,
     VALUE,
@@ -76,7 +76,7 @@ from kvstore.storage.split_records import decode_split_record
 
 TABLES = {
     HARD_STATE: "ballots",
-    GROUP_METADATA: "places",
+    REPLICA_METADATA: "places",
     LOG: "log entries",
     META: "states",
     VALUE: "values",
@@ -100,7 +100,7 @@ TABLES = {
 }
 _KEY_BYTES = {
     HARD_STATE: 5,
-    GROUP_METADATA: 5,
+    REPLICA_METADATA: 5,
     LOG: 13,
     HISTORY: 13,
     OUTCOME: 21,
@@ -300,10 +300,10 @@ def _check_deletion(key: bytes, value: bytes) -> None:
 
 _CHECKS: dict[bytes, Callable[[bytes, bytes], object]] = {
     HISTORY: _check_superseded,
-    HARD_STATE: lambda key, value: entry_log.decode_hard_state(_group_of(key), value),
-    GROUP_METADATA: lambda key, value: group_metadata.decode_row(_group_of(key), value),
+    HARD_STATE: lambda key, value: entry_log.decode_hard_state(_replica_set_of(key), value),
+    REPLICA_METADATA: lambda key, value: replica_metadata.decode_row(_replica_set_of(key), value),
     LOG: entry_log.decode_row,
-    PARTITION: lambda key, value: group_metadata.decode_partition(group_metadata.partition_of(key), value),
+    PARTITION: lambda key, value: replica_metadata.decode_partition(replica_metadata.partition_of(key), value),
     DELETING: _check_deletion,
     SPLIT: decode_split_record,
     EXPIRY: lambda key, value: check_row(EXPIRY, value),
@@ -311,25 +311,25 @@ _CHECKS: dict[bytes, Callable[[bytes, bytes], object]] = {
 
 
 def _verify_logs(report: VerifyReport, reader: Reader, journaled: DiskBatch) -> None:
-    """Check that each group's log begins directly after its log start and has no holes. Only keys are compared here."""
+    """Check that each replica's log begins directly after its log start and has no holes. Only keys are compared."""
     starts: dict[int, int] = {}
-    for key, value in reader.scan(GROUP_METADATA, bytes([GROUP_METADATA[0] + 1])):
+    for key, value in reader.scan(REPLICA_METADATA, bytes([REPLICA_METADATA[0] + 1])):
         try:
-            starts[_group_of(key)] = group_metadata.decode_row(_group_of(key), value).log_start.index
+            starts[_replica_set_of(key)] = replica_metadata.decode_row(_replica_set_of(key), value).log_start.index
         except KvError:
             continue  # already reported; without the log start, the first index of the log is unknown
 
-    expected: dict[int, int] = {group: start + 1 for group, start in starts.items()}
+    expected: dict[int, int] = {replica_set_id: start + 1 for replica_set_id, start in starts.items()}
     for key in _log_keys(reader, journaled):
-        group = _group_of(key)
+        replica_set_id = _replica_set_of(key)
         index = int.from_bytes(key[5:], "big")
-        wanted = expected.get(group)
+        wanted = expected.get(replica_set_id)
         if wanted is not None and index < wanted:
             continue  # compacted according to the log start; the row is not deleted yet
         if wanted is not None and index > wanted:
             missing = f"{wanted} is" if index == wanted + 1 else f"{wanted} to {index - 1} are"
-            report.add(f"group {group}", f"log entry {missing} missing")
-        expected[group] = index + 1
+            report.add(f"group {replica_set_id}", f"log entry {missing} missing")
+        expected[replica_set_id] = index + 1
 
 
 def _log_keys(reader: Reader, journaled: DiskBatch) -> Iterator[bytes]:
@@ -344,17 +344,17 @@ def _log_keys(reader: Reader, journaled: DiskBatch) -> Iterator[bytes]:
     return merge(kept, sorted(key for key, value in latest.items() if value is not None))
 
 
-def _group_of(key: bytes) -> GroupId:
-    return GroupId(int.from_bytes(key[1:5], "big"))
+def _replica_set_of(key: bytes) -> ReplicaSetId:
+    return ReplicaSetId(int.from_bytes(key[1:5], "big"))
 
 
 def _describe_row(key: bytes) -> str:
     """Describe a row for people."""
     table = TABLES.get(key[:1], "row")
     rest = key[1:]
-    if key[:1] in (HARD_STATE, GROUP_METADATA, LOG, SPLIT):
+    if key[:1] in (HARD_STATE, REPLICA_METADATA, LOG, SPLIT):
         index = f", index {int.from_bytes(rest[4:], 'big')}" if key[:1] == LOG else ""
-        return f"{table} of group {_group_of(key)}{index}"
+        return f"{table} of group {_replica_set_of(key)}{index}"
     if key[:1] in TABLES:
         return f"{table} of data {int.from_bytes(rest[:4], 'big')}, key {quoted(rest[4:])}"
     return f"row {quoted(key)}"

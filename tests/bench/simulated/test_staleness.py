@@ -10,13 +10,13 @@ from bench.__main__ import main
 from bench.harness.sim_cluster import SimulationFailed
 from bench.simulated.pbs_model import MODELS, DelayModel, Samples
 from bench.simulated.staleness import Delays, SimulatedStore, StalenessPoint, measure
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Store, Stored
 from kvstore.sim.scheduler import RandomStreams
 
 pytestmark = pytest.mark.heavy
 
-GROUP = GroupId(1)
+PARTITION_ID = PartitionId(1)
 
 
 def fixed(w: float, a: float, r: float, s: float) -> DelayModel:
@@ -50,10 +50,12 @@ def test_delays_are_exact_to_the_microsecond() -> None:
 def test_each_kind_of_message_has_its_own_delay() -> None:
     delays = Delays(fixed(1, 2, 3, 4), RandomStreams("1").stream("wars"))
     messages = [Store(1, [], NodeId("")), Stored(1), Fetch(1, []), Fetched(1, [])]
-    assert [delays([(GROUP, message)]) for message in messages] == [1_000, 2_000, 3_000, 4_000]
+    assert [delays([(PARTITION_ID, message)]) for message in messages] == [1_000, 2_000, 3_000, 4_000]
     assert delays([]) == 200
     assert (
-        Delays(replace(fixed(1, 2, 3, 4), apart_ms=75.0), RandomStreams("1").stream("wars"))([(GROUP, Stored(1))])
+        Delays(replace(fixed(1, 2, 3, 4), apart_ms=75.0), RandomStreams("1").stream("wars"))(
+            [(PARTITION_ID, Stored(1))]
+        )
         == 77_000
     )
 

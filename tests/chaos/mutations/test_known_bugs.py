@@ -32,7 +32,7 @@ def watch_at_the_compaction_point():
         cursors.append(watched.request().position)
         watched.write(Command(1_000 + number, DELETE, key, b""))
         watched.cluster.run(20)
-    answers = [watched.cluster.answer(watched.leader, FeedRequest(watched.group, cursor)) for cursor in cursors]
+    answers = [watched.cluster.answer(watched.leader, FeedRequest(watched.partition_id, cursor)) for cursor in cursors]
     refused = [isinstance(answer, Failure) and isinstance(answer.error(), FeedCompacted) for answer in answers]
     point = refused.index(False)
     assert point > 0
@@ -43,7 +43,7 @@ def watch_at_the_compaction_point():
 def watch_from_the_future():
     watched = Watched(formed())
     ahead = encode_context(log_position(watched.request().receipt.index + 5))
-    handle = watched.cluster.request(watched.leader, FeedRequest(watched.group, ahead, wait_ms=1_000))
+    handle = watched.cluster.request(watched.leader, FeedRequest(watched.partition_id, ahead, wait_ms=1_000))
     watched.put(b"before the cursor", b"v")
     answer = watched.cluster.answers[handle]
     assert isinstance(answer, Failure) or not changes(answer), "an old change was sent"
@@ -68,7 +68,11 @@ def snapshot_during_compaction():
     """The leader flushes and compacts between any two chunks. The follower must get the state of one instant."""
     raft, storage = RaftConfig(log_entries_max=16, snapshot_chunk_bytes=1_024), StorageConfig(flush_interval_ms=1)
     cluster = formed(raft=raft, storage=storage)
-    keys = [key for key in (b"%d" % number for number in range(400)) if cluster.group_of(key) == cluster.group_of(b"0")]
+    keys = [
+        key
+        for key in (b"%d" % number for number in range(400))
+        if cluster.partition_id_of(key) == cluster.partition_id_of(b"0")
+    ]
     leader = cluster.leader_of(b"0")
     follower = next(name for name in cluster.names if name != leader)
     cluster.crash(follower)
@@ -76,11 +80,11 @@ def snapshot_during_compaction():
         cluster.answer(leader, cluster.put(key, bytes(300)))
     cluster.run(2_000)
     cluster.start(follower)
-    host = cluster.nodes[follower].replicas.raft_group(cluster.group_of(b"0"))
-    old_data, written, flushed = host.group_metadata.data_id, {}, set()
-    while host.group_metadata.data_id == old_data or host.state is None:
-        if host.group_metadata.staging:
-            flushed.add(cluster.nodes[leader].replicas.raft_group(host.group).state.flushed.index)
+    host = cluster.nodes[follower].replicas.raft_group(cluster.partition_id_of(b"0"))
+    old_data, written, flushed = host.replica_metadata.data_id, {}, set()
+    while host.replica_metadata.data_id == old_data or host.state is None:
+        if host.replica_metadata.staging:
+            flushed.add(cluster.nodes[leader].replicas.raft_group(host.id).state.flushed.index)
             if len(written) < 30:
                 key = keys[39 - len(written)]
                 written[key] = cluster.request(leader, cluster.put(key, b"later"))
@@ -91,7 +95,7 @@ def snapshot_during_compaction():
             name, event = cluster.inbox.popleft()
             cluster.step(name, [event])
     assert len(flushed) > 1
-    state = cluster.nodes[follower].replicas.get(cluster.group_of(b"0")).state
+    state = cluster.nodes[follower].replicas.get(cluster.partition_id_of(b"0")).state
     for key, handle in written.items():
         is_applied = handle in cluster.answers and cluster.answers[handle].receipt.index <= state.applied.index
         assert (state.rows.read(key)[1] == b"later") == is_applied, "the snapshot mixes two instants"
@@ -100,11 +104,11 @@ def snapshot_during_compaction():
 def damage_on_a_minority():
     """Two of three have a write. One of these is down, and the entry of the other is damaged."""
     cluster = formed()
-    group, leader = cluster.group_of(b"k"), cluster.leader_of(b"k")
+    partition_id, leader = cluster.partition_id_of(b"k"), cluster.leader_of(b"k")
     damaged, behind = (name for name in cluster.names if name != leader)
     cluster.crash(behind)
     assert isinstance(cluster.answer(leader, cluster.put(b"k", b"v")), Written)
-    raft = cluster.nodes[damaged].replicas.raft_group(group).raft
+    raft = cluster.nodes[damaged].replicas.raft_group(partition_id).raft
     cluster.crash(leader)
     cluster.crash(damaged)
     key, batch = log_key(raft.group, raft.last.index), DiskBatch()
@@ -114,7 +118,9 @@ def damage_on_a_minority():
     for name in (damaged, behind, leader):
         cluster.start(name)
         cluster.run(3_000)
-    assert all(node.replicas.get(group).state.rows.read(b"k") for node in cluster.nodes.values()), "the write is lost"
+    assert all(node.replicas.get(partition_id).state.rows.read(b"k") for node in cluster.nodes.values()), (
+        "the write is lost"
+    )
 
 
 def power_cut_of_all_nodes():

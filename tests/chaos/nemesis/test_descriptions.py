@@ -7,7 +7,7 @@ import pytest
 from chaos import schedules
 from chaos.nemesis.descriptions import describe
 from kvstore import faults
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 from kvstore.faults import (
     BitRot,
     ClockDrift,
@@ -42,7 +42,7 @@ def test_partitions_are_described_by_their_sides() -> None:
 
 @pytest.mark.parametrize("name", FAULTS)
 def test_every_fault_of_the_catalog_is_described_with_its_node(name: str) -> None:
-    fault = FAULTS[name].draw_action(ClusterState([N1, N2, N3], {GroupId(1): N2}, Random(name))).faults[0]
+    fault = FAULTS[name].draw_action(ClusterState([N1, N2, N3], {ReplicaSetId(1): N2}, Random(name))).faults[0]
     result, undo = describe(fault), counterpart(fault)
     assert type(fault).__name__ not in result and len(result) < 80
     assert getattr(fault, "node", "") in result
@@ -51,7 +51,7 @@ def test_every_fault_of_the_catalog_is_described_with_its_node(name: str) -> Non
 
 def test_changes_of_members_are_described_and_kept_in_schedules():
     changes = (
-        faults.MoveReplicas(GroupId(3), ("n2", "n4")), faults.MoveReplicas(GroupId(3)), faults.AddNode("n4"),
+        faults.MoveReplicas(ReplicaSetId(3), ("n2", "n4")), faults.MoveReplicas(ReplicaSetId(3)), faults.AddNode("n4"),
         faults.Drain(N1), faults.Undrain(N1), faults.RemoveNode(N1), faults.LoseNode("n2", "n5"),
         faults.SplitKeyspace("carts", 4), faults.SplitKeyspace("carts", 4, hash_tags=True), faults.CancelSplit("carts"),
         faults.ReplaceNode("n2", "n5"),
@@ -67,7 +67,7 @@ def test_every_fault_type_has_a_description() -> None:
         describe(fault)
         for fault in (
             Heal(), RoomyDisk(N1), BitRot(N1, b"v"), ClockJump(N1, -500), Resume(N1),
-            ClockDrift(N1, 1_040_000), LeaderTransfer(GroupId(3), "n2"), SlowDisk(N1, 0, 500_000),
+            ClockDrift(N1, 1_040_000), LeaderTransfer(ReplicaSetId(3), "n2"), SlowDisk(N1, 0, 500_000),
         )
     }  # fmt: skip
     assert result == {

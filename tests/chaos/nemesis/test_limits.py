@@ -56,10 +56,10 @@ def test_a_disk_with_the_only_copy_is_not_damaged() -> None:
     ask(CreateKeyspaceRequest(Settings("carts", "leaderless", 3, 1, write_quorum=1)))
     cluster.run_for(SECOND)
     assert cluster.ring is not None
-    group = cluster.ring.partition_of("carts", b"k").group
+    partition_id = cluster.ring.partition_of("carts", b"k").id
     cut = isolated(first, cluster.names)
     cluster.inject(cut)
-    ask(WriteRequest(group, encode(batch_of(7, 0, [Command(1, Kind.PUT.value, b"k", b"v")]))))
+    ask(WriteRequest(partition_id, encode(batch_of(7, 0, [Command(1, Kind.PUT.value, b"k", b"v")]))))
     cluster.run_for(SECOND)
     assert not limits.may_flip_bits(first) and not limits.may_wipe(first)
     cluster.inject(Mend(cut))

@@ -10,7 +10,7 @@ from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
 from chaos.shrinking.case import Case, read, to_toml
 from chaos.simulation.run import config_of
 from kvstore.core.errors import ConfigError
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, ReplicaSetId
 from kvstore.faults import Crash, Restart
 
 N1 = NodeId("n1")
@@ -20,7 +20,7 @@ def test_a_case_is_read_back_unchanged(tmp_path: Path) -> None:
     load = replace(config_of(7, "leader").load, clients=1, mix=(("get", 2), ("put", 1)))
     recorded = (
         RecordedFault(1, Crash((N1,))),
-        RecordedFault(1_500_000, ScenarioRequest("write", N1, "bystander3", GroupId(9), 2**61 + 1, 5)),
+        RecordedFault(1_500_000, ScenarioRequest("write", N1, "bystander3", ReplicaSetId(9), 2**61 + 1, 5)),
         RecordedFault(2_000_001, Restart((N1,))),
     )
     case = Case(

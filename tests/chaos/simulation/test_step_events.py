@@ -1,7 +1,7 @@
 """Step events are derived from effects, and reach each subscriber once."""
 
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
-from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
+from kvstore.core.ids import Index, Millis, NodeId, ReplicaSetId, Term
 from kvstore.core.log_entries import Entry, HardState
 from kvstore.node.effects import Effects
 from kvstore.replication.raft.messages import Heartbeat, TimeoutNow
@@ -9,7 +9,7 @@ from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
 
 A, B = NodeId("n1"), NodeId("n2")
-GROUP = GroupId(7)
+GROUP = ReplicaSetId(7)
 
 
 def test_an_event_reaches_each_matching_subscriber_once() -> None:
@@ -46,6 +46,6 @@ def test_events_are_derived_from_the_effects_of_a_step() -> None:
     assert result == [
         "heartbeat sent", "TimeoutNow sent", "hard state written", "vote granted", "entry appended",
     ]  # fmt: skip
-    assert {event.group for event in events_in(effects, A)} == {GROUP}
+    assert {event.replica_set_id for event in events_in(effects, A)} == {GROUP}
     entry_log.put_hard_state(batch, GROUP, HardState(Term(4), A))
     assert "election started" in [event.name for event in events_in(effects, A)]

@@ -23,10 +23,10 @@ def shopped(*, forgets: bool) -> list[Operation]:
         me, before = RecordingClient("c1", db, "default", Random(1), calls), {}
         keys = [key.encode() for key in CARTS.all_keys()]  # it is no mapping
         while not any(each.kind == "exclude" and each.outcome is Outcome.OK for each in calls.history.operations()):
-            before = {key: dict(cluster.group(key).known) for key in keys}
+            before = {key: dict(cluster.partition(key).known) for key in keys}
             await CARTS.turn(me)
         for key, known in before.items() if forgets else ():
-            cluster.group(key).known = known
+            cluster.partition(key).known = known
         await CARTS.finish(me)
 
     play(state, FakeLeaderlessCluster("crdt"))

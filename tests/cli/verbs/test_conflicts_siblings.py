@@ -138,7 +138,7 @@ def test_levels_reach_the_nodes_and_wrong_ones_are_refused(line: Line) -> None:
 def test_inspection_verbs(line: Line) -> None:
     kvstore, _, cluster = line
     row = kvstore("where", "user:1", is_terminal=True).text.splitlines()[1].split()
-    assert row[3] == "-" and row[4:7] == cluster.group(b"user:1").replicas, "none of them leads"
+    assert row[3] == "-" and row[4:7] == cluster.partition(b"user:1").replicas, "none of them leads"
     assert kvstore("bigkeys", "-o", "json").code == 0
     assert json.loads(kvstore("latency", "--seconds", "50ms", "-o", "json").text)["consistency"] == "read=2"
     put = json.loads(kvstore("put", "c", "1", "-o", "json").text)

@@ -20,7 +20,7 @@ Line = tuple[CommandLine, Client, FakeCluster]
 def line() -> Iterator[Line]:
     """A key that was 1, then 2, then deleted, then 3; its writes a second apart."""
     cluster = FakeCluster(partitions=1)
-    (group,) = cluster.groups.values()
+    (group,) = cluster.partitions.values()
     with line_on(cluster) as (kvstore, db):
         for value in (b"1", b"2", None, b"3"):
             group.stamp += 1000 << 16

@@ -9,12 +9,12 @@ import pytest
 from kvstore.client.records import Sibling
 from kvstore.client.results import Event, EventKind
 from kvstore.core.change_feed import Cursor
-from kvstore.core.ids import GroupId, TimelineId
+from kvstore.core.ids import PartitionId, TimelineId
 from tests.support.cli.fake_client import CommandLine, FakeClient, version
 
 
 def cursor(number: int) -> Cursor:
-    return Cursor(TimelineId(1), 1, {(GroupId(7), ""): b"%d" % number})
+    return Cursor(TimelineId(1), 1, {(PartitionId(7), ""): b"%d" % number})
 
 
 def event(number: int, kind: EventKind, key: bytes = b"", value: bytes | None = None, **more: Any) -> Event[bytes]:

@@ -18,7 +18,7 @@ from tests.support.client.virtual_client import play
 
 
 def stored(cluster: FakeCluster) -> dict[bytes, bytes]:
-    return {key: value for group in cluster.groups.values() for key, (_, value) in group.rows.items()}
+    return {key: value for partition in cluster.partitions.values() for key, (_, value) in partition.rows.items()}
 
 
 def test_a_batch_is_sent_at_the_end_of_its_block() -> None:
@@ -100,7 +100,7 @@ def test_an_atomic_batch_is_applied_completely_or_not_at_all() -> None:
             b.put(first, b"1")
             b.put(second, b"1", if_absent=True)
         assert b.applied == 2
-        assert [(atomic, count) for _, atomic, count in cluster.groups[2].batches] == [(True, 2)]
+        assert [(atomic, count) for _, atomic, count in cluster.partitions[2].batches] == [(True, 2)]
         with pytest.raises(PreconditionFailed) as caught:
             async with db.batch(atomic=True) as b:
                 b.put(third, b"2")

@@ -76,12 +76,12 @@ async def test_a_cancelled_commit_keeps_no_locks(db: AsyncClient) -> None:
 def test_a_lock_whose_answer_came_too_late_is_released() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
-        group = cluster.group_of(b"lock")
-        leader = cluster.nodes[group.leader]
-        leader.always = lambda call: None if call.HasField("write") and group.write(call.write.commands) else False
+        partition = cluster.partition_of(b"lock")
+        leader = cluster.nodes[partition.leader]
+        leader.always = lambda call: None if call.HasField("write") and partition.write(call.write.commands) else False
         with pytest.raises(DeadlineExceeded):
             await db.lock("lock", ttl=300, timeout=0.5).acquire()
-        assert b"lock" in group.rows
+        assert b"lock" in partition.rows
         leader.always = None
         async with client_of(cluster) as other, other.lock("lock", ttl=300, timeout=20):
             pass

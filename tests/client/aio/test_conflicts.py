@@ -87,7 +87,7 @@ def test_in_leader_mode_a_restore_is_an_ordinary_put() -> None:
         await db.put("user:1", b"now")
         await db.conflicts.restore("7f3a-1")
         assert await db.get("user:1") == b"old"
-        assert 3_500_000 < cluster.group_of(b"user:1").ttls[b"user:1"] <= 3_600_000
+        assert 3_500_000 < cluster.partition_of(b"user:1").ttls[b"user:1"] <= 3_600_000
         with pytest.raises(InvalidRequest, match="expired at 2023-11-14"):
             await db.conflicts.restore("7f3a-2")
 

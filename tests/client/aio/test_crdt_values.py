@@ -27,7 +27,7 @@ def lost(cluster: FakeCluster, name: str, *, happens: bool = True) -> Callable[[
 
     def serve(call: pb.Call) -> Answer:
         if happens:
-            cluster.execute(cluster.nodes[name], cluster.groups[call.group], call)
+            cluster.execute(cluster.nodes[name], cluster.partitions[call.group], call)
         for link in list(cluster.nodes[name].links):
             link.disconnect_abruptly(NotConnected("connection reset"))
         return None
@@ -45,7 +45,7 @@ def test_an_increment_that_may_have_been_applied_is_not_retried() -> None:
         with pytest.raises(OutcomeUnknown) as caught:
             await visits.add(10)
         assert caught.value.maybe_applied and (await db.outcome(caught.value)).written
-        assert await visits.value() == 11 and len(cluster.group(KEY).executed) == 2
+        assert await visits.value() == 11 and len(cluster.partition(KEY).executed) == 2
 
     played(scenario)
 
@@ -60,7 +60,7 @@ def test_an_increment_is_retried_only_after_a_definite_failure(error: KvError, a
         else:
             with pytest.raises(type(error)):
                 await db.counter(KEY).add(10)
-        assert len(cluster.group(KEY).executed) == 1 + again
+        assert len(cluster.partition(KEY).executed) == 1 + again
 
     played(scenario)
 
@@ -115,13 +115,13 @@ def test_a_removal_carries_its_context_and_is_not_sent_for_a_missing_value() -> 
 def test_several_siblings_are_one_value() -> None:
     async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.set(KEY).add("milk")
-        group, lone = cluster.group(KEY), dict(cluster.group(KEY).known)
+        partition, lone = cluster.partition(KEY), dict(cluster.partition(KEY).known)
         await db.set(KEY).add("tea")
-        received, group.known = group.known, lone
+        received, partition.known = partition.known, lone
         cluster.starts += 1  # an actor that has not seen the tea
         await db.set(KEY).add("salt")
-        group.known = {KEY: merged(received[KEY], group.known[KEY])}
-        assert len(group.known[KEY].siblings) == 2
+        partition.known = {KEY: merged(received[KEY], partition.known[KEY])}
+        assert len(partition.known[KEY].siblings) == 2
         record = await db.read(KEY)
         assert record.value == b'["milk","salt","tea"]' == await db.get(KEY) and len(record.siblings) == 1
         assert [pair async for pair in db.scan()] == [(KEY, b'["milk","salt","tea"]')]

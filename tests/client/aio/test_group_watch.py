@@ -59,7 +59,7 @@ class Consumer:
 
 def bury(cluster: FeedCluster) -> None:
     """Expire the leases of members, as a real node does."""
-    (group,) = [cluster.groups[each.group] for each in cluster.keyspaces[WATCH_GROUPS].partitions]
+    (group,) = [cluster.partitions[each.group] for each in cluster.keyspaces[WATCH_GROUPS].partitions]
     for key in [key for key in group.rows if b"/member/" in key]:
         del group.rows[key]
 
@@ -280,7 +280,7 @@ def test_a_consumer_that_cannot_renew_its_leases_stops_before_others_take_over()
             cluster.write((b"k", b"1"))
             await anext(events)
             (claims,) = cluster.keyspaces[WATCH_GROUPS].partitions
-            leader = cluster.nodes[cluster.groups[claims.group].leader]
+            leader = cluster.nodes[cluster.partitions[claims.group].leader]
             leader.always = lambda call: None if call.group == claims.group else False
             waiting = asyncio.ensure_future(anext(events))
             await asyncio.sleep(3 * LEASE_S)
@@ -300,7 +300,7 @@ def test_a_compacted_log_is_reported_as_an_event() -> None:
         async with db.watch("k", group="mailer"):
             pass
         cluster.write((b"k", b"1"))
-        cluster.begins = dict.fromkeys(cluster.groups, 1)
+        cluster.begins = dict.fromkeys(cluster.partitions, 1)
         async with db.watch("k", group="mailer") as events:
             assert (await anext(events)).kind == EventKind.COMPACTED
             cluster.write((b"k", b"2"))
@@ -331,7 +331,7 @@ def test_a_group_with_a_snapshot_gets_the_keys_again_after_a_gap() -> None:
         async with db.watch("k", group="mailer"):
             pass
         cluster.write((b"k", b"1"))
-        cluster.begins = dict.fromkeys(cluster.groups, 1)
+        cluster.begins = dict.fromkeys(cluster.partitions, 1)
         async with db.watch("k", group="mailer", snapshot=True, timeout=5) as events:
             assert [(await anext(events)).kind for _ in range(2)] == ["compacted", "snapshot"]
 

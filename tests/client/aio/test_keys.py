@@ -39,7 +39,7 @@ def test_every_way_to_write_takes_a_ttl() -> None:
         async with db.batch() as batch:
             batch.put("f", b"", ttl="7d")
             batch.put("g", b"")
-        ttls = {key: ttl for group in cluster.groups.values() for key, ttl in group.ttls.items()}
+        ttls = {key: ttl for partition in cluster.partitions.values() for key, ttl in partition.ttls.items()}
         days = 7 * 86_400_000
         expected = {b"a": 0, b"b": 90_000, b"c": 3_600_000, b"d": 3_600_000, b"e": 1, b"f": days, b"g": 0}
         assert ttls == expected
@@ -71,7 +71,7 @@ def test_records_have_version_and_time() -> None:
         version = await db.put("a", b"1")
         record = await db.read("a")
         assert (record.key, record.exists, record.value, record.version) == (b"a", True, b"1", version)
-        assert record.receipt is not None and record.receipt.node == cluster.group_of(b"a").leader
+        assert record.receipt is not None and record.receipt.node == cluster.partition_of(b"a").leader
         assert record.written is not None and record.written.timestamp() == version.wall / 1000
         missing = await db.read("b")
         assert (missing.exists, missing.value, missing.version, missing.written) == (False, None, None, None)
@@ -221,7 +221,7 @@ def test_options_of_a_view_and_of_a_call() -> None:
 def test_follower_reads_need_no_leader() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
-        cluster.kill(cluster.group_of(b"a").leader)
+        cluster.kill(cluster.partition_of(b"a").leader)
         assert await db.get("a", consistency="follower", max_staleness=5, timeout=1) == b"1"
 
     play(scenario)

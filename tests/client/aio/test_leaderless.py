@@ -27,7 +27,12 @@ from kvstore.core.versions import CausalVersion, Version
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.client import virtual_client
 from tests.support.client.fake_cluster import FakeCluster
-from tests.support.client.fake_leaderless import SIBLINGS_MAX, FakeLeaderlessCluster, LeaderlessGroup, disks_asked
+from tests.support.client.fake_leaderless import (
+    SIBLINGS_MAX,
+    FakeLeaderlessCluster,
+    FakeLeaderlessPartition,
+    disks_asked,
+)
 
 Scenario = Callable[[FakeLeaderlessCluster, AsyncClient], Awaitable[Any]]
 
@@ -84,7 +89,7 @@ def test_keys_that_are_not_there_have_a_context_too() -> None:
         deleted = await db.read("a")
         assert not deleted.exists and isinstance(deleted.version, CausalVersion) and deleted.version.seen
         await db.put("a", b"2", context=deleted)
-        assert await db.get("a") == b"2" and len(cluster.group(b"a").known[b"a"].siblings) == 1
+        assert await db.get("a") == b"2" and len(cluster.partition(b"a").known[b"a"].siblings) == 1
 
     play(scenario)
 
@@ -417,7 +422,9 @@ def test_a_batch_replaces_what_was_read_and_deletes_what_is_there() -> None:
             batch.delete("c", context=await db.read("c"))
         assert await db.get_many(["a", "b", "c"]) == {"a": b"2"}
         assert batch.applied == 4 and batch.versions["nobody"] is None and batch.versions["b"] is not None
-        assert b"nobody" not in cluster.group(b"nobody").known, "there was nothing to delete, so nothing was written"
+        assert b"nobody" not in cluster.partition(b"nobody").known, (
+            "there was nothing to delete, so nothing was written"
+        )
         with pytest.raises(InvalidRequest, match="is already in this batch"):
             async with db.batch() as batch:
                 batch.put("a", b"3", context=record)
@@ -460,8 +467,10 @@ def test_an_outcome_has_the_version_if_the_key_is_given() -> None:
 def test_an_outcome_is_requested_from_every_replica() -> None:
     async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         written = await db.write("a", b"1")
-        first, second, third = (cluster.nodes[name] for name in cluster.group(b"a").replicas)
-        knows_nothing = cluster.execute(first, LeaderlessGroup(1, [], ""), pb.Call(outcome=pb.OutcomeQuery(client=1)))
+        first, second, third = (cluster.nodes[name] for name in cluster.partition(b"a").replicas)
+        knows_nothing = cluster.execute(
+            first, FakeLeaderlessPartition(1, [], ""), pb.Call(outcome=pb.OutcomeQuery(client=1))
+        )
         first.always = second.always = lambda call: knows_nothing
         assert (await db.outcome(written)).verdict is Verdict.WRITTEN, "the third knows"
         cluster.kill(third.name)
@@ -503,10 +512,10 @@ def test_each_partition_is_coordinated_by_its_first_replica_that_is_up() -> None
 )
 def test_another_replica_is_used_when_one_fails(error: Exception) -> None:
     async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
-        group, (first, second, _) = cluster.group(b"a"), cluster.requested(b"a")
+        partition, (first, second, _) = cluster.partition(b"a"), cluster.requested(b"a")
         cluster.nodes[first].always = lambda call: error  # type: ignore[assignment, return-value]
         written = await db.write("a", b"1")
-        assert written.receipt.node == second and len(group.executed) == 1
+        assert written.receipt.node == second and len(partition.executed) == 1
         assert await db.get("a") == b"1"
 
     play(scenario)
@@ -529,15 +538,15 @@ def test_a_node_without_the_merge_function_is_tried_only_once() -> None:
 
 def test_a_write_that_is_retried_elsewhere_is_applied_once() -> None:
     async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
-        group = cluster.group(b"a")
+        partition = cluster.partition(b"a")
         first = cluster.coordinator_of(b"a")
 
         def written_but_silent(call: pb.Call) -> None:
-            cluster.execute(first, group, call)
+            cluster.execute(first, partition, call)
 
         first.before.append(written_but_silent)  # type: ignore[arg-type]
         await db.put("a", b"1", timeout=10)
-        assert len(group.executed) == 1 and await db.get("a") == b"1"
+        assert len(partition.executed) == 1 and await db.get("a") == b"1"
 
     play(scenario)
 

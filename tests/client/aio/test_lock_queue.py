@@ -128,7 +128,10 @@ def test_the_queue_is_in_the_partition_of_the_lock(cluster):
     db = cluster.async_client()
     route = cluster.run(db._view.route(cluster.now + 5))
     names = [b"%d" % number for number in range(20)]
-    assert all(route.group_of(LockTurn(db._runtime, route, name, 1)._key) == route.group_of(name) for name in names)
+    assert all(
+        route.partition_id_of(LockTurn(db._runtime, route, name, 1)._key) == route.partition_id_of(name)
+        for name in names
+    )
 
 
 @pytest.mark.parametrize("timeout", [0.1, 1.1, 3])

@@ -13,9 +13,9 @@ from tests.support.client.virtual_client import play
 def test_every_way_to_read_shows_one_instant() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put_many({"a": b"1", "b": b"1", "gone": b"1"})
-        stamp = max(group.stamp for group in cluster.groups.values())
-        for group in cluster.groups.values():
-            group.stamp = stamp + 100  # whatever comes now is younger, in every partition
+        stamp = max(partition.stamp for partition in cluster.partitions.values())
+        for partition in cluster.partitions.values():
+            partition.stamp = stamp + 100  # whatever comes now is younger, in every partition
         await db.put_many({"a": b"2", "b": b"2", "new": b"2"})
         await db.delete("gone")
 

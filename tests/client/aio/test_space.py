@@ -63,7 +63,7 @@ def test_nothing_is_sent_if_anything_is_bad() -> None:
         for bad, kind in (("text", InvalidRequest), (b"x" * 2000, ValueTooLarge)):
             with pytest.raises(kind):
                 await db.put_many({**items, "bad": bad})
-        assert sum(len(group.rows) for group in cluster.groups.values()) == 1
+        assert sum(len(partition.rows) for partition in cluster.partitions.values()) == 1
 
     play(scenario, FakeCluster(value_bytes_max=1000))
 
@@ -72,7 +72,7 @@ def test_partial_failures_are_always_reported() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         items = {f"key:{i}": b"%d" % i for i in range(100)}
-        broken = {key for key in items if cluster.group_of(key.encode()).number == 2}
+        broken = {key for key in items if cluster.partition_of(key.encode()).number == 2}
         for node in cluster.nodes.values():
             node.always = lambda call: StorageFull("disk full") if call.group == 2 else False
         with pytest.raises(StorageFull, match=rf"{len(broken)} of 100 failed") as caught:
@@ -168,8 +168,8 @@ def test_admin_requests_go_to_any_node_that_can_answer() -> None:
         cluster.kill("n2")
         status = await db.status()
         assert not status.healthy and len((await db.status(whole_cluster=False)).nodes) == 1
-        group = cluster.group_of(b"a")
-        await db.transfer_leader(group.number, "n3")
+        partition = cluster.partition_of(b"a")
+        await db.transfer_leader(partition.number, "n3")
         await db.put("a", b"1")
         assert (await db.read("a")).receipt is not None
 
@@ -210,7 +210,10 @@ def test_where_and_partitions() -> None:
         users = db.space("user:")
         where = await users.where("1")
         assert where == await db.where("user:1")
-        assert where.group == cluster.group_of(b"user:1").number and where.leader == cluster.group_of(b"user:1").leader
+        assert (
+            where.group == cluster.partition_of(b"user:1").number
+            and where.leader == cluster.partition_of(b"user:1").leader
+        )
         assert len(await db.partitions()) == 4
         assert [node.id for node in await db.nodes()] == sorted(cluster.nodes)
 

@@ -308,7 +308,7 @@ def test_a_commit_whose_answer_is_lost_is_applied_once_and_has_an_outcome() -> N
         def swallow(call: Any) -> bool | None:
             if call.WhichOneof("body") != "write":
                 return False
-            cluster.execute(leader, cluster.groups[call.group], call)
+            cluster.execute(leader, cluster.partitions[call.group], call)
             return None
 
         leader.always = swallow
@@ -398,7 +398,7 @@ def test_an_abandoned_transaction_releases_its_locks() -> None:
         await asyncio.sleep(3)
         assert not cluster.locks.held
         await db.put("b", b"1")
-        assert cluster.group_of(b"b").batches[-1][0] > 1, "its number does not keep others from being forgotten"
+        assert cluster.partition_of(b"b").batches[-1][0] > 1, "its number does not keep others from being forgotten"
 
     run_scenario(scenario)
 

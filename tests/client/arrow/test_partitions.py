@@ -155,7 +155,7 @@ def test_a_follower_refuses_a_page_of_the_past_without_a_position():
     async def ask(db):
         route = await db._view.route(db._view.deadline(None))
         call = ScanPageCall(
-            route, route.groups[0], db._view.deadline(None), pb.Page(level=pb.READ_LEVEL_FOLLOWER, as_of=1)
+            route, route.partition_ids[0], db._view.deadline(None), pb.Page(level=pb.READ_LEVEL_FOLLOWER, as_of=1)
         )
         answer = call.create_future(db._runtime.loop)
         db._runtime.dispatcher.enqueue(call)

@@ -71,7 +71,7 @@ def test_a_batch_leaves_out_the_requests_that_fail_and_has_a_limit():
         async def ask():
             db = cluster.async_client()
             await db.put("key", b"")
-            group = db._runtime.cluster_map.route("default").groups[0]
+            group = db._runtime.cluster_map.route("default").partition_ids[0]
             mark = await call_node(db._runtime, "n1", pb.BackupMarkRequest(group=group), cluster.now + 5)
             known = pb.BackupLogRequest(group=group, after=mark.position)
             batch = pb.BackupLogsRequest(requests=[known, pb.BackupLogRequest(group=999), known])

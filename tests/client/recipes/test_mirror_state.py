@@ -55,7 +55,7 @@ def test_a_key_that_was_deleted_in_a_gap_is_the_only_change():
         cluster.write((b"a", b"1"), (b"b", b"1"))
         async with db.mirror() as mirror:
             # The log is cut first. A waiting poll would otherwise get the delete, and there would be no gap.
-            cluster.begins = dict.fromkeys(cluster.groups, 2)
+            cluster.begins = dict.fromkeys(cluster.partitions, 2)
             cluster.write((b"a", None))
             await asyncio.sleep(5)
         assert [(change.kind, change.key) async for change in mirror.changes()] == [("delete", b"a")]

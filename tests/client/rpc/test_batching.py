@@ -175,10 +175,10 @@ def test_answered_below_follows_the_answers() -> None:
         await turns(3)
         for i in range(3):
             await db.put("a", b"%d" % i)
-        below = [answered_below for answered_below, _, _ in cluster.group_of(b"a").batches]
+        below = [answered_below for answered_below, _, _ in cluster.partition_of(b"a").batches]
         assert below == [1, 2, 3, 4, 4, 4]
         await asyncio.gather(stuck, return_exceptions=True)
         await db.put("a", b"after")
-        assert cluster.group_of(b"a").batches[-1][0] == 8
+        assert cluster.partition_of(b"a").batches[-1][0] == 8
 
     play(scenario)

@@ -116,7 +116,7 @@ def test_delayed_requests_survive_the_loss_of_their_node() -> None:
         await turns(5)
         second = asyncio.create_task(db.get(key))
         await turns(5)
-        cluster.groups[2].leader = "n3"
+        cluster.partitions[2].leader = "n3"
         cluster.kill("n2")
         assert await asyncio.gather(*first, second) == [None] * 11
 

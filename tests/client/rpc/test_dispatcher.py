@@ -50,7 +50,7 @@ def happened_and_lost(cluster: FakeCluster, name: str) -> Callable[[pb.Call], An
     """The node applies the call, then its connection breaks before the answer is sent."""
 
     def serve(call: pb.Call) -> Answer:
-        cluster.execute(cluster.nodes[name], cluster.groups[call.group], call)
+        cluster.execute(cluster.nodes[name], cluster.partitions[call.group], call)
         for link in list(cluster.nodes[name].links):
             link.disconnect_abruptly(NotConnected("connection reset"))
         return None
@@ -67,7 +67,7 @@ def test_transient_errors_are_retried(error: KvError) -> None:
         cluster.leader_of(b"a").before = [lambda call: error]
         await db.put("a", b"1")
         assert await db.get("a") == b"1"
-        assert len(cluster.group_of(b"a").executed) == 2 and settled(db)
+        assert len(cluster.partition_of(b"a").executed) == 2 and settled(db)
 
     play(scenario)
 
@@ -75,11 +75,11 @@ def test_transient_errors_are_retried(error: KvError) -> None:
 def test_a_write_whose_answer_was_lost_is_sent_again_and_happens_once() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
-        group = cluster.group_of(b"a")
-        cluster.nodes[group.leader].before = [happened_and_lost(cluster, group.leader)]
+        partition = cluster.partition_of(b"a")
+        cluster.nodes[partition.leader].before = [happened_and_lost(cluster, partition.leader)]
         written = await db.write("a", b"1")
-        assert written.version is not None and group.rows[b"a"] == (written.version.stamp, b"1")
-        assert group.executed == [(CLIENT, 1), (CLIENT, 2)] and len(group.batches) == 3
+        assert written.version is not None and partition.rows[b"a"] == (written.version.stamp, b"1")
+        assert partition.executed == [(CLIENT, 1), (CLIENT, 2)] and len(partition.batches) == 3
         assert written.receipt.repeated and not (await db.write("a", b"2")).receipt.repeated
         assert settled(db)
 
@@ -91,10 +91,10 @@ def test_a_compare_and_set_whose_answer_was_lost_gets_its_first_answer() -> None
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"0")
-        group = cluster.group_of(b"a")
-        cluster.nodes[group.leader].before = [happened_and_lost(cluster, group.leader)]
+        partition = cluster.partition_of(b"a")
+        cluster.nodes[partition.leader].before = [happened_and_lost(cluster, partition.leader)]
         newer = await db.put("a", b"1", if_version=version)
-        assert group.rows[b"a"] == (newer.stamp, b"1")
+        assert partition.rows[b"a"] == (newer.stamp, b"1")
 
     play(scenario)
 
@@ -105,7 +105,7 @@ def test_too_many_siblings_after_a_lost_answer_do_not_claim_that_nothing_was_wri
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
-        leader = cluster.group_of(b"a").leader
+        leader = cluster.partition_of(b"a").leader
         cluster.nodes[leader].before = [refuse]
         with pytest.raises(SiblingsExceeded):
             await db.put("a", b"1")
@@ -119,15 +119,15 @@ def test_too_many_siblings_after_a_lost_answer_do_not_claim_that_nothing_was_wri
 def test_a_client_follows_the_leader() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
-        group = cluster.group_of(b"a")
-        cluster.move_leader(group.number, group.replicas[1], publish=False)
+        partition = cluster.partition_of(b"a")
+        cluster.move_leader(partition.number, partition.replicas[1], publish=False)
         began = now()
         await db.put("a", b"1")
         assert now() - began < 0.01, "the redirection was followed at once"
         for node in cluster.nodes.values():
             node.requests.clear()
         await db.put("a", b"2")
-        assert [name for name, node in cluster.nodes.items() if node.requests] == [group.leader]
+        assert [name for name, node in cluster.nodes.items() if node.requests] == [partition.leader]
 
     play(scenario)
 
@@ -137,14 +137,14 @@ def test_the_node_that_served_a_request_gets_the_next_one() -> None:
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
-        group = cluster.group_of(b"a")
-        old, new = cluster.nodes[group.leader], cluster.nodes[group.replicas[1]]
-        group.leader = new.name
-        old.always = lambda call: cluster.execute(new, cluster.groups[call.group], call)  # forwards
+        partition = cluster.partition_of(b"a")
+        old, new = cluster.nodes[partition.leader], cluster.nodes[partition.replicas[1]]
+        partition.leader = new.name
+        old.always = lambda call: cluster.execute(new, cluster.partitions[call.group], call)  # forwards
         await db.put("a", b"1")
         old.requests.clear()
         await db.put("a", b"2")
-        assert old.requests == [] and group.rows[b"a"][1] == b"2"
+        assert old.requests == [] and partition.rows[b"a"][1] == b"2"
 
     play(scenario)
 
@@ -152,13 +152,13 @@ def test_the_node_that_served_a_request_gets_the_next_one() -> None:
 def test_a_published_leader_is_used_without_waiting_for_the_old_one() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))  # connects to all nodes
-        group = cluster.group_of(b"a")
-        old = cluster.nodes[group.leader]
+        partition = cluster.partition_of(b"a")
+        old = cluster.nodes[partition.leader]
         old.paused = True
         began, write = now(), asyncio.create_task(db.put("a", b"1"))
         read = asyncio.create_task(db.get("a"))
         await asyncio.sleep(0.1)
-        cluster.move_leader(group.number, group.replicas[1])
+        cluster.move_leader(partition.number, partition.replicas[1])
         await write
         await read
         assert now() - began < 0.15 and settled(db)
@@ -172,16 +172,16 @@ def test_a_request_forwarded_to_a_dead_leader_is_sent_again(told_by: str) -> Non
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
-        group = cluster.group_of(b"a")
-        successor = group.replicas[1]
+        partition = cluster.partition_of(b"a")
+        successor = partition.replicas[1]
         for node in cluster.nodes.values():
-            node.always = lambda call: None if call.group == group.number else False
-        cluster.kill(group.leader)
+            node.always = lambda call: None if call.group == partition.number else False
+        cluster.kill(partition.leader)
         write = asyncio.create_task(db.put("a", b"1", timeout=30))
         await asyncio.sleep(0.5)
         for node in cluster.nodes.values():
             node.always = None
-        began, group.leader = now(), successor
+        began, partition.leader = now(), successor
         if told_by == "ring":
             cluster.publish(successor)
         else:
@@ -195,16 +195,16 @@ def test_a_request_forwarded_to_a_dead_leader_is_sent_again(told_by: str) -> Non
 def test_a_late_reply_of_the_old_leader_is_ignored() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
-        group = cluster.group_of(b"a")
-        old, new = cluster.nodes[group.leader], cluster.nodes[group.replicas[1]]
+        partition = cluster.partition_of(b"a")
+        old, new = cluster.nodes[partition.leader], cluster.nodes[partition.replicas[1]]
         old.always, old.latency_s = lambda call: InvalidRequest("odd"), 0.4
         write = asyncio.create_task(db.put("a", b"1"))
         await asyncio.sleep(0.1)
         new.latency_s = 0.8
-        group.leader = new.name
+        partition.leader = new.name
         cluster.publish("n1", "n2", "n3")
         await write
-        assert group.rows[b"a"][1] == b"1" and settled(db)
+        assert partition.rows[b"a"][1] == b"1" and settled(db)
 
     play(scenario)
 
@@ -212,15 +212,15 @@ def test_a_late_reply_of_the_old_leader_is_ignored() -> None:
 def test_waiting_ends_when_a_leader_is_published() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
-        group = cluster.group_of(b"a")
+        partition = cluster.partition_of(b"a")
         for node in cluster.nodes.values():
-            node.always = lambda call: NoLeader() if call.group == group.number else False
+            node.always = lambda call: NoLeader() if call.group == partition.number else False
         write = asyncio.create_task(db.put("a", b"1", timeout=60))
         await asyncio.sleep(20)  # by now it waits long between tries
         for node in cluster.nodes.values():
             node.always = None
         elected = now()
-        cluster.move_leader(group.number, group.replicas[1])
+        cluster.move_leader(partition.number, partition.replicas[1])
         await write
         assert now() - elected < 0.01
 
@@ -232,10 +232,10 @@ def test_an_unresponsive_node_is_replaced_by_another() -> None:
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
-        group = cluster.group_of(b"a")
-        old = cluster.nodes[group.leader]
+        partition = cluster.partition_of(b"a")
+        old = cluster.nodes[partition.leader]
         old.paused = True
-        cluster.move_leader(group.number, group.replicas[1], publish=False)
+        cluster.move_leader(partition.number, partition.replicas[1], publish=False)
         began = now()
         await db.put("a", b"1")
         assert now() - began < 1.6
@@ -251,10 +251,10 @@ def test_a_leader_that_only_the_client_cannot_reach_delays_one_request() -> None
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
-        group = cluster.group_of(b"a")
-        leader = cluster.nodes[group.leader]
+        partition = cluster.partition_of(b"a")
+        leader = cluster.nodes[partition.leader]
         for node in cluster.nodes.values():
-            node.always = lambda call: cluster.execute(leader, cluster.groups[call.group], call)
+            node.always = lambda call: cluster.execute(leader, cluster.partitions[call.group], call)
         leader.paused = True
         leader.links[0].disconnect_abruptly(NotConnected("timed out"))
         await db.put("a", b"0")
@@ -319,15 +319,15 @@ def test_the_client_waits_for_a_single_unresponsive_node() -> None:
 def test_when_a_node_dies_its_calls_go_elsewhere() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
-        group = cluster.group_of(b"a")
-        old = group.leader
+        partition = cluster.partition_of(b"a")
+        old = partition.leader
         cluster.nodes[old].always = lambda call: None
         writes = [asyncio.create_task(db.put("a", b"%d" % i)) for i in range(10)]
         await asyncio.sleep(0.1)
-        group.leader = group.replicas[1]
+        partition.leader = partition.replicas[1]
         cluster.kill(old)
         await asyncio.gather(*writes)
-        assert len(set(group.executed)) == len(group.executed) and settled(db)
+        assert len(set(partition.executed)) == len(partition.executed) and settled(db)
 
     play(scenario)
 
@@ -335,7 +335,7 @@ def test_when_a_node_dies_its_calls_go_elsewhere() -> None:
 def test_a_node_that_comes_back_is_used_again() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
-        name = cluster.group_of(b"a").leader
+        name = cluster.partition_of(b"a").leader
         cluster.kill(name)
         with pytest.raises(KvError):
             await db.put("a", b"1", timeout=2)
@@ -417,7 +417,7 @@ def test_the_error_of_a_live_node_takes_precedence_over_dead_nodes() -> None:
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
-        alive, *dead = sorted(cluster.nodes, key=lambda name: name == cluster.group_of(b"a").leader)
+        alive, *dead = sorted(cluster.nodes, key=lambda name: name == cluster.partition_of(b"a").leader)
         cluster.nodes[alive].always = lambda call: QuorumUnreachable(needed=2, got=1, replicas=alive)
         for name in dead:
             cluster.kill(name)
@@ -433,13 +433,13 @@ def test_a_failure_is_not_definite_after_a_lost_answer() -> None:
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
-        group = cluster.group_of(b"a")
-        cluster.nodes[group.leader].before = [happened_and_lost(cluster, group.leader)]
+        partition = cluster.partition_of(b"a")
+        cluster.nodes[partition.leader].before = [happened_and_lost(cluster, partition.leader)]
         for node in cluster.nodes.values():
             node.always = lambda call: NoLeader()
         with pytest.raises(KvError) as caught:
             await db.put("a", b"1", timeout=1)
-        assert caught.value.maybe_applied and group.rows[b"a"][1] == b"1"
+        assert caught.value.maybe_applied and partition.rows[b"a"][1] == b"1"
         for node in cluster.nodes.values():
             node.always = None
         assert (await db.outcome(caught.value)).written
@@ -481,8 +481,8 @@ def test_a_write_is_not_sent_to_a_new_leader_after_the_outcome_window() -> None:
         node.before = [lambda call: None]  # there is no other node, so the write stays in flight
         put = asyncio.ensure_future(db.put("a", b"1", timeout="1h"))
         await asyncio.sleep(601)
-        for group in cluster.groups:
-            cluster.move_leader(group, "other")
+        for partition in cluster.partitions:
+            cluster.move_leader(partition, "other")
         with pytest.raises(OperationExpired):
             await put
         assert len(node.requests) == 2
@@ -588,7 +588,7 @@ def test_an_operation_cancelled_before_sending_is_not_sent() -> None:
             task.cancel()
         done = await asyncio.gather(*tasks, return_exceptions=True)
         assert [isinstance(one, asyncio.CancelledError) for one in done] == [True, False] * 5
-        stored = sorted(key for group in cluster.groups.values() for key in group.rows)
+        stored = sorted(key for partition in cluster.partitions.values() for key in partition.rows)
         assert stored == [b"a"] + [b"a%d" % i for i in range(1, 10, 2)] and settled(db)
 
     play(scenario)
@@ -606,19 +606,19 @@ def test_a_write_that_is_retried_without_its_neighbours_keeps_its_number() -> No
             return NotReady("not now")
 
         tasks = [asyncio.create_task(db.write(key, b"x")) for key in keys]
-        group = cluster.group_of(keys[0])
-        cluster.nodes[group.leader].before = [refuse]
+        partition = cluster.partition_of(keys[0])
+        cluster.nodes[partition.leader].before = [refuse]
         done = await asyncio.gather(*tasks, return_exceptions=True)
         (first,) = sent
         assert isinstance(first, PutBatch) and first.keys == keys
-        assert group.executed[-2:] == [(first.client, first.first), (first.client, first.last)]
+        assert partition.executed[-2:] == [(first.client, first.first), (first.client, first.last)]
         assert [str(done[place].operation) for place in (0, 3)] == [  # type: ignore[union-attr]
             f"{first.client:x}-{number:x}" for number in (first.first, first.last)
         ]
         assert settled(db)
 
     cluster = FakeCluster()
-    keys = cluster.keys_of_group(cluster.group_of(b"a").number, 4)
+    keys = cluster.keys_of_group(cluster.partition_of(b"a").number, 4)
     play(scenario, cluster)
 
 
@@ -912,11 +912,11 @@ def test_a_session_that_broke_on_a_large_answer_restarts_with_smaller_calls() ->
 def test_calls_of_a_stopping_node_go_to_another_node() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
-        group = cluster.group_of(b"a")
-        node = cluster.nodes[group.leader]
+        partition = cluster.partition_of(b"a")
+        node = cluster.nodes[partition.leader]
 
         def stop(call: pb.Call) -> Answer:
-            group.leader = group.replicas[1]
+            partition.leader = partition.replicas[1]
             node.links[0].push(pb.SessionReply(refused=pb.Failure(code="NotReady", message="stopping")))
             return None
 
@@ -962,7 +962,7 @@ def test_large_values_are_read_in_small_batches() -> None:
         keys = cluster.keys_of_group(1, 40)
         large = b"x" * (1 << 20)
         for key in keys:
-            cluster.groups[1].rows[key] = (1, large)
+            cluster.partitions[1].rows[key] = (1, large)
         await db.get(keys[0])  # now the client knows how large they are
         before = len(cluster.nodes["n1"].requests)
         await asyncio.gather(*(db.get(key) for key in keys))
@@ -1004,17 +1004,17 @@ def test_under_random_faults_every_write_is_applied_at_most_once_and_reported_co
         reported: dict[bytes, type[BaseException] | None] = {}
 
         def fault(call: pb.Call) -> Answer | bool:
-            group = cluster.groups[call.group]
+            partition = cluster.partitions[call.group]
             roll = rng.random()
             if roll < 0.05:
                 return rng.choice([NoLeader(), Overloaded(retry_after_ms=30), NotReady(), QuorumNotMet()])
             if roll < 0.08:
-                cluster.execute(cluster.nodes[group.leader], group, call)  # happens, and the answer is lost
+                cluster.execute(cluster.nodes[partition.leader], partition, call)  # happens, and the answer is lost
                 return None
             if roll < 0.10:
                 return None  # lost before it happened
             if roll < 0.12:
-                group.leader = rng.choice(group.replicas)
+                partition.leader = rng.choice(partition.replicas)
             if roll < 0.13:
                 return InvalidRequest("never")
             return False
@@ -1025,9 +1025,9 @@ def test_under_random_faults_every_write_is_applied_at_most_once_and_reported_co
                 name = rng.choice(list(cluster.nodes))
                 if rng.random() < 0.5:
                     cluster.kill(name)
-                    for group in cluster.groups.values():
-                        if group.leader == name:
-                            group.leader = rng.choice(group.replicas)
+                    for partition in cluster.partitions.values():
+                        if partition.leader == name:
+                            partition.leader = rng.choice(partition.replicas)
                 else:
                     cluster.nodes[name].paused = True
                 await asyncio.sleep(rng.random() / 2)
@@ -1056,10 +1056,10 @@ def test_under_random_faults_every_write_is_applied_at_most_once_and_reported_co
         for node in cluster.nodes.values():
             node.always, node.up, node.paused = None, True, False
         await asyncio.sleep(60)  # whatever was on its way has arrived, or never will
-        stored = {key for group in cluster.groups.values() for key in group.rows}
+        stored = {key for partition in cluster.partitions.values() for key in partition.rows}
         assert {key for key, end in reported.items() if end is None} <= stored, "an acknowledged write is there"
         assert not refused & stored, "a write that definitely failed is not there"
-        for group in cluster.groups.values():
+        for group in cluster.partitions.values():
             assert len(set(group.executed)) == len(group.executed), "nothing happens twice"
         assert settled(db)
 

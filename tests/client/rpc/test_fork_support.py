@@ -58,7 +58,7 @@ def test_a_client_and_its_views_connect_anew_in_a_child(setting: str) -> None:
     with served(FakeCluster()) as cluster:
         lines = output(program, cluster.url, **({"GRPC_ENABLE_FORK_SUPPORT": setting} if setting else {}))
     assert lines == ["b'Ada'", "(b'Ada', b'seen', 0)", "0"] * 3 + ["True", "0"]
-    writers = [name for group in cluster.groups.values() for name in group.executed]
+    writers = [name for partition in cluster.partitions.values() for name in partition.executed]
     assert len(writers) == 4 and len({client for client, _ in writers}) == 2, "processes share no operation ids"
 
 

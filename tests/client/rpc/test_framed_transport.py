@@ -155,17 +155,17 @@ async def test_replies_still_count_after_the_grpc_stream_has_ended(
 
 async def test_injected_faults_reach_the_framed_connection(cluster: InProcessCluster) -> None:
     transport, received = await moved(cluster)
-    injector, group = cluster.listeners["n1"].fault_injector, cluster.group_of(b"a")
+    injector, partition_id = cluster.listeners["n1"].fault_injector, cluster.partition_id_of(b"a")
     injector.set(testing_pb2.Faults(clients=testing_pb2.Weather(loss_per_mille=1_000)))
-    transport.send(pb.SessionRequest(calls=[get(1, group, b"a")]))
+    transport.send(pb.SessionRequest(calls=[get(1, partition_id, b"a")]))
     await until(lambda: injector.counts["messages lost"] == 1, "nothing was lost")
     injector.set(testing_pb2.Faults(clients=testing_pb2.Weather(delay_us_min=20_000)))
     sent_at = asyncio.get_running_loop().time()
-    transport.send(pb.SessionRequest(calls=[get(2, group, b"a")]))
+    transport.send(pb.SessionRequest(calls=[get(2, partition_id, b"a")]))
     assert [reply.id for reply in (await received.replies.get()).replies] == [2]
     assert asyncio.get_running_loop().time() - sent_at > 0.035 and injector.counts["messages delayed"] == 2
     injector.set(testing_pb2.Faults(clients=testing_pb2.Weather(reset_per_mille=1_000)))
-    transport.send(pb.SessionRequest(calls=[get(3, group, b"a")]))
+    transport.send(pb.SessionRequest(calls=[get(3, partition_id, b"a")]))
     assert isinstance(await received.lost, NotConnected) and received.replies.empty()
     await transport.close()
 

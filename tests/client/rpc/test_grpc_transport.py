@@ -223,7 +223,7 @@ async def test_a_client_survives_a_restart_of_everything() -> None:
     write = asyncio.create_task(db.put("a", b"2"))
     async with serving(cluster, stay="n1"):
         await write
-        assert cluster.group_of(b"a").rows[b"a"][1] == b"2"
+        assert cluster.partition_of(b"a").rows[b"a"][1] == b"2"
         assert [now == then for now, then in zip(cluster.addresses, before, strict=True)] == [True, False, False]
         await db.close()
 

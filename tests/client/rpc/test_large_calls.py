@@ -42,7 +42,7 @@ def test_a_deadline_passes_while_values_are_encoded() -> None:
         assert codec.encoded == 3_000, "it looks at the clock every thousand"
         failed: dict[str, Any] = caught.value.facts["failed"]
         assert len(failed) == MANY and len({id(error) for error in failed.values()}) == 1
-        assert not any(group.rows for group in cluster.groups.values())
+        assert not any(partition.rows for partition in cluster.partitions.values())
 
     play(scenario)
 

@@ -45,7 +45,7 @@ def test_an_unresponsive_coordinator_is_replaced_at_once_except_for_the_writes_t
         assert now() - began < 0.01, "it is not asked while it is silent"
         await write
         assert now() - began == pytest.approx(2, abs=NOTICED_S)
-        executed = cluster.group(b"a").executed
+        executed = cluster.partition(b"a").executed
         assert len(executed) == len(set(executed)) == 3
 
     play(scenario)
@@ -140,7 +140,7 @@ def test_a_lost_call_is_sent_again_although_its_node_responds() -> None:
             await db.get("a")
             await asyncio.sleep(0.01)
         assert LEADER_TIMEOUT_S <= now() - began < LEADER_TIMEOUT_S + 0.3
-        assert cluster.group_of(b"a").rows[b"a"][1] == b"1"
+        assert cluster.partition_of(b"a").rows[b"a"][1] == b"1"
 
     virtual_client.play(scenario)
 

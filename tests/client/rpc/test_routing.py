@@ -32,14 +32,14 @@ def test_keys_go_where_the_cluster_puts_them(key: bytes, partitions: int) -> Non
     directory = ClusterMap()
     directory.update(ring_pb2.Ring(epoch=1, cluster="c", timeline=1, keyspaces=[keyspace]))
     assert directory.route("k").partition_of(key) == partition_of(key, partitions, hash_tags=False)
-    assert directory.route("k").group_of(key) == partition_of(key, partitions, hash_tags=False) + 10
+    assert directory.route("k").partition_id_of(key) == partition_of(key, partitions, hash_tags=False) + 10
 
 
 def test_the_order_is_leader_then_replicas_then_other_nodes() -> None:
     cluster = FakeCluster(nodes=5)
     directory = known(cluster)
-    group = cluster.groups[1]
-    group.leader = group.replicas[2]
+    partition = cluster.partitions[1]
+    partition.leader = partition.replicas[2]
     directory.update(cluster.ring())
     assert order(directory, 1) == ["n3", "n1", "n2", "n4", "n5"]
     assert order(directory, 1, "n3") == ["n1", "n2", "n4", "n5", "n3"]
@@ -100,7 +100,7 @@ def test_hints_are_kept_and_replaced() -> None:
 def test_a_ring_update_reports_what_moved() -> None:
     cluster = FakeCluster()
     directory = known(cluster)
-    cluster.groups[2].leader = "n3"
+    cluster.partitions[2].leader = "n3"
     assert directory.update(cluster.ring()).new_leaders == [2]
     assert directory.update(cluster.ring()).new_leaders == []
 
@@ -109,7 +109,7 @@ def test_a_new_ring_keeps_hints_it_does_not_contradict() -> None:
     cluster = FakeCluster()
     directory = known(cluster)
     directory.set_leader(1, "n3")
-    cluster.groups[1].leader = ""
+    cluster.partitions[1].leader = ""
     cluster.epoch += 1
     directory.update(cluster.ring())
     assert directory.leader_of(1) == "n3"
@@ -120,7 +120,7 @@ def test_an_older_ring_is_ignored() -> None:
     old = cluster.ring()
     cluster.add_keyspace("carts")
     directory = known(cluster)
-    cluster.groups[1].leader = "n2"
+    cluster.partitions[1].leader = "n2"
     directory.update(cluster.ring())
     assert directory.update(old).new_leaders == []
     assert directory.leader_of(1) == "n2" and directory.names == ["carts", "default"]
@@ -168,7 +168,7 @@ def test_other_clusters_and_timelines_are_refused() -> None:
 def test_where_and_partitions_return_readable_records() -> None:
     directory = known(FakeCluster())
     where = directory.where("default", b"a")
-    assert where.group == directory.route("default").group_of(b"a") and where.leader == "n3"
+    assert where.group == directory.route("default").partition_id_of(b"a") and where.leader == "n3"
     assert str(where).endswith("n3* n1 n2")
     partitions = directory.partitions("default")
     assert [partition.number for partition in partitions] == [0, 1, 2, 3]
@@ -229,7 +229,7 @@ def test_a_ring_that_names_no_leader_does_not_make_the_same_leader_new() -> None
     directory.route("a")
     directory.update(ring("n1", base_epoch=1))
     directory.clear_leader(10, "n1")
-    directory._groups[11].leader = "unvisited"
+    directory._partitions[11].leader = "unvisited"
     directory.update(ring("", base_epoch=1))
     assert directory.update(ring("n1", base_epoch=1)).new_leaders == [10]
     assert directory.update(ring("n2", base_epoch=1)).new_leaders == [10, 11]

@@ -18,9 +18,9 @@ KEYS = st.lists(st.binary(min_size=1, max_size=3), max_size=60, unique=True)
 
 
 def put(cluster: FakeCluster, key: bytes, value: bytes) -> None:
-    group = cluster.group_of(key)
-    group.stamp += 1
-    group.rows[key] = (group.stamp, value)
+    partition = cluster.partition_of(key)
+    partition.stamp += 1
+    partition.rows[key] = (partition.stamp, value)
 
 
 def pages(cluster: FakeCluster) -> list[pb.Page]:
@@ -81,7 +81,7 @@ def test_pages_are_bounded_by_bytes_and_one_ahead() -> None:
         await asyncio.sleep(1)
         requested = pages(cluster)
         assert all(0 < page.bytes_max <= 1 << 20 for page in requested)
-        assert len(requested) <= 2 * len(cluster.groups), "at most one page ahead"
+        assert len(requested) <= 2 * len(cluster.partitions), "at most one page ahead"
         await scan.aclose()  # type: ignore[attr-defined]
         await turns()
         assert not db._runtime.dispatcher.pending or all(
@@ -137,8 +137,8 @@ def test_a_scan_continues_when_leaders_change() -> None:
             seen.append(key)
             if len(seen) in (50, 150):
                 cluster.kill("n2" if len(seen) == 50 else "n3")
-                for group in cluster.groups.values():
-                    group.leader = "n1"
+                for partition in cluster.partitions.values():
+                    partition.leader = "n1"
         assert seen == [b"%03d" % i for i in range(300)]
 
     play(scenario)

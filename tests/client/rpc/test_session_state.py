@@ -37,7 +37,7 @@ class Carts:
 
     def requested(self, tries: int = 0) -> tuple[SingleReads, int]:
         """Return a read of one key, and the number of replicas that it queries."""
-        batch = SingleReads(self.route, self.route.groups[0], inf, ReadMode(session=self.session), full=False)
+        batch = SingleReads(self.route, self.route.partition_ids[0], inf, ReadMode(session=self.session), full=False)
         batch.keys, batch.futures, batch.failed_attempts = [b"a"], [Future()], tries  # type: ignore[list-item]
         call = pb.Call()
         batch.fill(call)
@@ -168,8 +168,8 @@ def test_invalid_tokens_are_refused(tmp_path: Path) -> None:
         with pytest.raises(WrongTimeline, match="begin a new session"):
             other.session(session.token).get("a")
         future = SessionTracker(session.token)
-        group = db.where("a").group
-        future.state.record_position(group, {0: 1 << 40})
+        partition_id = db.where("a").group
+        future.state.record_position(partition_id, {0: 1 << 40})
         with pytest.raises(InvalidRequest, match="has seen writes that are not here"):
             db.session(str(future.state)).get("a")
 

@@ -46,7 +46,7 @@ def split_at_next_call(cluster, *, is_executed, hash_tags=False):
 
     def answer(call):
         if is_executed:
-            cluster.execute(node, cluster.groups[call.group], call)
+            cluster.execute(node, cluster.partitions[call.group], call)
         cluster.split(4, hash_tags=hash_tags)
         return OutcomeUnknown("the partition was closed")
 
@@ -262,7 +262,7 @@ async def test_a_session_does_not_accept_a_child_that_lacks_its_write(cluster, d
     session = db.session()
     await session.put("k", b"v")
     cluster.split(4)
-    rows = cluster.group(b"k").known
+    rows = cluster.partition(b"k").known
     asyncio.get_running_loop().call_later(0.1, rows.update, {b"k": rows.pop(b"k")})
     assert await session.get("k") == b"v"
 

@@ -98,7 +98,7 @@ def test_every_operation(cluster: FakeCluster, db: Client) -> None:
     assert db.update("new", lambda value: value or b"first") == b"first"
     assert db.delete("new")
     assert db.erase("user:4").found and db.delete("user:4") is False
-    assert db.where("user:1").group == cluster.group_of(b"user:1").number and len(db.partitions()) == 4
+    assert db.where("user:1").group == cluster.partition_of(b"user:1").number and len(db.partitions()) == 4
     assert db.status().healthy
     assert db.create_keyspace("carts", partitions=2).partitions == 2
     assert [info.name for info in db.list_keyspaces()] == ["carts", "default"]

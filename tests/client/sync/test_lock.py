@@ -134,7 +134,7 @@ def test_a_renewal_whose_answer_was_lost_does_not_cost_the_lock() -> None:
             """The leader applies the call, and does not answer."""
             if call.WhichOneof("body") != "write" or decode_batch(call.write.commands).commands[0].kind != Kind.PUT:
                 return False
-            cluster.execute(leader, cluster.group_of(b"jobs"), call)
+            cluster.execute(leader, cluster.partition_of(b"jobs"), call)
             return None
 
         async with db.lock("jobs") as lock:

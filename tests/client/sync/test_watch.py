@@ -104,19 +104,19 @@ def test_a_batch_is_delivered_together_and_can_be_resumed_in_its_middle() -> Non
 
 def test_a_watch_continues_at_a_new_leader() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
-        group = cluster.group_of(b"key")
+        partition = cluster.partition_of(b"key")
         async with db.watch("key") as events:
             cluster.write((b"key", b"1"))
             assert pairs(await take(events, 1)) == [(b"key", b"1")]
             waiting = asyncio.ensure_future(anext(events))
             await asyncio.sleep(1)
-            old = group.leader
-            cluster.move_leader(group.number, next(name for name in cluster.nodes if name != old), publish=False)
+            old = partition.leader
+            cluster.move_leader(partition.number, next(name for name in cluster.nodes if name != old), publish=False)
             cluster.kill(old)
             await asyncio.sleep(1)
             cluster.write((b"key", b"2"))
             assert (await waiting).value == b"2"
-            cluster.elect(group.number, next(name for name in cluster.nodes if name not in (old, group.leader)))
+            cluster.elect(partition.number, next(name for name in cluster.nodes if name not in (old, partition.leader)))
             cluster.write((b"key", b"3"))
             assert pairs(await take(events, 1)) == [(b"key", b"3")]
 
@@ -150,7 +150,9 @@ def test_a_snapshot_first_and_then_the_rest_without_a_gap() -> None:
                 state[event.key] = event.value
                 cluster.write((b"k%02d" % number, b"new%d" % number))
                 await turns()
-            while state != {key: row[1] for group in cluster.groups.values() for key, row in group.rows.items()}:
+            while state != {
+                key: row[1] for partition in cluster.partitions.values() for key, row in partition.rows.items()
+            }:
                 event = await anext(events)
                 state[event.key] = event.value
 
@@ -213,7 +215,7 @@ def test_a_compacted_log_is_reported_and_a_snapshot_recovers() -> None:
             saved = events.cursor
         cluster.write((b"key", b"1"))
         cluster.write((b"key", b"2"))
-        cluster.begins = dict.fromkeys(cluster.groups, 1)
+        cluster.begins = dict.fromkeys(cluster.partitions, 1)
         with pytest.raises(FeedCompacted):
             await anext(db.watch("key", since=saved))
         async with db.watch("key", since=saved, snapshot=True) as events:

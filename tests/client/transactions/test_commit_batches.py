@@ -287,8 +287,8 @@ def test_locks_that_exceed_the_request_limit_only_together_are_sent_alone():
 
 def test_a_commit_ends_the_lock_request_of_a_cancelled_read_in_another_partition(cluster):
     async def work(db):
-        groups = {(await db.where(key)).group: key for key, _ in PAIRS}
-        locked, written = list(groups.values())[:2]
+        partition_ids = {(await db.where(key)).group: key for key, _ in PAIRS}
+        locked, written = list(partition_ids.values())[:2]
         async with db.transaction(strategy="pessimistic") as holder:
             await holder.get_for_update(locked)
             async with db.transaction(strategy="pessimistic") as tx:

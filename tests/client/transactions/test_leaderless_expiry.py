@@ -44,8 +44,8 @@ def seats(cluster):
 
 def stored(cluster, seats, key):
     """Return the encoded record of a key on each node."""
-    group = seats.where(key).group
-    return [machine.node.replicas.partition(group).state.record(key.encode()) for machine in machines(cluster)]
+    partition_id = seats.where(key).group
+    return [machine.node.replicas.partition(partition_id).state.record(key.encode()) for machine in machines(cluster)]
 
 
 def machines(cluster):

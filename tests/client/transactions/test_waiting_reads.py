@@ -50,7 +50,7 @@ def test_get_many_still_reads_a_partition_at_one_instant(partitions):
     async def work(db):
         data, anchor = await prepare_without_decision(cluster, db, partitions)
         route = db._runtime.cluster_map.route("data")
-        free = next(key for key in FREE if route.group_of(key.encode()) == route.group_of(b"locked"))
+        free = next(key for key in FREE if route.partition_id_of(key.encode()) == route.partition_id_of(b"locked"))
         single, many = asyncio.ensure_future(data.get(free)), asyncio.ensure_future(data.get_many([free, "locked"]))
         assert await single == b"old"
         await data.put(free, b"new")

@@ -27,9 +27,9 @@ async def holder_of(db, key):
 
 
 async def neighbour_of(db, key):
-    group = (await db.where(key)).group
+    partition_id = (await db.where(key)).group
     for other in map(str, range(100)):
-        if (await db.where(other)).group == group:
+        if (await db.where(other)).group == partition_id:
             return other
 
 

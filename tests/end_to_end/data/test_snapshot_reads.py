@@ -51,11 +51,11 @@ def writing(db: Client) -> AbstractContextManager[None]:
 
 def moving(db: Client, keyspace: str) -> AbstractContextManager[None]:
     """Transfer the leadership of one partition after the other."""
-    groups = [partition.group for partition in db.keyspace(keyspace).partitions()]
+    partition_ids = [partition.group for partition in db.keyspace(keyspace).partitions()]
 
     def move(number: int) -> None:
         with suppress(KvError):  # it has no leader right now
-            db.transfer_leader(groups[number % len(groups)])
+            db.transfer_leader(partition_ids[number % len(partition_ids)])
         time.sleep(0.03)
 
     return repeating(move)

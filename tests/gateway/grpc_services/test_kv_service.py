@@ -83,8 +83,8 @@ async def test_a_version_of_another_key_never_matches(cluster: InProcessCluster)
     kv = cluster.kv()
     written = Version.parse((await kv.Put(pb.PutRequest(key=b"key", value=b"1"))).version)
     keys = [b"k%d" % i for i in range(99)]
-    elsewhere = next(key for key in keys if cluster.group_of(key) != written.group)
-    foreign = str(Version(written.timeline, cluster.group_of(elsewhere), written.stamp))
+    elsewhere = next(key for key in keys if cluster.partition_id_of(key) != written.group)
+    foreign = str(Version(written.timeline, cluster.partition_id_of(elsewhere), written.stamp))
     for call in (
         kv.Put(pb.PutRequest(key=b"key", value=b"2", if_version=foreign)),
         kv.Delete(pb.DeleteRequest(key=b"key", if_version=foreign)),
@@ -92,7 +92,7 @@ async def test_a_version_of_another_key_never_matches(cluster: InProcessCluster)
         async with refused(errors.InvalidRequest, INVALID) as reported:
             await call
         assert "comes from a key of another partition" in str(reported[0]) and reported[0].definite
-    neighbour = next(key for key in keys if cluster.group_of(key) == written.group)
+    neighbour = next(key for key in keys if cluster.partition_id_of(key) == written.group)
     near = await kv.Put(pb.PutRequest(key=neighbour, value=b"1"))
     async with refused(errors.PreconditionFailed, grpc.StatusCode.FAILED_PRECONDITION):
         await kv.Put(pb.PutRequest(key=b"key", value=b"2", if_version=near.version))
@@ -214,7 +214,7 @@ async def test_of_many_writes_those_that_fail_are_named(cluster: InProcessCluste
     kv = cluster.kv()
     good, bad = (
         b"good",
-        next(b"k%d" % i for i in range(99) if cluster.group_of(b"k%d" % i) != cluster.group_of(b"good")),
+        next(b"k%d" % i for i in range(99) if cluster.partition_id_of(b"k%d" % i) != cluster.partition_id_of(b"good")),
     )
     pairs = [pb.Pair(key=good, value=b"v"), pb.Pair(key=bad, value=b"v" * (MIB + 1))]
     written = await kv.PutMany(pb.PutManyRequest(pairs=pairs))
@@ -247,10 +247,10 @@ async def test_a_repeated_key_is_written_in_order_beside_invalid_pairs(cluster, 
 
 async def test_an_atomic_batch_is_whole_and_stays_in_one_partition(cluster: InProcessCluster) -> None:
     kv = cluster.kv()
-    group = cluster.group_of(b"a")
+    partition_id = cluster.partition_id_of(b"a")
     keys = [b"a%d" % i for i in range(300)]
-    together = [key for key in keys if cluster.group_of(key) == group][:3]
-    elsewhere = next(key for key in keys if cluster.group_of(key) != group)
+    together = [key for key in keys if cluster.partition_id_of(key) == partition_id][:3]
+    elsewhere = next(key for key in keys if cluster.partition_id_of(key) != partition_id)
     written = await kv.PutMany(pb.PutManyRequest(pairs=[pb.Pair(key=key, value=b"1") for key in together], atomic=True))
     assert all(written.versions) and not written.failures
     torn = [pb.Pair(key=key, value=b"2") for key in (*together, elsewhere)]

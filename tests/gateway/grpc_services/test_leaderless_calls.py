@@ -163,7 +163,7 @@ async def test_an_invalid_context_is_refused(cluster: InProcessCluster, context:
     session = RawSession(cluster.kv())
     await session.send(pb.SessionHello())
     command = Command(1, Kind.PUT.value, b"42", b"x", 0, 0, context)
-    call = pb.Call(id=1, group=cluster.group_of(b"42", "carts"), deadline_ms=DEADLINE_MS)
+    call = pb.Call(id=1, group=cluster.partition_id_of(b"42", "carts"), deadline_ms=DEADLINE_MS)
     call.write.commands = encode(CommandBatch(77, 0, False, [command]))
     await session.send(calls=[call])
     (reply,) = await session.answers(1)
@@ -187,9 +187,13 @@ async def test_the_number_of_siblings_is_limited_and_the_error_gives_advice(kv: 
 
 async def test_an_atomic_batch_is_whole_and_stays_in_one_partition(cluster: InProcessCluster, kv: Any) -> None:
     full = b"42"
-    groups = {key: cluster.group_of(key, "carts") for key in (full, *(b"k%d" % number for number in range(50)))}
-    near = next(key for key, group in groups.items() if group == groups[full] and key != full)
-    far = next(key for key, group in groups.items() if group != groups[full])
+    partition_ids = {
+        key: cluster.partition_id_of(key, "carts") for key in (full, *(b"k%d" % number for number in range(50)))
+    }
+    near = next(
+        key for key, partition_id in partition_ids.items() if partition_id == partition_ids[full] and key != full
+    )
+    far = next(key for key, partition_id in partition_ids.items() if partition_id != partition_ids[full])
     for number in range(SIBLINGS_MAX):
         await put(kv, full, b"%d" % number)
 

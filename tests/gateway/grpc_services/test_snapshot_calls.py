@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from kvstore.core import errors
-from kvstore.core.ids import GroupId, TimelineId
+from kvstore.core.ids import PartitionId, TimelineId
 from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.server.real_nodes import InProcessCluster, refused, running_cluster
@@ -60,7 +60,7 @@ async def test_reads_as_of_a_version_or_a_time(cluster: InProcessCluster) -> Non
 async def test_an_instant_that_cannot_be_read_is_refused(cluster: InProcessCluster) -> None:
     kv = cluster.kv()
     written = await kv.Put(pb.PutRequest(key=b"key", value=b"1"))
-    foreign = str(Version(TimelineId(1), GroupId(1), Version.parse(written.version).stamp))
+    foreign = str(Version(TimelineId(1), PartitionId(1), Version.parse(written.version).stamp))
     async with refused(errors.HistoryGone, grpc.StatusCode.OUT_OF_RANGE) as reported:
         await kv.Get(pb.GetRequest(key=b"key", as_of_ms=1))
     assert reported[0].facts["history_seconds"] == 60

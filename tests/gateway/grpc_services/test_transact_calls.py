@@ -32,7 +32,7 @@ async def record(cluster: InProcessCluster, key: bytes, keyspace: str = "", as_o
 def apart(cluster: InProcessCluster) -> tuple[bytes, bytes]:
     """Two keys in different partitions."""
     keys = [b"k%d" % number for number in range(100)]
-    return keys[0], next(key for key in keys if cluster.group_of(key) != cluster.group_of(keys[0]))
+    return keys[0], next(key for key in keys if cluster.partition_id_of(key) != cluster.partition_id_of(keys[0]))
 
 
 async def test_all_is_written_at_one_instant_over_partitions_and_keyspaces(cluster: InProcessCluster) -> None:

@@ -190,13 +190,13 @@ async def test_a_leaderless_watch_follows_the_replicas_that_move(tmp_path: Path)
     async with running_cluster(tmp_path, 3) as cluster:
         request = admin_pb2.CreateKeyspaceRequest(name="moving", mode="leaderless", partitions=1, replicas=2)
         await cluster.admin().CreateKeyspace(request)
-        group, node = cluster.group_of(b"k", "moving"), cluster.one.node
-        staying, leaving = old = node.ring.replica_set(group).replicas
+        partition_id, node = cluster.partition_id_of(b"k", "moving"), cluster.one.node
+        staying, leaving = old = node.ring.replica_set(partition_id).replicas
         (new,) = {"n1", "n2", "n3"} - set(old)
         watcher = Watcher(cluster, keyspace="moving", progress_ms=50)
         await watcher.receive()
         cursor = Cursor.parse(watcher.cursor)
-        await cluster.admin().MoveReplicas(admin_pb2.MoveReplicasRequest(group=group, replicas=[staying, new]))
+        await cluster.admin().MoveReplicas(admin_pb2.MoveReplicasRequest(group=partition_id, replicas=[staying, new]))
         while {name for _, name in Cursor.parse(watcher.cursor).positions} != {staying, new}:
             await watcher.receive()
         await cluster.kv().Put(pb.PutRequest(keyspace="moving", key=b"k", value=b"1"))
@@ -204,7 +204,7 @@ async def test_a_leaderless_watch_follows_the_replicas_that_move(tmp_path: Path)
             assert await each.until(1) == [(PUT, b"k", b"1")]
         await cluster.kv().Put(pb.PutRequest(keyspace="moving", key=b"l", value=b"2"))
         await until(lambda: not node.ring.changes, "the end of the move")
-        await cluster.admin().MoveReplicas(admin_pb2.MoveReplicasRequest(group=group, replicas=[new, leaving]))
+        await cluster.admin().MoveReplicas(admin_pb2.MoveReplicasRequest(group=partition_id, replicas=[new, leaving]))
         while {name for _, name in Cursor.parse(watcher.cursor).positions} != {new, leaving}:
             await watcher.receive()
         await cluster.kv().Put(pb.PutRequest(keyspace="moving", key=b"m", value=b"3"))

@@ -10,11 +10,11 @@ MODES = ("leaderless", "multileader")
 
 
 def kill_and_damage(moving, node, row):
-    data = moving.host(node).group_metadata.data_id
+    data = moving.host(node).replica_metadata.data_id
     moving.cluster.kill(node)
     machine, batch = moving.simulator.machines[node], DiskBatch()
     engine = machine.disk.engine
-    key = meta_key(data) if row == "meta" else [key for key, _ in engine.scan(*log_range(moving.group))][-1]
+    key = meta_key(data) if row == "meta" else [key for key, _ in engine.scan(*log_range(moving.partition_id))][-1]
     batch.put(key, engine.get(key)[:-1] + bytes([engine.get(key)[-1] ^ 1]))
     engine.commit(batch)
     machine.has_bit_rot = True
@@ -36,5 +36,5 @@ def test_the_node_does_not_start_and_recovers_with_an_empty_disk(mode, row):
         assert "fails its checksum" in machine.failure and list(machine.disk.engine.scan(b"v", b"w")) == before
         moving.cluster.wipe("n1")
         moving.cluster.start("n1")
-        moving.wait(lambda: moving.host("n1") and not moving.host("n1").group_metadata.is_recovering)
+        moving.wait(lambda: moving.host("n1") and not moving.host("n1").replica_metadata.is_recovering)
         assert (moving.values_on("n1", "flushed"), moving.values_on("n1", "logged")) == ([b"1"], [b"2"])

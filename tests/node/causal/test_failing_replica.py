@@ -29,7 +29,7 @@ def test_a_node_without_a_replica_forwards_to_another_one():
         (outside,), first = moving.spare, moving.old[0]
         moving.cluster.inject(ClockJump(first, 60_000))
         moving.cluster.sleep(1)
-        request = WriteRequest(moving.group, encode(PutBatch(7, 1, 1, [b"key"], [b"value"])))
+        request = WriteRequest(moving.partition_id, encode(PutBatch(7, 1, 1, [b"key"], [b"value"])))
         refused, written = (answer(moving, outside, request) for _ in range(2))
         assert isinstance(refused, Failure) and refused.code == "ClockTooFarAhead"
         assert written.receipt.node in moving.old[1:]

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.causality import Sibling
 from kvstore.core.dropped_values import DroppedValue, Reason
-from kvstore.core.ids import GroupId, Instant, Millis
+from kvstore.core.ids import Instant, Millis, PartitionId
 from kvstore.node.causal.conflict_ledger import PAGE_ROWS_MAX, ConflictLedger, LedgerPage
 from kvstore.node.causal.ledger_log import LedgerLog
 from kvstore.node.config import ConflictsConfig
@@ -16,7 +16,7 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import CONFLICT, CONFLICT_INDEX, CONFLICT_TABLES, CONFLICT_TOTALS
 from kvstore.storage.memory_engine import MemoryEngine
 
-GROUP = GroupId(7)
+PARTITION_ID = PartitionId(7)
 WALL = 1_700_000_000_000
 
 
@@ -45,7 +45,7 @@ class LedgerHarness:
         self.show(0)
         self.ledger = ConflictLedger(self.config, self.engine)
 
-    def step(self, *dropped: DroppedValue, group: GroupId = GROUP) -> None:
+    def step(self, *dropped: DroppedValue, group: PartitionId = PARTITION_ID) -> None:
         self.now += 1
         tick = self.tick()
         tick.lost += [(group, each) for each in dropped]
@@ -65,7 +65,7 @@ class LedgerHarness:
             self.engine.commit(self.pending.popleft())
 
     def page(self, limit: int = 0, **more: object) -> LedgerPage:
-        return self.ledger.read_page(self.tick(), ConflictsRequest("n1", [GROUP], limit=limit, **more))  # type: ignore[arg-type]
+        return self.ledger.read_page(self.tick(), ConflictsRequest("n1", [PARTITION_ID], limit=limit, **more))  # type: ignore[arg-type]
 
     def numbers(self, **more: object) -> list[int]:
         return [each.lost.loser.sequence for each in self.page(**more).noted]  # type: ignore[arg-type]
@@ -179,7 +179,7 @@ def test_pages_continue_where_the_last_one_ended() -> None:
     harness = LedgerHarness()
     for number in range(1, 11):
         harness.step(lost(number), lost(100 + number))
-    harness.step(lost(200), group=GroupId(8))
+    harness.step(lost(200), group=PartitionId(8))
     found, before = [], 0
     while True:
         page = harness.page(limit=3, prefix=b"k1", before=before)
@@ -215,7 +215,7 @@ def test_a_damaged_row_is_skipped_and_reported() -> None:
         batch.put(harness.rows(table)[0], b"rubbish")
         harness.engine.commit(batch)
     tick = harness.tick()
-    page = harness.ledger.read_page(tick, ConflictsRequest("n1", [GROUP]))
+    page = harness.ledger.read_page(tick, ConflictsRequest("n1", [PARTITION_ID]))
     assert [each.lost.loser.sequence for each in page.noted] == [2]
     assert [what for _, what in tick.damaged] == ["a value in the conflict ledger fails its checksum (7 bytes)"]
     harness.restart()

@@ -42,7 +42,7 @@ def test_the_loser_of_two_sides_is_in_a_ledger_and_an_overwritten_value_is_not()
     carts = Carts(conflicts="lww")
     torn(carts)
     assert {carts.read(name, b"k").values[0] for name in carts.names} == {b"other side"}
-    found = [values(carts, name, carts.group()) for name in carts.names]
+    found = [values(carts, name, carts.partition_id()) for name in carts.names]
     assert {pair for pairs in found for pair in pairs} == {(b"one side", b"other side")}
     assert all(len(pairs) <= 1 for pairs in found)
     for name in carts.names:
@@ -50,14 +50,14 @@ def test_the_loser_of_two_sides_is_in_a_ledger_and_an_overwritten_value_is_not()
     for name in carts.names:
         carts.start(name)
     carts.run(2_000)
-    assert [values(carts, name, carts.group()) for name in carts.names] == found
+    assert [values(carts, name, carts.partition_id()) for name in carts.names] == found
 
 
 def test_where_siblings_stay_nothing_is_lost() -> None:
     carts = Carts()
     torn(carts)
     assert sorted(carts.read(N1, b"k").values) == [b"before", b"one side", b"other side"]
-    assert not any(noted(carts, name, carts.group()) for name in carts.names)
+    assert not any(noted(carts, name, carts.partition_id()) for name in carts.names)
 
 
 def test_a_value_that_exceeded_the_sibling_limit_is_kept() -> None:
@@ -67,7 +67,7 @@ def test_a_value_that_exceeded_the_sibling_limit_is_kept() -> None:
         answer = carts.write(N1, b"k", b"v%d" % number)
         statuses.add(decode_results(answer.results)[0].status)
     assert statuses == {Status.WRITTEN, Status.TOO_MANY_SIBLINGS}
-    found = noted(carts, N1, carts.group())
+    found = noted(carts, N1, carts.partition_id())
     assert found[0].lost.loser.value == b"v119" and found[0].lost.reason is Reason.TOO_MANY_SIBLINGS
     assert len(found) + len(carts.read(N1, b"k").values) == 120
 
@@ -77,12 +77,12 @@ def test_what_a_merge_function_united_is_kept_when_it_is_replaced() -> None:
     torn(carts)
     known = carts.read(N1, b"k")
     assert known.values == [b"other side"]
-    assert not any(noted(carts, name, carts.group()) for name in carts.names), "all is still there"
+    assert not any(noted(carts, name, carts.partition_id()) for name in carts.names), "all is still there"
     carts.write(N1, b"k", b"other side!", known.context)
-    assert sorted(values(carts, N1, carts.group())) == [
+    assert sorted(values(carts, N1, carts.partition_id())) == [
         (b"before", b"other side!"), (b"one side", b"other side!"), (b"other side", b"other side!"),
     ]  # fmt: skip
-    assert {each.lost.reason for each in noted(carts, N1, carts.group())} == {Reason.MERGED}
+    assert {each.lost.reason for each in noted(carts, N1, carts.partition_id())} == {Reason.MERGED}
 
 
 def clock_ahead(cluster: SteppedCluster, name: NodeId, ms: int) -> None:
@@ -101,9 +101,9 @@ def test_a_write_refused_by_the_clock_check_is_lost_unless_another_node_accepted
     carts.sequence -= 2
     assert isinstance(carts.try_to_write(N2, b"k", b"taken elsewhere"), Written)
     carts.run(RETRY_WINDOW_MS - 5_000)
-    assert noted(carts, N1, carts.group()) == []
+    assert noted(carts, N1, carts.partition_id()) == []
     carts.run(5_100)
-    assert values(carts, N1, carts.group()) == [(b"given up", None)]
+    assert values(carts, N1, carts.partition_id()) == [(b"given up", None)]
 
 
 def test_the_same_where_there_is_a_leader() -> None:
@@ -117,7 +117,7 @@ def test_the_same_where_there_is_a_leader() -> None:
     cluster.run(5_000)
     assert isinstance(cluster.answer(cluster.leader_of(b"k"), taken), Written)
     cluster.run(RETRY_WINDOW_MS)
-    assert values(cluster, leader, cluster.group_of(b"k")) == [(b"given up", None)]
+    assert values(cluster, leader, cluster.partition_id_of(b"k")) == [(b"given up", None)]
 
 
 def test_writes_refused_by_the_clock_check_use_bounded_memory() -> None:

@@ -8,7 +8,7 @@ import pytest
 from kvstore.core.causality import covers, decode_context
 from kvstore.core.commands import Command, Kind, PutBatch, batch_of, decode_results, encode
 from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId
 from kvstore.core.merge_functions.functions import BUILT_IN, lines, merge_function
 from kvstore.core.merge_functions.merger import SURPLUS_SIBLINGS, MergeFunctionRegistry
 from kvstore.node.members.identity import Identity
@@ -99,7 +99,7 @@ def test_writers_without_contexts_never_run_into_the_limit_of_siblings() -> None
         carts.write(carts.names[number % 3], b"k", value)
     carts.run(500)
     assert len(carts.read(N1, b"k").siblings) == 1
-    replica = carts.nodes[N1].replicas.leaderless_partition(carts.group())
+    replica = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id())
     assert replica is not None and len(replica.state.known(b"k").siblings) <= SURPLUS_SIBLINGS
     assert carts.read(N2, b"k").values == [b"".join(value + b"\n" for value in written)]
 
@@ -109,7 +109,7 @@ def test_a_write_beside_merged_siblings_replaces_nothing_that_it_has_not_seen() 
     carts = Merged()
     for number in range(SURPLUS_SIBLINGS):
         carts.write(N1, b"k", b"%d" % number)
-    replica = carts.nodes[N1].replicas.leaderless_partition(carts.group())
+    replica = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id())
     assert replica is not None
     pile = replica.state.known(b"k").siblings
     seen = carts.context_after(N1, b"mine")
@@ -127,12 +127,12 @@ def test_puts_encoded_by_columns_are_merged_as_well() -> None:
         puts = [Command(2 * number + at + 1, Kind.PUT, key, b"%02d" % number) for at, key in enumerate((b"a", b"b"))]
         batch = batch_of(77, 0, puts)
         assert isinstance(batch, PutBatch)
-        answer = carts.answer(carts.names[number % 2], WriteRequest(carts.group(), encode(batch)))
+        answer = carts.answer(carts.names[number % 2], WriteRequest(carts.partition_id(), encode(batch)))
         assert isinstance(answer, Written), answer
     carts.run(500)
     for key in (b"a", b"b"):
         assert carts.read(N3, key).values == [b"".join(b"%02d\n" % number for number in range(40))]
-        replica = carts.nodes[N3].replicas.leaderless_partition(carts.group())
+        replica = carts.nodes[N3].replicas.leaderless_partition(carts.partition_id())
         assert replica is not None and len(replica.state.known(key).siblings) <= SURPLUS_SIBLINGS
 
 
@@ -141,17 +141,17 @@ def test_multileader_keyspaces_merge_in_the_same_way() -> None:
     made = Settings("notes", "multileader", partitions=1, conflicts="merge:lines@1")
     assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
     cluster.run(300)
-    group = GroupId(cluster.group_of(b"k", "notes"))
+    partition_id = cluster.partition_id_of(b"k", "notes")
     for number in range(150):
-        answer = cluster.answer(cluster.names[number % 3], put(cluster, group, b"%03d" % number))
+        answer = cluster.answer(cluster.names[number % 3], put(cluster, partition_id, b"%03d" % number))
         assert isinstance(answer, Written) and answer.receipt.siblings == 1
     cluster.run(1_000)
     for name in cluster.names:
-        assert known(cluster, name, group).values == [b"".join(b"%03d\n" % number for number in range(150))]
-        assert len(host(cluster, name, group).state.known(b"k").siblings) <= 3 * SURPLUS_SIBLINGS, (
+        assert known(cluster, name, partition_id).values == [b"".join(b"%03d\n" % number for number in range(150))]
+        assert len(host(cluster, name, partition_id).state.known(b"k").siblings) <= 3 * SURPLUS_SIBLINGS, (
             "each leader has its own pile"
         )
-    assert len({host(cluster, name, group).state.record(b"k") for name in cluster.names}) == 1
+    assert len({host(cluster, name, partition_id).state.record(b"k") for name in cluster.names}) == 1
 
 
 def test_a_retry_beside_merged_siblings_gets_the_first_answer() -> None:
@@ -159,16 +159,16 @@ def test_a_retry_beside_merged_siblings_gets_the_first_answer() -> None:
     made = Settings("notes", "multileader", partitions=1, conflicts="merge:lines@1")
     assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
     cluster.run(300)
-    group = GroupId(cluster.group_of(b"k", "notes"))
+    partition_id = cluster.partition_id_of(b"k", "notes")
     for number in range(1, SURPLUS_SIBLINGS + 1):
-        cluster.answer(N1, put(cluster, group, b"%d" % number))
+        cluster.answer(N1, put(cluster, partition_id, b"%d" % number))
     first = cluster.sequence
     both = [Command(first, Kind.PUT, b"k", b"%d" % SURPLUS_SIBLINGS), Command(first + 1, Kind.PUT, b"k", b"new")]
-    answer = cluster.answer(N1, WriteRequest(group, encode(batch_of(77, 0, both))))
+    answer = cluster.answer(N1, WriteRequest(partition_id, encode(batch_of(77, 0, both))))
     assert isinstance(answer, Written), answer
     again, new = decode_results(answer.results)
     assert again.stamp < new.stamp - 1, "that of the first try, and not the one before the new write's"
-    assert len(known(cluster, N1, group).siblings) == 1
+    assert len(known(cluster, N1, partition_id).siblings) == 1
 
 
 # ── nodes without the function ───────────────────────────────────────────────────────────────────────────────────────
@@ -197,7 +197,7 @@ def test_a_node_without_the_function_stores_records_and_refuses_clients() -> Non
     carts.write(N2, b"k", b"milk", write_quorum=3)
     assert carts.read(N1, b"k", read_quorum=3).values == [b"milk\ntea\n"]
     assert carts.records(N3) == carts.records(N1) != b"", "it does its part for the others"
-    assert isinstance(carts.answer(N3, OutcomeRequest(carts.group(), 77, carts.sequence)), OutcomeFound)
+    assert isinstance(carts.answer(N3, OutcomeRequest(carts.partition_id(), 77, carts.sequence)), OutcomeFound)
     status = carts.nodes[N3].status.report(carts.instant())
     assert "carts is not served here: there is no merge function picky@1" in status.problems
     assert "merge function picky@1 was not admitted: it is not associative" in status.problems

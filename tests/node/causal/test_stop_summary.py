@@ -26,13 +26,13 @@ class Restarts(Carts):
         self.answer(N1, CreateKeyspaceRequest(Settings("carts", mode, 3, 1, conflicts="lww")))
         self.run(300)
         self.node, self.peer, _ = self.partition(N1).voters
-        self.row_key = stop_summary_key(self.group())
+        self.row_key = stop_summary_key(self.partition_id())
         self.write_all(range(20), b"flushed")
         self.run(1_000)
         self.write_all(range(15, 25), b"logged")
 
     def partition(self, name=None):
-        return self.nodes[name or self.node].replicas.by_id(self.group())
+        return self.nodes[name or self.node].replicas.by_id(self.partition_id())
 
     def write_all(self, numbers, value):
         for number in numbers:
@@ -130,7 +130,7 @@ def test_tombstones_from_before_and_during_the_stop_are_collected(mode, is_late)
 def test_a_tree_that_an_exchange_has_found_wrong_is_not_kept():
     cluster = Restarts()
     cluster.partition().tree.tree.change(1, 0, 1)
-    cluster.answer(cluster.node, RepairRequest(cluster.group(), cluster.node, [cluster.peer]))
+    cluster.answer(cluster.node, RepairRequest(cluster.partition_id(), cluster.node, [cluster.peer]))
     cluster.begin_stop()
     cluster.start_again()
     cluster.run(100)

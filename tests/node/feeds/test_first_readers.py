@@ -108,7 +108,7 @@ def test_a_cursor_of_format_level_1_stays_valid_after_the_migration():
         cluster.crash(name)
         cluster.start(name)
     cluster.run(3_000)
-    partition = cluster.group_of(KEY)
+    partition = cluster.partition_id_of(KEY)
     for node in cluster.nodes.values():
         assert partition in node.replicas.raft_group(partition).state.partitions.retained
     write(cluster, cluster.put(KEY, b"after"))
@@ -124,7 +124,7 @@ def test_only_the_first_cursor_needs_a_majority():
             changes(cluster, b"")
         for name in sorted(set(cluster.names) - {leader}):
             cluster.crash(name)
-        answer = cluster.answer(leader, FeedRequest(cluster.group_of(KEY)), ms=6_000)
+        answer = cluster.answer(leader, FeedRequest(cluster.partition_id_of(KEY)), ms=6_000)
         assert (isinstance(answer, Failure) and answer.retryable) if is_first else isinstance(answer, FeedFound)
         assert not cluster.nodes[leader].first_readers.waiting
 

@@ -9,7 +9,7 @@ import pytest
 from kvstore.core.change_feed import log_position
 from kvstore.core.commands import Command, CommandBatch, Condition, EntryPayload, Kind, batch_of, encode
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.ids import GroupId, Index, NodeId, Term
+from kvstore.core.ids import Index, NodeId, PartitionId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.core.transaction_messages import Decision, DecisionQuery, LogBatch, PrepareRequest
 from kvstore.node.feeds.change_search import FoundChanges
@@ -51,13 +51,13 @@ def reported(
     payload = encode(EntryPayload(FIRST, [encode(batch) for batch in batches]))
     log = Log(LOG_START, [Entry(Term(1), Index(1), payload)])
     host = SimpleNamespace(
-        group=GroupId(1),
+        id=PartitionId(1),
         state=State(answers or {}, newest or {}, now),
-        carrier=SimpleNamespace(
-            group=1, raft=SimpleNamespace(log=log), offset_of=lambda _: 0, log_start_of=lambda _: 0
+        raft_group=SimpleNamespace(
+            id=1, raft=SimpleNamespace(log=log), offset_of=lambda _: 0, log_start_of=lambda _: 0
         ),
     )
-    feed = LogFeed(cast(Any, host), NodeId("n1"), cast(Any, None), LogReader(host.carrier.group))
+    feed = LogFeed(cast(Any, host), NodeId("n1"), cast(Any, None), LogReader(host.raft_group.id))
     found = [together for together in feed.after(log_position(0)) if together.rows]
     for together in found:
         FoundChanges().add(together, [row for _, row in together.rows])

@@ -8,7 +8,7 @@ import pytest
 from kvstore.core.causality import Versions, decode, includes
 from kvstore.core.change_feed import decode_records
 from kvstore.core.commands import Command, Kind, batch_of, encode
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId
 from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
@@ -36,7 +36,7 @@ class Carts:
             == AdminResult()
         )
         self.cluster.run(1_000)
-        self.group = GroupId(self.cluster.group_of(b"any", "carts"))
+        self.partition_id = self.cluster.partition_id_of(b"any", "carts")
         self.begun = {node: self.request(node).position for node in self.cluster.names}
 
     def put(self, node: NodeId, *pairs: tuple[bytes, bytes], quorum: int = 0) -> None:
@@ -44,11 +44,11 @@ class Carts:
         for key, value in pairs:
             self.cluster.sequence += 1
             commands.append(Command(self.cluster.sequence, Kind.PUT.value, key, value))
-        request = WriteRequest(self.group, encode(batch_of(77, 0, commands)), write_quorum=quorum)
+        request = WriteRequest(self.partition_id, encode(batch_of(77, 0, commands)), write_quorum=quorum)
         assert isinstance(self.cluster.answer(node, request), Written)
 
     def request(self, node: NodeId, after: bytes = b"") -> FeedFound:
-        answer = self.cluster.answer(node, FeedRequest(self.group, after, wait_ms=500))
+        answer = self.cluster.answer(node, FeedRequest(self.partition_id, after, wait_ms=500))
         assert isinstance(answer, FeedFound), answer
         return answer
 
@@ -111,7 +111,7 @@ def test_a_watch_of_all_replicas_ends_with_the_value_of_each_key(seed: int) -> N
     cluster.run(60_000)
     for node in cluster.names:
         listen(node)
-    answer = cluster.answer(N1, ReadRequest(carts.group, list(reported), read_quorum=3))
+    answer = cluster.answer(N1, ReadRequest(carts.partition_id, list(reported), read_quorum=3))
     assert isinstance(answer, Found)
     holds = [sorted(decode(record).values) for record in msgspec.msgpack.decode(answer.versions)]
     assert [sorted(versions.values) for versions in reported.values()] == holds and len(reported) == 4

@@ -24,7 +24,7 @@ def test_requests_for_other_keys_share_one_pass(watched: Watched, monkeypatch: p
     after, examined = LogFeed.after, []
     monkeypatch.setattr(LogFeed, "after", lambda *each: (examined.append(one) or one for one in after(*each)))
     for number in range(10):
-        request = FeedRequest(watched.group, watched.position, b"w%d" % number, False, 0)
+        request = FeedRequest(watched.partition_id, watched.position, b"w%d" % number, False, 0)
         assert not changes(watched.cluster.answer(watched.leader, request))
     assert len(examined) == 50
 
@@ -42,7 +42,7 @@ def test_no_change_is_skipped(watched: Watched, monkeypatch: pytest.MonkeyPatch,
     def read(prefix: bytes, is_key: bool) -> list[bytes]:
         position, found = watched.position, []
         for _ in range(6):
-            request = FeedRequest(watched.group, position, prefix, is_key, 0)
+            request = FeedRequest(watched.partition_id, position, prefix, is_key, 0)
             answer = watched.cluster.answer(watched.leader, request)
             position, found = answer.position, found + [change.key for change in changes(answer)]
         return found
@@ -56,7 +56,9 @@ def test_no_change_is_skipped(watched: Watched, monkeypatch: pytest.MonkeyPatch,
 
 def test_a_batch_for_many_waiting_requests_is_examined_once(watched, monkeypatch):
     cluster, keys = watched.cluster, [b"k%d" % number for number in range(50)]
-    polls = [cluster.request(watched.leader, FeedRequest(watched.group, watched.position, k, True, 900)) for k in keys]
+    polls = [
+        cluster.request(watched.leader, FeedRequest(watched.partition_id, watched.position, k, True, 900)) for k in keys
+    ]
     cluster.run(100)
     after, examined = LogFeed.after, []
     monkeypatch.setattr(LogFeed, "after", lambda *each: (examined.append(one) or one for one in after(*each)))
@@ -69,7 +71,7 @@ def test_requests_that_arrive_together_are_served_in_turn_over_several_steps(wat
     monkeypatch.setattr(watchers, "STEP_WRITES_MAX", 100)
     cluster, handles = watched.cluster, list(range(10_000, 10_020))
     watched.write(*(Command(number, PUT, b"k%d" % number, b"") for number in range(1, 51)), client=5)
-    request = FeedRequest(watched.group, watched.position, b"k")
+    request = FeedRequest(watched.partition_id, watched.position, b"k")
     cluster.step(watched.leader, [ClientRequest(handle, request, cluster.now + 5_000) for handle in handles])
     for served in range(2, 21, 2):
         assert [handle for handle in cluster.answers if handle in handles] == handles[:served]
@@ -151,7 +153,9 @@ def test_requests_share_their_passes_over_more_spans_than_are_kept(watched, monk
     positions = {b"w%d" % number: watched.position for number in range(100)}
     while positions:
         for prefix, position in list(positions.items()):
-            answer = watched.cluster.answer(watched.leader, FeedRequest(watched.group, position, prefix, False, 0))
+            answer = watched.cluster.answer(
+                watched.leader, FeedRequest(watched.partition_id, position, prefix, False, 0)
+            )
             positions[prefix] = answer.position
             if not answer.behind_ms:
                 del positions[prefix]
@@ -187,7 +191,9 @@ def test_equal_polls_are_forwarded_once(watched):
     follower = next(name for name in cluster.names if name != watched.leader)
 
     def poll(prefix, deadline_ms=5_000):
-        return cluster.request(follower, FeedRequest(watched.group, watched.position, prefix, wait_ms=900), deadline_ms)
+        return cluster.request(
+            follower, FeedRequest(watched.partition_id, watched.position, prefix, wait_ms=900), deadline_ms
+        )
 
     first, *others = [poll(b"a") for _ in range(20)]
     apart = poll(b"b")

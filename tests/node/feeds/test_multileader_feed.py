@@ -9,7 +9,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, encode_cont
 from kvstore.core.change_feed import decode_records
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId
 from kvstore.node.config import MultileaderConfig
 from kvstore.node.requests.messages import (
     AdminResult,
@@ -39,17 +39,17 @@ class Notes:
         settings = Settings("notes", mode="multileader", partitions=1, conflicts=conflicts)
         assert self.cluster.answer(N1, CreateKeyspaceRequest(settings)) == AdminResult()
         self.cluster.run(1_000)
-        self.group = GroupId(self.cluster.group_of(b"any", "notes"))
+        self.partition_id = self.cluster.partition_id_of(b"any", "notes")
 
     def put(self, node: NodeId, key: bytes, value: bytes | None, context: bytes = b"") -> None:
         self.cluster.sequence += 1
         kind = Kind.DELETE if value is None else Kind.PUT
         command = Command(self.cluster.sequence, kind.value, key, value or b"", context=context)
-        request = WriteRequest(self.group, encode(batch_of(77, 0, [command])))
+        request = WriteRequest(self.partition_id, encode(batch_of(77, 0, [command])))
         assert isinstance(self.cluster.answer(node, request), Written)
 
     def known(self, node: NodeId, key: bytes) -> Versions:
-        answer = self.cluster.answer(node, ReadRequest(self.group, [key]))
+        answer = self.cluster.answer(node, ReadRequest(self.partition_id, [key]))
         assert isinstance(answer, Found), answer
         (record,) = msgspec.msgpack.decode(answer.versions)
         return decode(record) if record else EMPTY_VERSIONS
@@ -62,7 +62,7 @@ class Notes:
         return sorted(self.known(node, key).values)
 
     def request(self, node: NodeId, after: bytes = b"", prefix: bytes = b"") -> FeedFound:
-        answer = self.cluster.answer(node, FeedRequest(self.group, after, prefix, wait_ms=500))
+        answer = self.cluster.answer(node, FeedRequest(self.partition_id, after, prefix, wait_ms=500))
         assert isinstance(answer, FeedFound), answer
         return answer
 
@@ -173,5 +173,5 @@ def test_compacted_logs_are_reported() -> None:
         notes.cluster.run(50)
     notes.cluster.run(5_000)
     for node in notes.cluster.names:
-        answer = notes.cluster.answer(node, FeedRequest(notes.group, position))
+        answer = notes.cluster.answer(node, FeedRequest(notes.partition_id, position))
         assert isinstance(answer, Failure) and isinstance(answer.error(), FeedCompacted)

@@ -35,18 +35,18 @@ class Wide:
         self.leader = self.cluster.leader_of(KEYS[0], "wide")
         self.polls, self.positions = {}, {}
         for partition in self.cluster.nodes[self.leader].ring.keyspace("wide").partitions:
-            position = self.cluster.answer(self.leader, FeedRequest(partition.group, expirations=expirations)).position
-            self.positions[partition.group] = position
-            request = FeedRequest(partition.group, position, b"key:", wait_ms=60_000, expirations=expirations)
-            self.polls[partition.group] = self.cluster.request(self.leader, request, deadline_ms=90_000)
+            position = self.cluster.answer(self.leader, FeedRequest(partition.id, expirations=expirations)).position
+            self.positions[partition.id] = position
+            request = FeedRequest(partition.id, position, b"key:", wait_ms=60_000, expirations=expirations)
+            self.polls[partition.id] = self.cluster.request(self.leader, request, deadline_ms=90_000)
 
-    def group_of(self, key):
-        return self.cluster.group_of(key, "wide")
+    def partition_id_of(self, key):
+        return self.cluster.partition_id_of(key, "wide")
 
     def put(self, *keys, ttl_ms=0):
         first, self.cluster.sequence = self.cluster.sequence + 1, self.cluster.sequence + len(keys)
         batch = batch_of(77, 0, [Command(first + i, Kind.PUT, key, b"v", ttl_ms=ttl_ms) for i, key in enumerate(keys)])
-        request = WriteRequest(self.group_of(keys[0]), encode(batch), spans=len(keys) > 1)
+        request = WriteRequest(self.partition_id_of(keys[0]), encode(batch), spans=len(keys) > 1)
         assert not isinstance(self.cluster.answer(self.leader, request), Failure)
 
     def answers(self):
@@ -68,12 +68,12 @@ def test_a_write_visits_only_its_partition(expirations, monkeypatch):
     wide.put(b"other")
     visited, check = set(), leader_feed.LogFeed.check
     monkeypatch.setattr(
-        leader_feed.LogFeed, "check", lambda feed, now: visited.add(feed.partition.group) or check(feed, now)
+        leader_feed.LogFeed, "check", lambda feed, now: visited.add(feed.partition.id) or check(feed, now)
     )
     wide.put(KEYS[0])
     wide.cluster.run(300)
-    assert wide.keys() == {wide.group_of(KEYS[0]): [KEYS[0]]}
-    assert visited == {wide.group_of(KEYS[0])}
+    assert wide.keys() == {wide.partition_id_of(KEYS[0]): [KEYS[0]]}
+    assert visited == {wide.partition_id_of(KEYS[0])}
 
 
 def test_a_batch_over_many_partitions_is_decoded_once_and_reaches_each(wide, monkeypatch):
@@ -81,21 +81,23 @@ def test_a_batch_over_many_partitions_is_decoded_once_and_reaches_each(wide, mon
     split, entries = log_reader.SplitEntry, []
     monkeypatch.setattr(log_reader, "SplitEntry", lambda *arguments: entries.append(arguments) or split(*arguments))
     wide.put(*KEYS)
-    groups = set(map(wide.group_of, KEYS))
-    assert wide.keys() == {group: [key for key in KEYS if wide.group_of(key) == group] for group in groups}
+    groups = set(map(wide.partition_id_of, KEYS))
+    assert wide.keys() == {group: [key for key in KEYS if wide.partition_id_of(key) == group] for group in groups}
     assert len(entries) == 1
 
 
 def test_an_expiry_reaches_the_request_that_waits_for_it():
     wide = Wide(expirations=True)
     wide.put(KEYS[0], ttl_ms=1_000)
-    group = wide.group_of(KEYS[0])
-    request = FeedRequest(group, wide.answers()[group].position, b"key:", wait_ms=60_000, expirations=True)
-    wide.polls[group] = wide.cluster.request(wide.leader, request, deadline_ms=90_000)
+    partition_id = wide.partition_id_of(KEYS[0])
+    request = FeedRequest(
+        partition_id, wide.answers()[partition_id].position, b"key:", wait_ms=60_000, expirations=True
+    )
+    wide.polls[partition_id] = wide.cluster.request(wide.leader, request, deadline_ms=90_000)
     wide.cluster.run(500)
     assert not wide.keys()
     wide.cluster.run(1_000)
-    assert wide.keys() == {group: [KEYS[0]]}
+    assert wide.keys() == {partition_id: [KEYS[0]]}
 
 
 @pytest.mark.each_value_once
@@ -109,16 +111,16 @@ def test_a_watch_that_lags_splits_each_entry_about_once(block_entries, expiratio
     for _ in range(200):
         wide.put(*(keys := rng.sample(KEYS, rng.randint(1, 20))))
         for key in keys:
-            written[wide.group_of(key)].append(key)
+            written[wide.partition_id_of(key)].append(key)
     split, entries = log_reader.SplitEntry, []
     monkeypatch.setattr(log_reader, "SplitEntry", lambda *arguments: entries.append(1) or split(*arguments))
     while wide.positions:
-        for group, position in list(wide.positions.items()):
-            answer = wide.cluster.answer(wide.leader, FeedRequest(group, position, expirations=expirations))
-            found[group] += [change.key for _, changes in decode_changes(answer.feed) for change in changes]
-            wide.positions[group] = answer.position
+        for partition_id, position in list(wide.positions.items()):
+            answer = wide.cluster.answer(wide.leader, FeedRequest(partition_id, position, expirations=expirations))
+            found[partition_id] += [change.key for _, changes in decode_changes(answer.feed) for change in changes]
+            wide.positions[partition_id] = answer.position
             if not answer.behind_ms:
-                del wide.positions[group]
+                del wide.positions[partition_id]
     assert {group: keys for group, keys in found.items() if keys} == written
     assert len(entries) < 250
 
@@ -132,17 +134,19 @@ def test_idle_feeds_keep_no_log_reader(wide):
 
 
 def test_a_request_outlasts_the_log_that_other_partitions_fill(wide, monkeypatch):
-    busy = next(key for key in (b"other:%d" % i for i in range(9)) if wide.group_of(key) != wide.group_of(KEYS[0]))
+    busy = next(
+        key for key in (b"other:%d" % i for i in range(9)) if wide.partition_id_of(key) != wide.partition_id_of(KEYS[0])
+    )
     for _ in range(200):
         wide.put(busy)
         wide.cluster.run(20)
-    assert wide.cluster.nodes[wide.leader].replicas.partition(wide.group_of(busy)).raft.log_start.index > 100
+    assert wide.cluster.nodes[wide.leader].replicas.partition(wide.partition_id_of(busy)).raft.log_start.index > 100
     entries_of, read = log_reader.LogReader.entries_of, []
     monkeypatch.setattr(
         log_reader.LogReader, "entries_of", lambda *span: read.append(span[4] - span[3]) or entries_of(*span)
     )
     wide.put(KEYS[0])
-    assert wide.keys() == {wide.group_of(KEYS[0]): [KEYS[0]]}
+    assert wide.keys() == {wide.partition_id_of(KEYS[0]): [KEYS[0]]}
     assert set(read) == {1}, "only the new entry is read"
 
 
@@ -164,8 +168,8 @@ def test_all_requests_fail_when_their_partitions_cannot_be_served(wide, cause, m
 def test_a_stretch_without_changes_reports_no_lag(monkeypatch):
     monkeypatch.setattr(log_reader, "STRETCH_BYTES", 1)
     wide = Wide(log_entries_max=10_000)
-    quiet = wide.group_of(KEYS[0])
-    wide.put(next(key for key in KEYS if wide.group_of(key) != quiet))
+    quiet = wide.partition_id_of(KEYS[0])
+    wide.put(next(key for key in KEYS if wide.partition_id_of(key) != quiet))
     wide.cluster.run(6_000)
     wide.put(KEYS[0])
     answer = wide.cluster.answer(wide.leader, FeedRequest(quiet, wide.positions[quiet], wait_ms=1_000))

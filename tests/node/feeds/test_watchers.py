@@ -25,7 +25,7 @@ def test_a_waiting_poll_is_answered_at_once_and_only_for_its_keys(watched: Watch
     wishes = {"all": (b"", False), "users": (b"user:", False), "one": (b"user:1", True), "other": (b"u", True)}
     waiting = {
         name: cluster.request(
-            watched.leader, FeedRequest(watched.group, after, *options, wait_ms=60_000), deadline_ms=90_000
+            watched.leader, FeedRequest(watched.partition_id, after, *options, wait_ms=60_000), deadline_ms=90_000
         )
         for name, options in wishes.items()
     }
@@ -80,7 +80,7 @@ def test_crdts_are_delivered_with_their_new_state(watched: Watched) -> None:
     for sequence in (500, 501):
         watched.write(Command(sequence, UPDATE, b"visits", add))
     (first, second) = [change.value for change in changes(watched.request(watched.position))]
-    state = watched.cluster.nodes[watched.leader].replicas.get(watched.group).state  # type: ignore[union-attr]
+    state = watched.cluster.nodes[watched.leader].replicas.get(watched.partition_id).state  # type: ignore[union-attr]
     assert first != second and state.rows.read(b"visits")[1] == second  # type: ignore[union-attr, index]
 
 
@@ -88,7 +88,9 @@ def test_a_new_leader_continues_where_the_old_one_stopped(watched: Watched) -> N
     watched.put(b"a", b"1")
     old, cluster = watched.leader, watched.cluster
     assert watched.poll_changes() == [(b"a", b"1")]
-    waiting = cluster.request(old, FeedRequest(watched.group, watched.position, wait_ms=60_000), deadline_ms=90_000)
+    waiting = cluster.request(
+        old, FeedRequest(watched.partition_id, watched.position, wait_ms=60_000), deadline_ms=90_000
+    )
     cluster.cut.add(old)
     cluster.run(FOUNDED_MS)
     assert isinstance(cluster.answers[waiting], Failure), "it may not know what is written now"
@@ -103,13 +105,13 @@ def test_a_leader_with_a_damaged_state_delivers_nothing(watched: Watched) -> Non
     cluster = watched.cluster
     waiting = [
         cluster.request(
-            watched.leader, FeedRequest(watched.group, watched.position, wait_ms=wait_ms), deadline_ms=90_000
+            watched.leader, FeedRequest(watched.partition_id, watched.position, wait_ms=wait_ms), deadline_ms=90_000
         )
         for wait_ms in (500, 2_500)
     ]
-    host = cluster.nodes[watched.leader].replicas.partition(watched.group)
+    host = cluster.nodes[watched.leader].replicas.partition(watched.partition_id)
     assert isinstance(host, LeaderPartition)
-    host.carrier._drop_state()
+    host.raft_group._drop_state()
     cluster.run(2_000)
     assert all(isinstance(cluster.answers[handle], Failure) for handle in waiting)
 
@@ -143,11 +145,11 @@ def test_a_compacted_log_is_reported() -> None:
     for number in range(60):
         watched.put(b"a", b"%d" % number)
     cluster.run(60_000)
-    answer = cluster.answer(watched.leader, FeedRequest(watched.group, watched.position))
+    answer = cluster.answer(watched.leader, FeedRequest(watched.partition_id, watched.position))
     assert isinstance(answer, Failure) and isinstance(answer.error(), FeedCompacted)
 
 
 def test_a_position_of_another_history_is_refused(watched: Watched) -> None:
     ahead = encode([(0, 1_000_000)])
-    answer = watched.cluster.answer(watched.leader, FeedRequest(watched.group, ahead))
+    answer = watched.cluster.answer(watched.leader, FeedRequest(watched.partition_id, ahead))
     assert isinstance(answer, Failure) and isinstance(answer.error(), InvalidRequest)

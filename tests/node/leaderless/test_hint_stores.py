@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, encode
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived
 from kvstore.node.leaderless.hint_store_driver import HintStoreDriver
@@ -20,8 +20,8 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.leaderless.messages import NotStored, Propose, Store
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import log_range
+from kvstore.storage.replica_metadata import load_metadata
 from tests.support.node.carts import Carts
 
 RECORD = encode(Versions({5: 1}, (Sibling(5, 1, 1, b"v", 0, 0),)))
@@ -33,12 +33,12 @@ class CartsOnFiveNodes(Carts):
     def __init__(self, *, guest_hints_max: int = 1_000, partitions: int = 1, **settings: object) -> None:
         self.leaderless = LeaderlessConfig(guest_hints_max=guest_hints_max)
         super().__init__(5, partitions, exchange_ms=3_600_000, **settings)
-        place = self.nodes[self.names[0]].replicas.place_of(self.group())
+        place = self.nodes[self.names[0]].replicas.place_of(self.partition_id())
         self.a, self.b, self.c = place.partition.replicas
         self.others = [name for name in self.names if name not in place.partition.replicas]
 
     def hint_store(self, name: NodeId, key: bytes = b"k") -> HintStoreDriver | None:
-        return self.nodes[name].replicas.hint_stores.get(self.group(key))
+        return self.nodes[name].replicas.hint_stores.get(self.partition_id(key))
 
     def kept(self, owner: NodeId, key: bytes = b"k") -> int:
         """Hints for a replica, on all nodes together."""
@@ -111,8 +111,8 @@ def test_hints_are_returned_and_the_hint_store_is_removed() -> None:
     assert five.read(five.b, b"k7").values == [b"v"]
     assert all(five.hint_store(name) is None for name in five.others)
     for name in five.others:
-        assert load_metadata(five.engines[name], five.group()) is None
-        assert not list(five.engines[name].scan(*log_range(five.group())))
+        assert load_metadata(five.engines[name], five.partition_id()) is None
+        assert not list(five.engines[name].scan(*log_range(five.partition_id())))
     assert sum(hints_status(five.nodes[name].replicas).returned for name in five.others) == 80
 
 
@@ -122,7 +122,7 @@ def test_a_new_store_does_not_read_rows_whose_deletion_is_not_on_disk_yet() -> N
     five.lose(five.b)
     five.write(five.a, b"old", b"v", write_quorum=3)
     (name,) = [name for name in five.others if five.hint_store(name) is not None]
-    rows = list(five.engines[name].scan(*log_range(five.group())))
+    rows = list(five.engines[name].scan(*log_range(five.partition_id())))
     five.start(five.b)
     five.run(4_000)
     assert rows and five.hint_store(name) is None
@@ -162,11 +162,14 @@ def test_a_fallback_node_keeps_hints_of_a_keyspace_that_its_metadata_on_disk_lac
     five.run(10)
     name = five.others[0]
     partitions = five.nodes[name].ring.keyspace("young").partitions
-    group = next(each.group for each in partitions if five.c in each.replicas and name not in each.replicas)
-    sender = next(each for each in five.nodes[name].replicas.place_of(group).partition.replicas if each != five.c)
+    partition_id = next(each.id for each in partitions if five.c in each.replicas and name not in each.replicas)
+    sender = next(
+        each for each in five.nodes[name].replicas.place_of(partition_id).partition.replicas if each != five.c
+    )
     hint = Store(1, [(b"k", RECORD)], owner=five.c)
     five.step(
-        name, [FrameArrived(sender, five.incarnations[sender], [(group, hint)], five.nodes[sender].identity.boot)]
+        name,
+        [FrameArrived(sender, five.incarnations[sender], [(partition_id, hint)], five.nodes[sender].identity.boot)],
     )
     five.settle()
     assert five.nodes[name].replicas.hint_stores.hints() == {five.c: 1}
@@ -176,7 +179,7 @@ def test_a_fallback_node_keeps_hints_of_a_keyspace_that_its_metadata_on_disk_lac
     assert five.nodes[name].ring.keyspaces.get("young") is None
 
     out = StepOutput(five.instant())
-    stores.on_first_message(out, group, sender, Propose(1, 1, [b"k"], [b"digest"]), None)
+    stores.on_first_message(out, partition_id, sender, Propose(1, 1, [b"k"], [b"digest"]), None)
     assert not out.messages_after_fsync, "its hint may have the value that the tombstone replaced"
     five.run(1_000)
     assert stores.hints() == {five.c: 1}
@@ -230,14 +233,14 @@ def test_a_dropped_keyspace_drops_its_hint_stores() -> None:
     five.lose(five.b, five.c)
     five.write(five.a, b"k", b"v")
     five.run(100)
-    group = five.group()
+    partition_id = five.partition_id()
     assert five.kept(five.b) == 1
     assert isinstance(five.answer(five.a, DropKeyspaceRequest("carts"), 5_000), AdminResult)
     five.run(1_000)
     for name in five.others:
-        assert five.nodes[name].replicas.hint_stores.get(group) is None
-        assert load_metadata(five.engines[name], group) is None
-        assert not list(five.engines[name].scan(*log_range(group)))
+        assert five.nodes[name].replicas.hint_stores.get(partition_id) is None
+        assert load_metadata(five.engines[name], partition_id) is None
+        assert not list(five.engines[name].scan(*log_range(partition_id)))
         assert hints_status(five.nodes[name].replicas).kept == {}
 
 
@@ -246,15 +249,15 @@ def test_a_keyspace_dropped_while_the_fallback_node_was_down_drops_its_hints_too
     five.lose(five.c)
     five.write(five.a, b"k", b"v")
     five.run(100)
-    group = five.group()
+    partition_id = five.partition_id()
     (hint_store,) = [name for name in five.others if five.hint_store(name) is not None]
     five.lose(hint_store)
     assert isinstance(five.answer(five.a, DropKeyspaceRequest("carts"), 5_000), AdminResult)
     five.start(hint_store)
     five.run(3_000)
     assert (
-        five.nodes[hint_store].replicas.hint_stores.get(group) is None
-        and load_metadata(five.engines[hint_store], group) is None
+        five.nodes[hint_store].replicas.hint_stores.get(partition_id) is None
+        and load_metadata(five.engines[hint_store], partition_id) is None
     )
 
 
@@ -272,7 +275,7 @@ def test_hints_for_unknown_nodes_and_for_those_without_a_replica_are_refused(
     five = CartsOnFiveNodes()
     to = five.others[0] if to_others else five.b
     store = Store(5, [(b"k", RECORD)], five.others[1] if owner == "other" else NodeId(owner))
-    refusal = refusal_of(five, to, five.group(), store)
+    refusal = refusal_of(five, to, five.partition_id(), store)
     assert why in refusal.why
     assert hints_status(five.nodes[to].replicas).refused == 1 and hints_status(five.nodes[to].replicas).kept == {}
     assert five.read(five.a, b"k") == EMPTY_VERSIONS
@@ -280,20 +283,20 @@ def test_hints_for_unknown_nodes_and_for_those_without_a_replica_are_refused(
 
 def test_hints_for_an_unknown_partition_are_refused() -> None:
     five = CartsOnFiveNodes()
-    refusal = refusal_of(five, five.others[0], GroupId(4_000), Store(5, [(b"k", RECORD)], five.c))
+    refusal = refusal_of(five, five.others[0], PartitionId(4_000), Store(5, [(b"k", RECORD)], five.c))
     assert "has no leaderless partition with group 4000" in refusal.why
     assert hints_status(five.nodes[five.others[0]].replicas).refused == 1
-    in_leader_mode = GroupId(five.group_of(b"k", "default"))
+    in_leader_mode = PartitionId(five.partition_id_of(b"k", "default"))
     outside = next(name for name in five.names if five.nodes[name].replicas.get(in_leader_mode) is None)
     refusal = refusal_of(five, outside, in_leader_mode, Store(6, [(b"k", RECORD)], five.c))
     assert "no leaderless partition" in refusal.why
 
 
-def refusal_of(five: CartsOnFiveNodes, to: NodeId, group: GroupId, store: Store) -> NotStored:
+def refusal_of(five: CartsOnFiveNodes, to: NodeId, partition_id: PartitionId, store: Store) -> NotStored:
     """Return the response of a node to a hint that it must refuse."""
     sender = five.a if to != five.a else five.b
     five.settle()
-    frame = FrameArrived(sender, five.incarnations[sender], [(group, store)])
+    frame = FrameArrived(sender, five.incarnations[sender], [(partition_id, store)])
     five.step(to, [frame])
     output = [event for name, event in five.inbox if name == sender and isinstance(event, FrameArrived)]
     (refusal,) = [message for frame in output for _, message in frame.messages if isinstance(message, NotStored)]

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, encode
-from kvstore.core.ids import GroupId, Instant, Millis, NodeId
+from kvstore.core.ids import Instant, Millis, NodeId, PartitionId
 from kvstore.node.effects import Event, FrameArrived
 from kvstore.node.requests.messages import (
     AdminResult,
@@ -48,9 +48,9 @@ FROM_BEFORE: list[Message] = [
 ]
 
 
-def again(carts: Carts) -> GroupId:
+def again(carts: Carts) -> PartitionId:
     """Drop the keyspace and make one of the same name; returns the group that its keys were in before."""
-    before = carts.group()
+    before = carts.partition_id()
     assert isinstance(carts.answer(N1, DropKeyspaceRequest("carts")), AdminResult)
     assert isinstance(carts.answer(N1, CreateKeyspaceRequest(Settings("carts", "leaderless", 3, 1))), AdminResult)
     carts.run(500)
@@ -63,7 +63,7 @@ def test_messages_sent_under_another_ring_change_nothing(message: Message) -> No
     carts = Carts()
     carts.write(N1, b"k", b"old")
     before = again(carts)
-    assert before != carts.group()
+    assert before != carts.partition_id()
     for name in (N2, N3):
         carts.step(name, [FrameArrived(N1, carts.incarnations[N1], [(before, message)])])
     carts.run(3_000)
@@ -77,7 +77,7 @@ def test_a_repair_continues_while_other_keyspaces_are_created_and_dropped() -> N
     carts = Carts(exchange_ms=3_600_000)
     for number in range(200):
         carts.write(N1, b"k%d" % number, b"v")
-    handle = carts.request(N2, RepairRequest(carts.group(), N1, [N2, N3]))
+    handle = carts.request(N2, RepairRequest(carts.partition_id(), N1, [N2, N3]))
     made = carts.request(N3, CreateKeyspaceRequest(Settings("other", "leaderless", 3, 4)))
     carts.run(1_000)
     reported, other = carts.answers[handle], carts.answers[made]
@@ -90,7 +90,7 @@ def test_a_repair_reports_a_keyspace_that_is_dropped_meanwhile() -> None:
     carts.write(N1, b"k", b"v")
     carts.run(1_000)
     carts.cut = {N3}  # whose answer is waited for
-    handle = carts.request(N1, RepairRequest(carts.group(), N1, [N3]), 4_000)
+    handle = carts.request(N1, RepairRequest(carts.partition_id(), N1, [N3]), 4_000)
     assert isinstance(carts.answer(N2, DropKeyspaceRequest("carts")), AdminResult)
     carts.run(300)
     failure = carts.answers[handle]

@@ -10,8 +10,8 @@ from kvstore.faults import CopyDisk, Restart, RestoreDisk
 from kvstore.node.requests.cluster_requests import RestorePageRequest
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import delete_metadata, load_metadata, put_metadata
 from kvstore.storage.keys import log_range
+from kvstore.storage.replica_metadata import delete_metadata, load_metadata, put_metadata
 from kvstore.testing import SimCluster
 from tests.support.node.leaderless_moves import Moving
 
@@ -114,17 +114,17 @@ def test_a_new_replica_does_not_read_the_log_of_hints_whose_deletion_is_not_on_d
         moving.cluster.sleep(2)
         moving.db.put("k", b"v")
         engine, rows, deletion = moving.simulator.machines[new].disk.engine, DiskBatch(), DiskBatch()
-        put_metadata(rows, moving.group, load_metadata(engine, moving.group))
-        for key, row in engine.scan(*log_range(moving.group)):
+        put_metadata(rows, moving.partition_id, load_metadata(engine, moving.partition_id))
+        for key, row in engine.scan(*log_range(moving.partition_id)):
             rows.put(key, row)
         moving.cluster.start(away)
-        moving.wait(lambda: load_metadata(engine, moving.group) is None)
+        moving.wait(lambda: load_metadata(engine, moving.partition_id) is None)
         engine.commit(rows)  # as if their deletion were still on its way to the disk
         moving.begin(new, *moving.old[1:])
         moving.cluster.sleep(1)
         assert moving.host(new) is None
-        entry_log.reset(deletion, moving.group)
-        delete_metadata(deletion, moving.group)
+        entry_log.reset(deletion, moving.partition_id)
+        delete_metadata(deletion, moving.partition_id)
         engine.commit(deletion)
         moving.finish()
         assert moving.values_on(new, "k") == [b"v"]
@@ -157,7 +157,7 @@ def test_a_cancelled_change_waits_for_no_new_replica_and_leaves_no_rows():
         moving.finish()
         assert (moving.replicas, moving.db.get("k")) == (moving.old, b"v")
         moving.cluster.start(new)
-        moving.wait(lambda: load_metadata(moving.simulator.machines[new].disk.engine, moving.group) is None)
+        moving.wait(lambda: load_metadata(moving.simulator.machines[new].disk.engine, moving.partition_id) is None)
 
 
 @pytest.mark.detects("old-rings-are-not-used")
@@ -221,7 +221,7 @@ def test_a_write_that_only_a_leaving_replica_has_survives_the_death_of_the_new_o
     with Moving(nodes=4, replicas=2, write_quorum=1, leaderless={"exchange_interval_ms": 3_600_000}) as moving:
         (stays, leaves), new = moving.old, moving.spare[-1]
         record = encode(Versions({7: 1}, (Sibling(7, 1, 1, b"v"),)))  # written without a hint for the other replica
-        moving.request(RestorePageRequest(moving.group, leaves, msgpack.encode([(b"k", record)]), b""))
+        moving.request(RestorePageRequest(moving.partition_id, leaves, msgpack.encode([(b"k", record)]), b""))
         moving.begin(stays, new)
         moving.wait(lambda: moving.step == "retiring")
         moving.cluster.kill(new)

@@ -7,7 +7,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, decode_context, encode_contex
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, Status, decode_batch, decode_results, encode
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.format_levels import NEWEST_LEVEL
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.node.effects import ClientRequest
 from kvstore.node.requests.messages import (
     Acks,
@@ -31,8 +31,8 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.split import SplitStage
 from kvstore.replication.leaderless.messages import Fetch
 from kvstore.storage import entry_log
-from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import log_range
+from kvstore.storage.replica_metadata import load_metadata
 from tests.support.node.carts import N1, N2, N3, Carts
 
 
@@ -61,8 +61,10 @@ def test_a_put_with_the_context_of_a_read_replaces_what_was_read() -> None:
 
 def test_a_node_without_a_replica_passes_requests_on() -> None:
     carts = Carts(4)
-    group = carts.group()
-    outside = next(name for name in carts.names if carts.nodes[name].replicas.leaderless_partition(group) is None)
+    partition_id = carts.partition_id()
+    outside = next(
+        name for name in carts.names if carts.nodes[name].replicas.leaderless_partition(partition_id) is None
+    )
     carts.write(outside, b"k", b"v")
     assert carts.read(outside, b"k").values == [b"v"]
 
@@ -94,7 +96,7 @@ def test_replicas_that_missed_writes_detect_and_repair_that() -> None:
     carts.start(N3)
     carts.run(12_000)
     assert all(carts.records(N3, b"k%d" % n) == carts.records(N1, b"k%d" % n) != b"" for n in range(300))
-    reported = carts.nodes[N1].replicas.leaderless_partition(carts.group()).replica.anti_entropy.counts  # type: ignore[union-attr]
+    reported = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id()).replica.anti_entropy.counts  # type: ignore[union-attr]
     assert reported.pushed == 60 and reported.false_repairs == 0
 
 
@@ -124,7 +126,7 @@ def test_the_staleness_of_quorum_reads_is_measured() -> None:
 def compared(carts: Carts, at: NodeId, *peers: NodeId, check: bool = False) -> list[ComparedPeer]:
     """Return the result of a comparison by node, requested through another node than `at`."""
     other = next(name for name in carts.nodes if name != at)
-    answer = carts.answer(other, RepairRequest(carts.group(), at, list(peers), check), 6_000)
+    answer = carts.answer(other, RepairRequest(carts.partition_id(), at, list(peers), check), 6_000)
     assert isinstance(answer, AdminResult), answer
     return sorted(msgspec.json.decode(answer.json, type=list[ComparedPeer]), key=lambda one: one.peer)
 
@@ -165,7 +167,7 @@ def test_a_replica_that_is_down_is_named_and_the_others_are_compared() -> None:
     down, up = compared(carts, N1, N2, N3)
     assert (down.peer, down.failed) == (N2, "n2 is down")
     assert (up.peer, up.failed, up.differing) == (N3, "", 0)
-    failure = carts.answer(N1, RepairRequest(carts.group(), N2, [N3]))
+    failure = carts.answer(N1, RepairRequest(carts.partition_id(), N2, [N3]))
     assert isinstance(failure, Failure) and failure.code == "NoLeader" and "down" in failure.message
 
 
@@ -174,7 +176,7 @@ def test_a_comparison_that_takes_too_long_is_reported_in_time() -> None:
     carts.write(N1, b"k", b"v")
     carts.run(3_000)
     carts.cut = {N3}  # no node has detected it yet
-    handle = carts.request(N1, RepairRequest(carts.group(), N1, [N3]), 800)
+    handle = carts.request(N1, RepairRequest(carts.partition_id(), N1, [N3]), 800)
     carts.run(700)
     answer = carts.answers[handle]
     assert isinstance(answer, AdminResult)
@@ -185,11 +187,11 @@ def test_a_comparison_that_takes_too_long_is_reported_in_time() -> None:
 def test_what_cannot_be_compared_is_refused() -> None:
     carts = Carts(4)
     outside = next(
-        name for name in carts.names if carts.nodes[name].replicas.leaderless_partition(carts.group()) is None
+        name for name in carts.names if carts.nodes[name].replicas.leaderless_partition(carts.partition_id()) is None
     )
-    failure = carts.answer(N1, RepairRequest(carts.group(), outside, [N1]))
+    failure = carts.answer(N1, RepairRequest(carts.partition_id(), outside, [N1]))
     assert isinstance(failure, Failure) and "holds no replica of partition 0 of carts" in failure.message
-    failure = carts.answer(N1, RepairRequest(GroupId(carts.group_of(b"k")), N1, [N2]))
+    failure = carts.answer(N1, RepairRequest(PartitionId(carts.partition_id_of(b"k")), N1, [N2]))
     assert isinstance(failure, Failure) and failure.code == "WrongMode"
 
 
@@ -232,10 +234,10 @@ def test_the_log_on_disk_begins_where_the_metadata_says() -> None:
     carts.run(1_500)
     carts.write(N1, b"last", b"v")
     for name in carts.names:
-        metadata = load_metadata(carts.engines[name], carts.group())
+        metadata = load_metadata(carts.engines[name], carts.partition_id())
         assert metadata is not None and metadata.log_start.index >= 30
-        entries = entry_log.load(carts.engines[name], carts.group(), metadata.log_start.index)
-        assert len(list(carts.engines[name].scan(*log_range(carts.group())))) == len(entries) >= 1
+        entries = entry_log.load(carts.engines[name], carts.partition_id(), metadata.log_start.index)
+        assert len(list(carts.engines[name].scan(*log_range(carts.partition_id())))) == len(entries) >= 1
 
 
 def test_a_wiped_node_is_filled_again_and_does_not_count_before() -> None:
@@ -246,7 +248,7 @@ def test_a_wiped_node_is_filled_again_and_does_not_count_before() -> None:
     carts.run(500)
     carts.start(N2)
     carts.run(5_000)
-    host = carts.nodes[N2].replicas.leaderless_partition(carts.group())
+    host = carts.nodes[N2].replicas.leaderless_partition(carts.partition_id())
     assert host is not None and not host.replica.is_recovering
     assert all(carts.records(N2, b"k%d" % n) == carts.records(N1, b"k%d" % n) for n in range(40))
 
@@ -254,10 +256,10 @@ def test_a_wiped_node_is_filled_again_and_does_not_count_before() -> None:
 def test_a_retry_at_another_node_makes_no_sibling() -> None:
     carts = Carts()
     data = encode(CommandBatch(77, 0, False, [Command(900, Kind.PUT.value, b"k", b"v")]))
-    answers = [carts.answer(name, WriteRequest(carts.group(), data)) for name in carts.names]
+    answers = [carts.answer(name, WriteRequest(carts.partition_id(), data)) for name in carts.names]
     assert all(isinstance(answer, Written) for answer in answers)
     assert carts.read(N1, b"k").values == [b"v"]
-    outcome = carts.answer(N3, OutcomeRequest(carts.group(), 77, 900))
+    outcome = carts.answer(N3, OutcomeRequest(carts.partition_id(), 77, 900))
     assert isinstance(outcome, OutcomeFound) and msgspec.msgpack.decode(outcome.outcome)[0] == 0
 
 
@@ -265,21 +267,21 @@ def test_a_page_is_in_order_and_reports_whether_there_is_more() -> None:
     carts = Carts()
     for number in range(25):
         carts.write(N1, b"k%02d" % number, b"v")
-    first = carts.answer(N2, PageRequest(carts.group(), b"", limit=10))
+    first = carts.answer(N2, PageRequest(carts.partition_id(), b"", limit=10))
     assert isinstance(first, PageFound) and first.more
     rows = msgspec.msgpack.decode(first.rows, type=list[tuple[bytes, bytes]])
     assert [key for key, _ in rows] == [b"k%02d" % n for n in range(10)]
-    last = carts.answer(N2, PageRequest(carts.group(), b"k20"))
+    last = carts.answer(N2, PageRequest(carts.partition_id(), b"k20"))
     assert isinstance(last, PageFound) and not last.more
 
 
 def test_a_dropped_keyspace_is_gone() -> None:
     carts = Carts()
     carts.write(N1, b"k", b"v")
-    group = carts.group()
+    partition_id = carts.partition_id()
     assert isinstance(carts.answer(N1, DropKeyspaceRequest("carts")), AdminResult)
     carts.run(500)
-    failure = carts.answer(N1, ReadRequest(group, [b"k"]))
+    failure = carts.answer(N1, ReadRequest(partition_id, [b"k"]))
     assert isinstance(failure, Failure) and failure.code == "UnknownKeyspace"
 
 
@@ -321,7 +323,7 @@ def test_siblings_that_exceed_any_message_can_be_deleted(monkeypatch: pytest.Mon
     monkeypatch.setattr("kvstore.node.causal.reader_view.RECORD_BYTES_MAX", 1 << 20)
     carts = Carts()
     on_both_sides(carts, b"l" * (1 << 20), b"r")
-    refused = carts.answer(N2, ReadRequest(carts.group(), [b"k"]))
+    refused = carts.answer(N2, ReadRequest(carts.partition_id(), [b"k"]))
     assert (
         isinstance(refused, Failure) and refused.code == "RequestTooLarge" and "delete removes them" in refused.message
     )
@@ -333,19 +335,19 @@ def test_conditional_puts_and_leaders_are_refused() -> None:
     carts = Carts()
     conditional = Command(1, Kind.PUT.value, b"k", b"v", Condition.ABSENT.value)
     data = encode(CommandBatch(77, 0, False, [conditional]))
-    refused = carts.answer(N1, WriteRequest(carts.group(), data))
+    refused = carts.answer(N1, WriteRequest(carts.partition_id(), data))
     assert isinstance(refused, Failure) and refused.code == "WrongMode" and "with a leader" in refused.message
-    leader = carts.answer(N1, ReadRequest(carts.group(), [b"k"], level=ReadLevel.LEADER))
+    leader = carts.answer(N1, ReadRequest(carts.partition_id(), [b"k"], level=ReadLevel.LEADER))
     assert isinstance(leader, Failure) and leader.code == "ConsistencyNotSupported"
-    moved = carts.answer(N1, TransferRequest(carts.group()))
+    moved = carts.answer(N1, TransferRequest(carts.partition_id()))
     assert isinstance(moved, Failure) and moved.code == "WrongMode"
-    beyond = carts.answer(N1, ReadRequest(carts.group(), [b"k"], read_quorum=4))
+    beyond = carts.answer(N1, ReadRequest(carts.partition_id(), [b"k"], read_quorum=4))
     assert isinstance(beyond, Failure) and beyond.code == "InvalidRequest"
 
 
 def test_writes_of_one_step_share_a_message_and_are_answered_separately() -> None:
     carts = Carts()
-    host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
+    host = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id())
     assert host is not None
     before = host.replica.last.index
     senseless = {host.replica.actor: 1 << 40}
@@ -356,7 +358,9 @@ def test_writes_of_one_step_share_a_message_and_are_answered_separately() -> Non
     ]
     requested = [
         ClientRequest(
-            client, WriteRequest(carts.group(), encode(CommandBatch(client, 0, False, [command]))), Millis(1 << 40)
+            client,
+            WriteRequest(carts.partition_id(), encode(CommandBatch(client, 0, False, [command]))),
+            Millis(1 << 40),
         )
         for client, command in enumerate(commands, start=1_000)
     ]
@@ -371,12 +375,12 @@ def test_writes_of_one_step_share_a_message_and_are_answered_separately() -> Non
 
 def put_of(carts: Carts, client: int, key: bytes) -> WriteRequest:
     command = Command(1, Kind.PUT.value, key, b"v")
-    return WriteRequest(carts.group(), encode(CommandBatch(client, 0, False, [command])))
+    return WriteRequest(carts.partition_id(), encode(CommandBatch(client, 0, False, [command])))
 
 
 def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     carts = Carts()
-    host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
+    host = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id())
     assert host is not None
     before = host.replica.last.index
     monkeypatch.setattr("kvstore.node.causal.collected_writes.BATCH_BYTES_MAX", 1)
@@ -392,7 +396,7 @@ def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) 
 
 def test_collected_writes_of_a_dropped_keyspace_are_not_applied() -> None:
     carts = Carts()
-    host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
+    host = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id())
     assert host is not None
     out, request = StepOutput(carts.instant()), put_of(carts, 80, b"k")
     host.write(out, 1_000, request, decode_batch(request.commands), Millis(1 << 40), NEWEST_LEVEL)
@@ -407,7 +411,9 @@ def test_the_reads_of_one_step_share_their_messages() -> None:
     carts = Carts()
     carts.write(N1, b"k", b"v")
     deadline = Millis(carts.now + 1_000)
-    requests = [ClientRequest(1_000 + number, ReadRequest(carts.group(), [b"k"]), deadline) for number in range(40)]
+    requests = [
+        ClientRequest(1_000 + number, ReadRequest(carts.partition_id(), [b"k"]), deadline) for number in range(40)
+    ]
 
     carts.step(N1, requests)
     messages = [message for _, frame in carts.inbox for _, message in frame.messages]
@@ -420,10 +426,10 @@ def test_the_reads_of_one_step_share_their_messages() -> None:
 @pytest.mark.parametrize("end", ["dropped", "fenced"])
 def test_a_collected_read_is_refused_if_its_partition_ends_in_the_same_step(end: str) -> None:
     carts = Carts()
-    host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
+    host = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id())
     assert host is not None
     out = StepOutput(carts.instant())
-    host.read(out, 1_000, ReadRequest(carts.group(), [b"k"]), Millis(1 << 40))
+    host.read(out, 1_000, ReadRequest(carts.partition_id(), [b"k"]), Millis(1 << 40))
 
     if end == "dropped":
         host.fail_open_requests(out, UnknownKeyspace("the keyspace was dropped"))
@@ -444,7 +450,7 @@ def test_a_quorum_of_one_waits_until_the_peers_have_confirmed_the_disk_or_are_do
     for name in carts.names if not peers_run else (N2,):
         carts.crash(name)
     carts.start(N2)
-    refused = carts.answer(N2, ReadRequest(carts.group(), [b"k"], read_quorum=1))
+    refused = carts.answer(N2, ReadRequest(carts.partition_id(), [b"k"], read_quorum=1))
     assert isinstance(refused, Failure) and "n2 has just started and waits for a message of" in refused.message
     carts.run(200 if peers_run else 2_000)
     carts.write(N2, b"k", b"v", write_quorum=1)

@@ -53,7 +53,7 @@ def test_reads_are_routed_around_a_slow_node_before_it_is_declared_dead(slow: st
     before = carts.now
     for _ in range(3):
         assert carts.read(n1, b"k").values == [b"v"]
-        assert isinstance(carts.answer(n1, PageRequest(carts.group(), b"")), PageFound)
+        assert isinstance(carts.answer(n1, PageRequest(carts.partition_id(), b"")), PageFound)
     assert carts.now == before, "at once, by those that are not slow"
     assert set(carts.asked) == {other_than(n1, slow_one, carts)}
 
@@ -84,18 +84,18 @@ def test_a_node_that_is_fast_again_is_queried_as_before() -> None:
     assert carts.suspicion(n1, n2) < 1
     carts.asked.clear()
     carts.read(n1, b"k")
-    assert carts.asked == [carts.nodes[n1].replicas.leaderless_partition(carts.group()).replica.peers[0]]  # type: ignore[union-attr]
+    assert carts.asked == [carts.nodes[n1].replicas.leaderless_partition(carts.partition_id()).replica.peers[0]]  # type: ignore[union-attr]
 
 
 def test_requests_are_passed_on_to_a_replica_that_is_not_slow() -> None:
     carts = CartsWithSlowNode(4)
-    replicas = carts.nodes[carts.names[0]].replicas.place_of(carts.group()).partition.replicas
+    replicas = carts.nodes[carts.names[0]].replicas.place_of(carts.partition_id()).partition.replicas
     (outside,) = [name for name in carts.names if name not in replicas]
     carts.write(replicas[0], b"k", b"v", write_quorum=3)
     carts.slow = replicas[0]
     carts.run(400)
     before = carts.now
-    handle = carts.request(outside, ReadRequest(carts.group(), [b"k"]))
+    handle = carts.request(outside, ReadRequest(carts.partition_id(), [b"k"]))
     carts.settle()
     assert handle in carts.answers and carts.now == before
 
@@ -114,7 +114,7 @@ def test_a_late_answer_is_hedged_and_counted_and_all_partitions_share_the_estima
     n1 = carts.names[0]
     carts.write(n1, b"k", b"v")
     carts.run(500)
-    host = carts.nodes[n1].replicas.leaderless_partition(carts.group())
+    host = carts.nodes[n1].replicas.leaderless_partition(carts.partition_id())
     assert host is not None
     carts.slow = host.replica.peers[0]
     before = carts.now
@@ -140,7 +140,7 @@ def test_hedged_reads_can_be_turned_off() -> None:
     n1 = carts.names[0]
     carts.write(n1, b"k", b"v")
     carts.run(500)
-    host = carts.nodes[n1].replicas.leaderless_partition(carts.group())
+    host = carts.nodes[n1].replicas.leaderless_partition(carts.partition_id())
     assert host is not None
     carts.slow = host.replica.peers[0]
     before = carts.now

@@ -86,7 +86,7 @@ def test_replicas_have_the_same_settings_after_changes_during_moves_and_crashes(
         db.cluster.wait(timeout=120)
         cluster.sleep(1)
         states = [each for node in nodes_of(cluster) for each in node.replicas.leader_partitions()]
-        found = {(each.group, each.state.rows.altered) for each in states}
+        found = {(each.id, each.state.rows.altered) for each in states}
         assert len(states) == 6 and [altered.revision for _, altered in found] == [6, 6]
 
 
@@ -102,7 +102,7 @@ def test_a_partition_with_a_group_of_its_own_is_altered_by_its_log():
         cluster.run(10)
     cluster.run(300)
     partitions = [each for node in cluster.nodes.values() for each in node.replicas.leader_partitions()]
-    own = [each for each in partitions if each.carrier.group == each.group and each.state is not None]
+    own = [each for each in partitions if each.raft_group.id == each.id and each.state is not None]
     assert own and {each.state.revision for each in own} == {1}
     assert "came first" in cluster.answer("n1", request).message
 

@@ -7,9 +7,9 @@ from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.node.config import StorageConfig
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Written
 from kvstore.placement.keyspaces import Settings
-from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import META, VALUE
-from tests.support.node.disks import flip, groups_of
+from kvstore.storage.replica_metadata import load_metadata
+from tests.support.node.disks import flip, partition_ids_of
 from tests.support.node.three_nodes import SteppedCluster
 
 
@@ -31,13 +31,13 @@ def test_the_node_keeps_its_replicas_and_serves_again(table: bytes, count: int) 
     assert isinstance(cluster.answer("n1", cluster.put(b"k", b"v")), Written)
     cluster.run(500)
     name = cluster.nodes[cluster.names[0]].leader_of(METADATA_GROUP)
-    before = {host.group: host.group_metadata for host in cluster.nodes[name].replicas.all() if host.group}
+    before = {host.id: host.replica_metadata for host in cluster.nodes[name].replicas.all() if host.id}
     restart_damaged(cluster, name, table)
     node = cluster.nodes[name]
     assert not node.is_ready and any("waits for a copy" in problem for problem in node.health.problems())
     cluster.run(4_000)
     assert node.is_ready and node.health.problems() == []
-    assert {host.group: host.group_metadata for host in node.replicas.all() if host.group} == before
+    assert {host.id: host.replica_metadata for host in node.replicas.all() if host.id} == before
     assert isinstance(cluster.answer(name, cluster.put(b"k", b"w")), Written)
     cluster.crash(name)
     cluster.start(name)
@@ -50,14 +50,14 @@ def test_the_copy_is_not_older_than_the_damaged_rows() -> None:
     cluster = flushed_cluster()
     assert cluster.answer("n1", CreateKeyspaceRequest(Settings("gone", "leaderless", partitions=1))) == AdminResult()
     cluster.run(1_000)
-    (group,) = groups_of(cluster, "gone", cluster.names[0])
+    (partition_id,) = partition_ids_of(cluster, "gone", cluster.names[0])
     leader = cluster.nodes[cluster.names[0]].leader_of(METADATA_GROUP)
     name = next(each for each in cluster.names if each != leader)
     scheduler = cluster.nodes[leader].flush_scheduler
     scheduler.step = lambda out, groups: None
     assert isinstance(cluster.answer(leader, DropKeyspaceRequest("gone")), AdminResult)
     cluster.run(1_000)
-    assert load_metadata(cluster.engines[name], group) is None
+    assert load_metadata(cluster.engines[name], partition_id) is None
     restart_damaged(cluster, name)
     cluster.run(2_000)
     assert cluster.nodes[name].ring is None
@@ -65,7 +65,7 @@ def test_the_copy_is_not_older_than_the_damaged_rows() -> None:
     del scheduler.step
     cluster.nodes[leader].replicas.touch(METADATA_GROUP)
     cluster.run(2_000)
-    assert cluster.nodes[name].is_ready and load_metadata(cluster.engines[name], group) is None
+    assert cluster.nodes[name].is_ready and load_metadata(cluster.engines[name], partition_id) is None
 
 
 def test_an_older_disk_with_damaged_metadata_recovers() -> None:

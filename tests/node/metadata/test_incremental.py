@@ -29,15 +29,13 @@ def test_the_table_finds_what_a_search_of_all_keyspaces_finds(seed):
     for state in history(seed)[1][::19]:
         table, keyspaces = state.keyspaces, list(state.keyspaces)
         assert len(table) == len(keyspaces) and table == KeyspaceTable(keyspaces)
-        places = {
-            each.group: (keyspace, n, each) for keyspace in keyspaces for n, each in enumerate(keyspace.partitions)
-        }
+        places = {each.id: (keyspace, n, each) for keyspace in keyspaces for n, each in enumerate(keyspace.partitions)}
         assert all(table.place_of(number) == places.get(number) for number in range(state.next_group + 2))
         by_id, by_name = {each.id: each for each in keyspaces}, {each.name: each for each in keyspaces}
         assert all(table.by_id(number) is by_id.get(number) for number in range(state.next_keyspace + 2))
         assert all(table.get(f"k{number}") is by_name.get(f"k{number}") for number in range(300))
         assert list(table.with_own_replicas) == [each for each in keyspaces if each.has_own_replicas]
-        sizes = Counter(each.carrier for _, _, each in places.values())
+        sizes = Counter(each.shared_group for _, _, each in places.values())
         assert all(group.size == sizes[group.id] for group in state.groups)
 
 
@@ -90,7 +88,7 @@ def test_damaged_rows_are_written_again(seed):
 
 def leaders(ring, term):
     """Return the leaders of partitions and Raft groups in some term."""
-    return lambda group: NAMES[((ring.keyspaces.carrier_of(group) or group) + term) % 3]
+    return lambda group: NAMES[((ring.keyspaces.shared_group_of(group) or group) + term) % 3]
 
 
 def test_deltas_from_several_nodes_give_a_client_what_the_newest_whole_ring_gives(seed):
@@ -113,8 +111,8 @@ def test_deltas_from_several_nodes_give_a_client_what_the_newest_whole_ring_give
         for route in routes.values():
             assert client.route(route.info.name) is route
             assert client.partitions(route.info.name) == expected.partitions(route.info.name)
-            client.set_leader(rng.choice(route.groups), rng.choice(NAMES))
-            client.clear_leader(rng.choice(route.groups), rng.choice(NAMES))
+            client.set_leader(rng.choice(route.partition_ids), rng.choice(NAMES))
+            client.clear_leader(rng.choice(route.partition_ids), rng.choice(NAMES))
 
 
 def test_a_delta_has_one_keyspace_and_is_refused_if_an_earlier_one_is_missing(seed):
@@ -147,8 +145,8 @@ def test_a_delta_has_a_partition_that_went_to_another_group_and_back(seed):
     state = apply_change(history(seed, 1)[1][-1], RaiseLevel(2))
     first = apply_change(state, plan_in_groups(state, Settings("k"), if_absent=False))
     partition = first.keyspaces.get("k").partitions[seed]
-    away = handed_over(first, partition.group, partition.carrier + 1)
-    back = handed_over(away, partition.group, partition.carrier)
+    away = handed_over(first, partition.id, partition.shared_group + 1)
+    back = handed_over(away, partition.id, partition.shared_group)
     client, feed = ClusterMap(), RingFeed(wants_deltas=True)
     for state, sender in ((first, feed), (away, RingFeed(wants_deltas=True)), (back, feed)):
         client.update(sender.encode(state.ring(), lambda _: None))

@@ -13,8 +13,8 @@ from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import AdminResult, HoldLevelRequest
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import meta_key
+from kvstore.storage.replica_metadata import load_metadata
 from tests.support.node.three_nodes import SteppedCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")

@@ -18,7 +18,7 @@ from kvstore.node.requests.messages import (
 from kvstore.node.snapshots import rolling as rolling_snapshot
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Settings
-from kvstore.storage.group_metadata import load_partitions
+from kvstore.storage.replica_metadata import load_partitions
 from tests.support.node.three_nodes import SteppedCluster
 
 
@@ -55,7 +55,7 @@ def calls_of(action):
 
 def assert_rows_follow_the_metadata(stepped):
     for name, node in stepped.nodes.items():
-        wanted = [(each.group, each.carrier) for keyspace in node.ring.keyspaces for each in keyspace.partitions]
+        wanted = [(each.id, each.shared_group) for keyspace in node.ring.keyspaces for each in keyspace.partitions]
         assert sorted((number, row.group) for number, row in load_partitions(stepped.engines[name])) == wanted
 
 
@@ -90,19 +90,19 @@ def test_a_leader_that_returns_drops_what_was_created_and_dropped_while_another_
     stepped.run(3_000)
     assert stepped.answer(second, CreateKeyspaceRequest(Settings("brief"))) == AdminResult()
     stepped.run(1_000)
-    carrier = stepped.nodes[second].replicas.by_id(group.carrier)
-    assert stepped.nodes[second].ring.keyspace("brief").partitions[0].carrier == group.carrier
+    raft_group = stepped.nodes[second].replicas.by_id(group.shared_group)
+    assert stepped.nodes[second].ring.keyspace("brief").partitions[0].shared_group == group.shared_group
     for node in stepped.nodes.values():  # the drop does not reach the log under the other leader
-        node.replicas.by_id(group.carrier)._has_left = lambda partition, row: False
+        node.replicas.by_id(group.shared_group)._has_left = lambda partition, row: False
     assert isinstance(stepped.answer(second, DropKeyspaceRequest("brief")), AdminResult)
     for number in range(40):  # so that the returning leader needs a snapshot
         stepped.answer(second, stepped.put(b"key", b"%d" % number))
     stepped.run(6_000)
-    assert carrier.raft.log_start.index > stepped.nodes[first].replicas.by_id(group.carrier).raft.last.index
+    assert raft_group.raft.log_start.index > stepped.nodes[first].replicas.by_id(group.shared_group).raft.last.index
     stepped.cut = set()
     stepped.run(500)
-    del stepped.nodes[first].replicas.by_id(group.carrier)._has_left
-    stepped.answer(carrier.raft.leader, TransferRequest(group.group, first))
+    del stepped.nodes[first].replicas.by_id(group.shared_group)._has_left
+    stepped.answer(raft_group.raft.leader, TransferRequest(group.id, first))
     stepped.run(8_000)
     assert_rows_follow_the_metadata(stepped)
 
@@ -110,10 +110,10 @@ def test_a_leader_that_returns_drops_what_was_created_and_dropped_while_another_
 def test_a_partition_is_removed_if_its_keyspace_was_dropped_before_the_adoption():
     stepped = cluster(1)
     partition = stepped.nodes["n1"].ring.keyspace("k0").partitions[0]
-    groups = [host for node in stepped.nodes.values() for host in node.replicas.raft_groups() if host.group]
+    groups = [host for node in stepped.nodes.values() for host in node.replicas.raft_groups() if host.id]
     for group in groups:
         group.changes._missing_adoption = lambda out, state: []
-    stepped.answer("n1", HandOverRequest(partition.group, partition.replicas[1]))
+    stepped.answer("n1", HandOverRequest(partition.id, partition.replicas[1]))
     stepped.run(3_000)
     assert stepped.nodes["n1"].replicas.hand_over.stage == Stage.ADOPTING
     assert isinstance(stepped.answer("n1", DropKeyspaceRequest("k0")), AdminResult)
@@ -149,7 +149,7 @@ def test_a_node_keeps_no_counts_of_a_dropped_keyspace():
     stepped = cluster(1)
     leader = stepped.leader_of(b"key", "k0")
     usage = stepped.nodes[leader].usage
-    stepped.answer(leader, ReadRequest(stepped.group_of(b"key", "k0"), [b"key"]))
+    stepped.answer(leader, ReadRequest(stepped.partition_id_of(b"key", "k0"), [b"key"]))
     assert usage.totals().total() == 1
     assert isinstance(stepped.answer("n1", DropKeyspaceRequest("k0")), AdminResult)
     stepped.run(500)

@@ -26,9 +26,9 @@ def test_every_partition_migrates_and_the_planner_accepts_the_new_groups(nodes, 
         sessions = db.keyspace("sessions")
         sessions.put_many(VALUES)
         monkeypatch.undo()
-        groups = cluster._cluster.machines["n1"].node.replicas
-        sleep_until(cluster, lambda: not any(single_partitions(groups.ring.keyspaces)))
-        assert len(groups.ring.groups) > nodes
+        replicas = cluster._cluster.machines["n1"].node.replicas
+        sleep_until(cluster, lambda: not any(single_partitions(replicas.ring.keyspaces)))
+        assert len(replicas.ring.groups) > nodes
         db.cluster.rebalance()
         db.cluster.commit()
         db.cluster.wait(timeout=120)

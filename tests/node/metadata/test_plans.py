@@ -414,7 +414,7 @@ def test_missing_replicas_are_restored_if_the_quorums_overlap_only_without_them(
     cluster = cluster_with(3, ())
     cluster.create("weak", mode="leaderless", partitions=1, read_quorum=1, write_quorum=2)
     monkeypatch.setattr(cluster, "_check_layout", lambda: None)
-    cluster.move(cluster.ring.keyspace("weak").partitions[0].group, ("n1", "n2"))
+    cluster.move(cluster.ring.keyspace("weak").partitions[0].id, ("n1", "n2"))
     cluster.commit(Rebalance())
     cluster.settle()
     assert cluster.held("weak").total() == 3
@@ -423,7 +423,7 @@ def test_missing_replicas_are_restored_if_the_quorums_overlap_only_without_them(
 def test_missing_replicas_are_named_and_restored(monkeypatch):
     cluster = cluster_with()
     monkeypatch.setattr(cluster, "_check_layout", lambda: None)
-    cluster.move(cluster.ring.keyspace("leader").partitions[0].carrier, ("n1",))
+    cluster.move(cluster.ring.keyspace("leader").partitions[0].shared_group, ("n1",))
     assert "keyspace leader has only 1 of 3 replicas in 8 partitions" in cluster.show().warnings[0]
     cluster.commit(Rebalance())
     cluster.settle()
@@ -439,7 +439,10 @@ def test_a_keyspace_that_is_created_in_a_shrinking_group_keeps_its_replicas():
     cluster.down |= {"n2", "n3"}
     cluster.step()
     cluster.create("late")
-    assert cluster.ring.keyspace("late").partitions[0].carrier == cluster.ring.keyspace("a").partitions[0].carrier
+    assert (
+        cluster.ring.keyspace("late").partitions[0].shared_group
+        == cluster.ring.keyspace("a").partitions[0].shared_group
+    )
     cluster.down.clear()
     cluster.settle()
     assert cluster.held("late") == {"n1": 8, "n2": 8, "n3": 8}
@@ -486,12 +489,12 @@ def test_an_uneven_cluster_is_balanced_once_in_a_day_of_noise(enabled):
     assert (max(cluster.held("leader").values()) <= 6) == enabled
 
 
-def test_leaders_move_away_from_a_node_that_leads_two_busy_groups():
+def test_leaders_move_away_from_a_node_that_leads_two_busy_replica_sets():
     cluster = ModelCluster(6)
     for name in "abcdef":
         cluster.create(name, partitions=1)
     first, second = (cluster.ring.keyspace(name).partitions[0] for name in "ab")
-    cluster.move(second.carrier, (first.replicas[0], "n5", "n6"))
+    cluster.move(second.shared_group, (first.replicas[0], "n5", "n6"))
     cluster.load = {1: 5_000.0, 2: 5_000.0}
     for _ in range(plan_executor.UNEVEN_CHECKS + 3):
         cluster.step(plan_executor.CHECK_INTERVAL_MS)
@@ -500,7 +503,7 @@ def test_leaders_move_away_from_a_node_that_leads_two_busy_groups():
 
 
 def pile_up(cluster, name, row):
-    for group in {each.carrier or each.group for each in cluster.ring.keyspace(name).partitions}:
+    for group in {each.shared_group or each.id for each in cluster.ring.keyspace(name).partitions}:
         cluster.move(group, row)
 
 

@@ -72,7 +72,7 @@ def test_a_keyspace_gets_its_groups_and_raises_the_epoch() -> None:
     state = apply_change(FORMED, create("carts"))
     assert state.epoch == 2
     [keyspace] = state.keyspaces
-    assert [partition.group for partition in keyspace.partitions] == [1, 2]
+    assert [partition.id for partition in keyspace.partitions] == [1, 2]
     assert keyspace.partitions[0].replicas == ("n1", "n2")
     ring = state.ring()
     assert (ring.epoch, ring.timeline, ring.keyspace("carts")) == (2, 7, keyspace)
@@ -106,10 +106,10 @@ def test_numbers_are_never_reused_and_every_change_raises_the_epoch(steps: list[
         assert state.epoch == before.epoch + 1
         if creates:
             new = state.keyspaces.get(name)
-            assert new.id not in ids and not groups & {partition.group for partition in new.partitions}
-            assert 0 not in {partition.group for partition in new.partitions}, "group 0 is taken for ever"
+            assert new.id not in ids and not groups & {partition.id for partition in new.partitions}
+            assert 0 not in {partition.id for partition in new.partitions}, "group 0 is taken for ever"
             ids.add(new.id)
-            groups |= {partition.group for partition in new.partitions}
+            groups |= {partition.id for partition in new.partitions}
         assert all(group < state.next_group for group in groups)
 
 

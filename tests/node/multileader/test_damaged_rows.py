@@ -12,7 +12,7 @@ from tests.support.seeds import heavy_after
 
 def damage(moving, node, key):
     machine, batch = moving.simulator.machines[node], DiskBatch()
-    row = value_prefix(moving.host(node).group_metadata.data_id) + key
+    row = value_prefix(moving.host(node).replica_metadata.data_id) + key
     batch.put(row, machine.disk.engine.get(row) + b"!")
     machine.disk.engine.commit(batch)
     machine.has_bit_rot = True
@@ -46,7 +46,7 @@ def test_a_key_that_a_copy_lacks_is_refused_also_after_a_restart_until_it_is_del
         moving.cluster.kill(new)
         moving.cluster.start(new)
         assert moving.db.get("b") is None and len(list(moving.db.scan())) == 2
-        assert moving.host(new).group_metadata.missing_keys == ()
+        assert moving.host(new).replica_metadata.missing_keys == ()
 
 
 def test_a_lost_key_is_deleted_only_when_all_leaders_have_answered():

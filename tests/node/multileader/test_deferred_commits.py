@@ -18,7 +18,7 @@ class Writers(SteppedCluster):
         self.run(3_000)
         self.answer("n1", CreateKeyspaceRequest(Settings("notes", "multileader", 3, 1, **settings)))
         self.run(500)
-        self.partition = self.group_of(b"", "notes")
+        self.partition = self.partition_id_of(b"", "notes")
         self.write(b"first", clients=[1])
 
     def write(self, key, clients=(1, 2), value=b"v", at="n1", **options):

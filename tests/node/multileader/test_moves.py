@@ -63,33 +63,36 @@ def test_a_node_that_lost_its_disk_serves_only_with_current_metadata():
         is_current = moving.node(wiped).lifecycle.is_metadata_current
         moving.node(wiped).lifecycle.is_metadata_current = lambda: False
         moving.wait(lambda: moving.host(wiped) and not moving.host(wiped).replica.is_recovering)
-        assert answer(moving, wiped, FeedRequest(moving.group)).receipt.node == other
+        assert answer(moving, wiped, FeedRequest(moving.partition_id)).receipt.node == other
         moving.node(wiped).lifecycle.is_metadata_current = is_current
         moving.cluster.sleep(1)
-        assert answer(moving, wiped, FeedRequest(moving.group)).receipt.node == wiped != spare
+        assert answer(moving, wiped, FeedRequest(moving.partition_id)).receipt.node == wiped != spare
 
 
 def test_a_new_leader_passes_an_old_cursor_to_an_older_one():
     with moving_leaders(3, 2) as moving:
-        cursor = answer(moving, moving.old[0], FeedRequest(moving.group)).position
+        cursor = answer(moving, moving.old[0], FeedRequest(moving.partition_id)).position
         moving.db.put("k", b"v")
         moving.move(moving.spare[0], moving.old[1])
-        found = answer(moving, moving.spare[0], FeedRequest(moving.group, cursor))
+        found = answer(moving, moving.spare[0], FeedRequest(moving.partition_id, cursor))
         assert [key for _, rows in decode_records(found.feed) for key, _ in rows] == [b"k"]
-        assert answer(moving, moving.spare[0], FeedRequest(moving.group, found.position)).receipt.node in moving.spare
+        assert (
+            answer(moving, moving.spare[0], FeedRequest(moving.partition_id, found.position)).receipt.node
+            in moving.spare
+        )
 
 
 def test_the_only_leader_moves_under_a_waiting_watch_and_outcomes_become_unknown():
     with moving_leaders(2, 1) as moving:
         (old,), (new,) = moving.old, moving.spare
-        cursor = answer(moving, old, FeedRequest(moving.group)).position
-        waiting = send(moving, old, FeedRequest(moving.group, cursor, b"rare", wait_ms=50_000))
+        cursor = answer(moving, old, FeedRequest(moving.partition_id)).position
+        waiting = send(moving, old, FeedRequest(moving.partition_id, cursor, b"rare", wait_ms=50_000))
         moving.db.put("other", b"v")
         moving.move(new)
         moving.db.put("rare", b"v")
-        found = answer(moving, new, FeedRequest(moving.group, waiting[0].position, b"rare"))
+        found = answer(moving, new, FeedRequest(moving.partition_id, waiting[0].position, b"rare"))
         assert [key for _, rows in decode_records(found.feed) for key, _ in rows] == [b"rare"]
-        assert isinstance(answer(moving, new, OutcomeRequest(moving.group, 7, 1)).error(), OperationExpired)
+        assert isinstance(answer(moving, new, OutcomeRequest(moving.partition_id, 7, 1)).error(), OperationExpired)
 
 
 @pytest.mark.detects("ledger-is-handed-over")
@@ -149,7 +152,7 @@ def test_an_offline_leader_that_was_away_finds_the_new_replica():
         moving.move(*moving.spare)
         moving.db.put("k", b"v")
         laptop.is_offline = False
-        moving.wait(lambda: laptop.node.replicas.causal_partition(laptop.own_group(0)).state.record(b"k"), 10)
+        moving.wait(lambda: laptop.node.replicas.causal_partition(laptop.own_partition_id(0)).state.record(b"k"), 10)
 
 
 def test_writes_to_all_leaders_go_on_while_a_keyspace_gets_more_of_them():
@@ -193,7 +196,7 @@ def test_a_leader_that_lacks_the_admission_of_an_offline_leader_keeps_its_tombst
         moving.wait(lambda: laptop.node.is_ready)
         laptop.join("moving")
         moving.wait(lambda: laptop.has_joined)
-        moving.wait(lambda: laptop.node.replicas.causal_partition(laptop.own_group(0)).state.record(b"k"))
+        moving.wait(lambda: laptop.node.replicas.causal_partition(laptop.own_partition_id(0)).state.record(b"k"))
         laptop.is_offline = True
         moving.cluster.sleep(0.1)
         moving.db.delete("k")

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from kvstore.core.commands import Command, Condition, Kind, batch_of, encode
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node import replication_backlog
 from kvstore.node.config import MultileaderConfig, StorageConfig
 from kvstore.node.requests.messages import (
@@ -40,7 +40,9 @@ QUICK = StorageConfig(flush_interval_ms=20)
 KIB = 1024
 
 
-def made(nodes: int = 3, topology: str = ALL_TO_ALL, hub: str = "", **config: int) -> tuple[SteppedCluster, GroupId]:
+def made(
+    nodes: int = 3, topology: str = ALL_TO_ALL, hub: str = "", **config: int
+) -> tuple[SteppedCluster, PartitionId]:
     """Nodes in three zones with the keyspace `notes` of one partition."""
     cluster = SteppedCluster(nodes, storage=QUICK, multileader=MultileaderConfig(**config))
     cluster.run(3_000)
@@ -48,11 +50,11 @@ def made(nodes: int = 3, topology: str = ALL_TO_ALL, hub: str = "", **config: in
     reported = cluster.answer(N1, CreateKeyspaceRequest(settings))
     assert isinstance(reported, AdminResult), reported
     cluster.run(500)
-    return cluster, GroupId(cluster.group_of(b"k", "notes"))
+    return cluster, cluster.partition_id_of(b"k", "notes")
 
 
 @pytest.fixture
-def notes() -> tuple[SteppedCluster, GroupId]:
+def notes() -> tuple[SteppedCluster, PartitionId]:
     return made()
 
 
@@ -75,22 +77,22 @@ def test_commits_that_arrive_together_are_applied_in_several_steps(monkeypatch: 
     assert (replica.applied_commits, replica.repeated_commits) == (6, 0)
 
 
-def test_any_node_takes_writes_and_the_others_get_them(notes: tuple[SteppedCluster, GroupId]) -> None:
-    cluster, group = notes
+def test_any_node_takes_writes_and_the_others_get_them(notes: tuple[SteppedCluster, PartitionId]) -> None:
+    cluster, partition_id = notes
     for node in (N1, N2, N3):
-        answer = cluster.answer(node, put(cluster, group, node.encode()))
+        answer = cluster.answer(node, put(cluster, partition_id, node.encode()))
         assert isinstance(answer, Written)
         assert (answer.receipt.mode, answer.receipt.node, answer.receipt.on_disk) == ("multileader", node, 1)
         cluster.run(100)
     for node in (N1, N2, N3):
-        assert sorted(known(cluster, node, group).values) == [b"n1", b"n2", b"n3"]
-    page = cluster.answer(N2, PageRequest(group, b""))
+        assert sorted(known(cluster, node, partition_id).values) == [b"n1", b"n2", b"n3"]
+    page = cluster.answer(N2, PageRequest(partition_id, b""))
     assert isinstance(page, PageFound) and [key for key, _ in msgspec.msgpack.decode(page.rows)] == [b"k"]
-    outcome = cluster.answer(N3, OutcomeRequest(group, 77, cluster.sequence))
+    outcome = cluster.answer(N3, OutcomeRequest(partition_id, 77, cluster.sequence))
     assert isinstance(outcome, OutcomeFound) and msgspec.msgpack.decode(outcome.outcome)[0] == 0
 
 
-def test_an_isolated_node_keeps_accepting_writes(notes: tuple[SteppedCluster, GroupId]) -> None:
+def test_an_isolated_node_keeps_accepting_writes(notes: tuple[SteppedCluster, PartitionId]) -> None:
     cluster, group = notes
     cluster.cut = {N1}
     cluster.run(2_000)
@@ -103,36 +105,39 @@ def test_an_isolated_node_keeps_accepting_writes(notes: tuple[SteppedCluster, Gr
     assert known(cluster, N2, group).values == [b"alone"]
 
 
-def test_levels(notes: tuple[SteppedCluster, GroupId]) -> None:
-    cluster, group = notes
+def test_levels(notes: tuple[SteppedCluster, PartitionId]) -> None:
+    cluster, partition_id = notes
     disks = {}
     levels: dict[str, dict[str, Any]] = {
         "all": {"acks": Acks.ALL}, "most": {"acks": Acks.MAJORITY}, "two": {"write_quorum": 2}
     }  # fmt: skip
     for name, more in levels.items():
-        answer = cluster.answer(N1, put(cluster, group, b"v", name.encode(), **more))
+        answer = cluster.answer(N1, put(cluster, partition_id, b"v", name.encode(), **more))
         assert isinstance(answer, Written)
         disks[name] = answer.receipt.on_disk
     assert disks["all"] == 3 and disks["most"] >= 2 and disks["two"] >= 2
     refusals: dict[Request, str] = {
-        put(cluster, group, b"v", write_quorum=4): "InvalidRequest",
-        put(cluster, group, b"v", sloppy=Sloppy.YES): "ConsistencyNotSupported",
+        put(cluster, partition_id, b"v", write_quorum=4): "InvalidRequest",
+        put(cluster, partition_id, b"v", sloppy=Sloppy.YES): "ConsistencyNotSupported",
         WriteRequest(
-            group, encode(batch_of(77, 0, [Command(999, Kind.PUT.value, b"k", b"v", Condition.ABSENT.value)]))
+            partition_id, encode(batch_of(77, 0, [Command(999, Kind.PUT.value, b"k", b"v", Condition.ABSENT.value)]))
         ): "WrongMode",
-        TransferRequest(group): "WrongMode",
+        TransferRequest(partition_id): "WrongMode",
     }
     for request, code in refusals.items():
         refused = cluster.answer(N1, request)
         assert isinstance(refused, Failure) and refused.code == code, request
-    for read in (ReadRequest(group, [b"k"], read_quorum=2), ReadRequest(group, [b"k"], level=ReadLevel.LINEARIZABLE)):
+    for read in (
+        ReadRequest(partition_id, [b"k"], read_quorum=2),
+        ReadRequest(partition_id, [b"k"], level=ReadLevel.LINEARIZABLE),
+    ):
         refused = cluster.answer(N1, read)
         assert isinstance(refused, Failure) and refused.code == "ConsistencyNotSupported"
-    refused = cluster.answer(N1, RepairRequest(group, N1, [N2]))
+    refused = cluster.answer(N1, RepairRequest(partition_id, N1, [N2]))
     assert isinstance(refused, Failure) and refused.code == "WrongMode"
 
 
-def test_a_restart_finds_acknowledged_writes_and_keeps_its_actor(notes: tuple[SteppedCluster, GroupId]) -> None:
+def test_a_restart_finds_acknowledged_writes_and_keeps_its_actor(notes: tuple[SteppedCluster, PartitionId]) -> None:
     cluster, group = notes
     for number in range(20):
         cluster.answer(N1, put(cluster, group, b"%d" % number, b"%d" % number))
@@ -146,7 +151,7 @@ def test_a_restart_finds_acknowledged_writes_and_keeps_its_actor(notes: tuple[St
     assert known(cluster, N1, group).values == [b"last"] and known(cluster, N1, group, b"7").values == [b"7"]
 
 
-def test_a_leader_on_an_older_copy_of_its_disk_uses_no_number_twice(notes: tuple[SteppedCluster, GroupId]) -> None:
+def test_a_leader_on_an_older_copy_of_its_disk_uses_no_number_twice(notes: tuple[SteppedCluster, PartitionId]) -> None:
     """It has not yet received what it wrote after the copy was made."""
     cluster, group = notes
     cluster.answer(N1, put(cluster, group, b"before", b"1"))
@@ -169,7 +174,7 @@ def test_a_leader_on_an_older_copy_of_its_disk_uses_no_number_twice(notes: tuple
         assert found == [[b"before"], [b"forgotten"], [b"alone"], [b"alone"]], node
 
 
-def test_a_copy_without_writes_is_still_a_copy_at_the_next_start(notes: tuple[SteppedCluster, GroupId]) -> None:
+def test_a_copy_without_writes_is_still_a_copy_at_the_next_start(notes: tuple[SteppedCluster, PartitionId]) -> None:
     cluster, group = notes
     cluster.answer(N1, put(cluster, group, b"v"))
     before = host(cluster, N1, group).replica.actor
@@ -211,7 +216,7 @@ def test_the_partitions_of_a_keyspace_share_the_memory_for_fetched_states() -> N
     cluster, group = made()
     cluster.answer(N1, CreateKeyspaceRequest(Settings("many", mode="multileader", partitions=64)))
     cluster.run(1_000)
-    one_of_many = host(cluster, N1, cluster.group_of(b"key", "many"))
+    one_of_many = host(cluster, N1, cluster.partition_id_of(b"key", "many"))
     assert one_of_many.replica.settings.kept_bytes_max == 2 << 20
     assert host(cluster, N1, group).replica.settings.kept_bytes_max == 32 << 20
 
@@ -242,7 +247,7 @@ def test_a_leader_that_merges_a_large_state_does_not_report_a_lost_disk(monkeypa
 
 
 def test_a_lost_disk_is_filled_again_and_requests_go_elsewhere_until_then(
-    notes: tuple[SteppedCluster, GroupId],
+    notes: tuple[SteppedCluster, PartitionId],
 ) -> None:
     cluster, group = notes
     cluster.answer(N1, put(cluster, group, b"v", write_quorum=3))
@@ -252,7 +257,7 @@ def test_a_lost_disk_is_filled_again_and_requests_go_elsewhere_until_then(
     assert known(cluster, N1, group).values == [b"v"] and not host(cluster, N1, group).replica.is_recovering
 
 
-def test_status_shows_lagging_leaders(notes: tuple[SteppedCluster, GroupId]) -> None:
+def test_status_shows_lagging_leaders(notes: tuple[SteppedCluster, PartitionId]) -> None:
     cluster, group = notes
     cluster.cut = {N3}
     cluster.run(2_000)
@@ -265,35 +270,35 @@ def test_status_shows_lagging_leaders(notes: tuple[SteppedCluster, GroupId]) -> 
 
 
 def test_status_shows_the_hub() -> None:
-    cluster, group = made(topology=STAR, hub=N2)
+    cluster, partition_id = made(topology=STAR, hub=N2)
 
     def hub(node: NodeId) -> str:
         reported = cluster.answer(node, StatusRequest(""))
         assert isinstance(reported, AdminResult)
-        (status,) = (each for each in msgspec.json.decode(reported.json)["groups"] if each["group"] == group)
+        (status,) = (each for each in msgspec.json.decode(reported.json)["groups"] if each["group"] == partition_id)
         return f"{status['topology']} {status['hub']}"
 
     assert {hub(N1), hub(N2), hub(N3)} == {"star n2"}
     cluster.crash(N2)
     cluster.run(2_000)
-    place = cluster.nodes[N1].replicas.place_of(group)
+    place = cluster.nodes[N1].replicas.place_of(partition_id)
     first = next(node for node in place.partition.replicas if node != N2)
     assert {hub(N1), hub(N3)} == {f"star {first}"}
 
 
 def test_a_node_without_a_replica_forwards_to_its_own_zone() -> None:
-    cluster, group = made(4)  # n1 and n4 are in one zone
-    replicas = cluster.nodes[N1].replicas.place_of(group).partition.replicas
+    cluster, partition_id = made(4)  # n1 and n4 are in one zone
+    replicas = cluster.nodes[N1].replicas.place_of(partition_id).partition.replicas
     (alone,) = set(cluster.names) - set(replicas)
     assert alone in (N1, "n4"), "one leader in each zone"
-    answer = cluster.answer(alone, put(cluster, group, b"v"))
+    answer = cluster.answer(alone, put(cluster, partition_id, b"v"))
     assert isinstance(answer, Written) and {alone, answer.receipt.node} == {"n1", "n4"}
 
 
-def test_a_dropped_keyspace_is_gone(notes: tuple[SteppedCluster, GroupId]) -> None:
-    cluster, group = notes
-    cluster.answer(N1, put(cluster, group, b"v"))
+def test_a_dropped_keyspace_is_gone(notes: tuple[SteppedCluster, PartitionId]) -> None:
+    cluster, partition_id = notes
+    cluster.answer(N1, put(cluster, partition_id, b"v"))
     assert isinstance(cluster.answer(N1, DropKeyspaceRequest("notes")), AdminResult)
     cluster.run(1_000)
-    refused = cluster.answer(N1, ReadRequest(group, [b"k"]))
+    refused = cluster.answer(N1, ReadRequest(partition_id, [b"k"]))
     assert isinstance(refused, Failure) and refused.code == "UnknownKeyspace"

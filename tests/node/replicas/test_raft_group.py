@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from kvstore.core.checksummed import verified_body
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import Persisted
 from kvstore.node.requests.messages import (
@@ -35,10 +35,10 @@ def cluster() -> SteppedCluster:
     return nodes
 
 
-def data_of(cluster: SteppedCluster, name: NodeId, group: int) -> int:
-    host = cluster.nodes[name].replicas.get(GroupId(group))
+def data_of(cluster: SteppedCluster, name: NodeId, partition_id: int) -> int:
+    host = cluster.nodes[name].replicas.get(PartitionId(partition_id))
     assert host is not None
-    return host.group_metadata.data_id
+    return host.replica_metadata.data_id
 
 
 def damage(cluster: SteppedCluster, name: NodeId, group: int, table: bytes, ending: bytes = b"") -> bytes:
@@ -57,7 +57,7 @@ def has_row(cluster: SteppedCluster, name: NodeId, row: bytes) -> bool:
 
 
 def served(cluster: SteppedCluster, name: NodeId, key: bytes) -> list[bytes | None]:
-    answer = cluster.answer(name, ReadRequest(GroupId(cluster.group_of(key)), [key], ReadLevel.FOLLOWER))
+    answer = cluster.answer(name, ReadRequest(cluster.partition_id_of(key), [key], ReadLevel.FOLLOWER))
     assert isinstance(answer, Found), answer
     return [version[1] if version else None for version in msgspec.msgpack.decode(answer.versions)]
 
@@ -67,10 +67,13 @@ def served(cluster: SteppedCluster, name: NodeId, key: bytes) -> list[bytes | No
     ids=["a value", "an old version", "outcomes", "the applied index"],
 )  # fmt: skip
 def test_a_damaged_row_is_not_sent_in_a_snapshot(cluster: SteppedCluster, table: bytes, ending: bytes) -> None:
-    group = cluster.group_of(b"quiet")
+    partition_id = cluster.partition_id_of(b"quiet")
     leader = cluster.leader_of(b"quiet")
     follower = next(name for name in cluster.names if name != leader)
-    keys = [b"quiet", *[key for key in (b"k%d" % i for i in range(900)) if cluster.group_of(key) == group][:60]]
+    keys = [
+        b"quiet",
+        *[key for key in (b"k%d" % i for i in range(900)) if cluster.partition_id_of(key) == partition_id][:60],
+    ]
     cluster.answer(leader, cluster.put(b"quiet", b"old"))
     cluster.answer(leader, cluster.put(b"quiet", b"precious"))
     cluster.run(500)
@@ -78,7 +81,7 @@ def test_a_damaged_row_is_not_sent_in_a_snapshot(cluster: SteppedCluster, table:
     for key in keys[1:]:
         cluster.answer(leader, cluster.put(key, b"v" * 50))
     cluster.run(1_000)
-    damaged = damage(cluster, leader, group, table, ending)
+    damaged = damage(cluster, leader, partition_id, table, ending)
     cluster.start(follower)
     cluster.run(15_000)
     assert not has_row(cluster, follower, damaged), "the damage went on to a replica that had none"
@@ -108,14 +111,14 @@ def test_a_damaged_row_of_the_metadata_is_written_again_from_memory(cluster: Ste
 @pytest.mark.detects("snapshots-catch-up")
 def test_entries_that_are_committed_while_a_snapshot_is_written_are_applied(cluster: SteppedCluster) -> None:
     """A new leader's first entry follows the snapshot directly, so the follower takes it before its disk is done."""
-    group, leader = GroupId(cluster.group_of(b"quiet")), cluster.leader_of(b"quiet")
+    partition_id, leader = cluster.partition_id_of(b"quiet"), cluster.leader_of(b"quiet")
     follower, successor = (name for name in cluster.names if name != leader)
     cluster.crash(follower)
     for number in range(60):
         cluster.answer(leader, cluster.put(b"quiet", b"%d" % number))
     cluster.run(3_000)
     cluster.start(follower)
-    replica, step, held = cluster.nodes[follower].replicas.get(group).raft, cluster.step, []
+    replica, step, held = cluster.nodes[follower].replicas.get(partition_id).raft, cluster.step, []
 
     def step_with_stalled_disk(name, events):
         if name == follower and replica.installing and events and isinstance(events[0], Persisted):
@@ -127,7 +130,7 @@ def test_entries_that_are_committed_while_a_snapshot_is_written_are_applied(clus
     while not held:
         cluster.run(10)
     mark = replica.installing
-    cluster.answer(leader, TransferRequest(group, successor))
+    cluster.answer(leader, TransferRequest(partition_id, successor))
     cluster.run(100)
     cluster.answer(successor, cluster.put(b"quiet", b"meanwhile"))
     cluster.run(300)

@@ -4,17 +4,17 @@ from collections.abc import Callable
 
 import pytest
 
-from kvstore.core.ids import METADATA_GROUP, GroupId, Index
+from kvstore.core.ids import METADATA_GROUP, Index, PartitionId
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.node.replicas.recovery_floor import put_floor
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
-from kvstore.storage import group_metadata
+from kvstore.storage import replica_metadata
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import hard_state_key, log_range
-from tests.support.node.disks import groups_of
+from tests.support.node.disks import partition_ids_of
 from tests.support.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 4_000
@@ -52,16 +52,16 @@ def test_a_node_that_dies_right_after_a_metadata_snapshot_opens_its_groups_after
     cluster.start(name)
 
     def disk_knows_the_ring() -> bool:
-        metadata = group_metadata.load_metadata(cluster.engines[name], METADATA_GROUP)
+        metadata = replica_metadata.load_metadata(cluster.engines[name], METADATA_GROUP)
         return metadata is not None and MetadataState(cluster.engines[name], metadata.data_id).now.epoch > 1
 
     step_until(cluster, disk_knows_the_ring)
-    known = [group for group, _ in group_metadata.load_all_metadata(cluster.engines[name])]
+    known = [group for group, _ in replica_metadata.load_all_metadata(cluster.engines[name])]
     assert known == [METADATA_GROUP], "the snapshot is on disk, and no metadata of another group"
     cluster.crash(name)
     cluster.start(name)
-    opened = {host.group for host in cluster.nodes[name].replicas.all()}
-    assert opened == {METADATA_GROUP, *groups_of(cluster, "default", cluster.names[0])}
+    opened = {host.id for host in cluster.nodes[name].replicas.all()}
+    assert opened == {METADATA_GROUP, *partition_ids_of(cluster, "default", cluster.names[0])}
     assert all(host.raft.voter_status is VoterStatus.RECOVERING for host in cluster.nodes[name].replicas.all())
     cluster.run(6_000)
     assert all(host.raft.voter_status is VoterStatus.VOTER for host in cluster.nodes[name].replicas.all())
@@ -82,7 +82,7 @@ def test_a_group_that_may_be_older_than_a_disk_loss_recovers_even_if_newer_chang
     cluster.run(2_000)
     for keyspace in ("old", "young"):
         assert cluster.answer(other, CreateKeyspaceRequest(Settings(keyspace, partitions=1))) == AdminResult()
-    (old,) = groups_of(cluster, "old", other)
+    (old,) = partition_ids_of(cluster, "old", other)
     cluster.start(name)
     node = cluster.nodes[name]
     step_until(cluster, lambda: node.replicas.get(old) is not None)
@@ -98,30 +98,30 @@ def test_a_replica_with_a_damaged_hard_state_drops_its_log_and_records_that_it_m
     cluster.run(FOUNDED_MS)
     cluster.answer("n1", cluster.put(b"key", b"v"))
     cluster.run(6_000)  # a flush: the ring is among the rows
-    group, name = GroupId(cluster.group_of(b"key")), cluster.names[1]
+    partition_id, name = cluster.partition_id_of(b"key"), cluster.names[1]
     cluster.crash(name)
     damage = DiskBatch()
-    damage.put(hard_state_key(group), b"damaged")
+    damage.put(hard_state_key(partition_id), b"damaged")
     cluster.engines[name].commit(damage)
     cluster.start(name)
     cluster.step(name, [])
-    metadata = group_metadata.load_metadata(cluster.engines[name], group)
+    metadata = replica_metadata.load_metadata(cluster.engines[name], partition_id)
     assert metadata is not None and metadata.voter_status == VoterStatus.RECOVERING
-    assert not list(cluster.engines[name].scan(*log_range(group)))
+    assert not list(cluster.engines[name].scan(*log_range(partition_id)))
     cluster.run(4_000)
-    replica = cluster.nodes[name].replicas.get(group)
+    replica = cluster.nodes[name].replicas.get(partition_id)
     assert replica is not None and replica.raft.voter_status is VoterStatus.VOTER
     assert replica.state is not None and replica.state.applied == replica.raft.last
 
 
-def dropped(cluster: SteppedCluster) -> GroupId:
+def dropped(cluster: SteppedCluster) -> PartitionId:
     """A keyspace comes and goes, everywhere; its only group."""
     assert cluster.answer("n1", CreateKeyspaceRequest(Settings("gone", partitions=1))) == AdminResult()
     cluster.run(1_000)
-    (group,) = groups_of(cluster, "gone", cluster.names[0])
+    (partition_id,) = partition_ids_of(cluster, "gone", cluster.names[0])
     assert isinstance(cluster.answer("n1", DropKeyspaceRequest("gone")), AdminResult)
-    step_until(cluster, lambda: all(node.replicas.get(group) is None for node in cluster.nodes.values()))
-    return group
+    step_until(cluster, lambda: all(node.replicas.get(partition_id) is None for node in cluster.nodes.values()))
+    return partition_id
 
 
 def test_a_node_keeps_no_archive_header_of_a_dropped_group() -> None:
@@ -130,7 +130,7 @@ def test_a_node_keeps_no_archive_header_of_a_dropped_group() -> None:
     group = dropped(cluster)
     cluster.run(10_000)
     for name, node in cluster.nodes.items():
-        assert group_metadata.load_metadata(cluster.engines[name], group) is None
+        assert replica_metadata.load_metadata(cluster.engines[name], group) is None
         assert group not in node.replicas.factory.archives.headers
 
 
@@ -144,7 +144,7 @@ def test_a_group_whose_drop_is_not_on_disk_yet_is_reopened_with_its_hard_state_a
     cluster.start(name)
     opened = cluster.nodes[name].replicas.get(group)
     assert opened is None or opened.raft.term > 0
-    metadata = group_metadata.load_metadata(cluster.engines[name], group)
+    metadata = replica_metadata.load_metadata(cluster.engines[name], group)
     assert metadata is not None and cluster.engines[name].get(hard_state_key(group)) is not None
     cluster.run(3_000)
     assert cluster.nodes[name].replicas.get(group) is None
@@ -157,17 +157,17 @@ def test_rows_of_a_group_go_when_its_drop_is_on_disk_even_if_the_node_dies_in_be
     group, name = dropped(cluster), cluster.names[1]
 
     def drop_is_on_disk() -> bool:
-        metadata = group_metadata.load_metadata(cluster.engines[name], METADATA_GROUP)
+        metadata = replica_metadata.load_metadata(cluster.engines[name], METADATA_GROUP)
         assert metadata is not None
         known = MetadataState(cluster.engines[name], metadata.data_id).now
         return all(keyspace.settings.name != "gone" for keyspace in known.keyspaces)
 
     step_until(cluster, drop_is_on_disk)
-    assert group_metadata.load_metadata(cluster.engines[name], group) is not None
+    assert replica_metadata.load_metadata(cluster.engines[name], group) is not None
     cluster.crash(name)
     cluster.start(name)
     cluster.run(1_000)
     for each in cluster.names:
-        assert group_metadata.load_metadata(cluster.engines[each], group) is None
+        assert replica_metadata.load_metadata(cluster.engines[each], group) is None
         assert cluster.engines[each].get(hard_state_key(group)) is None
         assert not list(cluster.engines[each].scan(*log_range(group)))

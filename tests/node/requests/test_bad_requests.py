@@ -97,11 +97,11 @@ def test_an_exception_during_a_change_ends_the_node(mode, function, monkeypatch)
 
 def test_surplus_fields_do_not_enter_the_log():
     with SimCluster(1, partitions=1) as cluster:
-        group = cluster.client().where("k").group
+        partition_id = cluster.client().where("k").group
         too_deep = nested(1_000_000)  # since Python 3.14, only the size of the stack limits the decoder's recursion
-        assert write(cluster, "n1", group, put_with(too_deep)) == "MalformedFrame"
-        assert write(cluster, "n1", group, update_with(b"surplus")) == "InvalidRequest"
-        assert write(cluster, "n1", group, put_with(b"surplus")) == "WRITTEN"
+        assert write(cluster, "n1", partition_id, put_with(too_deep)) == "MalformedFrame"
+        assert write(cluster, "n1", partition_id, update_with(b"surplus")) == "InvalidRequest"
+        assert write(cluster, "n1", partition_id, put_with(b"surplus")) == "WRITTEN"
         log = b"".join(row for _, row in cluster._machine("n1").disk.engine.scan(b"l", b"m"))
         assert encode(put_with()) in log
         assert b"surplus" not in log

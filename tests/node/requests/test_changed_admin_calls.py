@@ -44,14 +44,14 @@ def send_changed(cluster, requests, rng):
 
 
 def backup_calls(cluster, space):
-    group = space.where("k").group
-    mark = pb.BackupMarkRequest(group=group, node="n1", level=CLIENT_LEVEL)
+    partition_id = space.where("k").group
+    mark = pb.BackupMarkRequest(group=partition_id, node="n1", level=CLIENT_LEVEL)
     marked = call(cluster, mark)
     mark.closes = marked.stamp
     space.put("k", b"2")
-    page = {"group": group, "node": "n1", "level": CLIENT_LEVEL}
+    page = {"group": partition_id, "node": "n1", "level": CLIENT_LEVEL}
     rows = call(cluster, pb.BackupPageRequest(**page)).data
-    log = pb.BackupLogRequest(group=group, node="n1", after=marked.position)
+    log = pb.BackupLogRequest(group=partition_id, node="n1", after=marked.position)
     return [
         mark,
         log,
@@ -59,7 +59,7 @@ def backup_calls(cluster, space):
         pb.BackupLogsRequest(requests=[log]),
         pb.BackupPageRequest(**page),
         pb.BackupPageRequest(**page, after=marked.position, others=rows),
-        pb.RestorePageRequest(group=group, node="n1", rows=rows, after=marked.position),
+        pb.RestorePageRequest(group=partition_id, node="n1", rows=rows, after=marked.position),
     ]
 
 
@@ -166,10 +166,10 @@ def test_an_exception_before_any_change_fails_only_its_admin_call(monkeypatch):
         cluster.lock()
         db = cluster.client()
         info = db.info()
-        group = db.where("k").group
+        partition_id = db.where("k").group
         for function, request in {
             "requests.replica_requests.read_key_copy": pb.ReadReplicaRequest(keyspace=info.name, key=b"k"),
-            "backup.causal_sources._records": pb.BackupPageRequest(group=group, level=CLIENT_LEVEL),
+            "backup.causal_sources._records": pb.BackupPageRequest(group=partition_id, level=CLIENT_LEVEL),
             "metadata.group.plan_request": pb.CreateKeyspaceRequest(name="planned", partitions=1),
             "metadata.commands.apply._after_change": pb.CreateKeyspaceRequest(name="applied", partitions=1),
             "metadata.plan_coordinator.show_plan": pb.PlanRequest(),
@@ -177,7 +177,9 @@ def test_an_exception_before_any_change_fails_only_its_admin_call(monkeypatch):
             "metadata.splits.coordinator.plan_split": pb.SplitKeyspaceRequest(
                 name=info.name, partitions=2, dry_run=True
             ),
-            "metadata.replica_changes._group_of": pb.MoveReplicasRequest(group=group, replicas=["n2", "n3", "n1"]),
+            "metadata.replica_changes._replica_set_of": pb.MoveReplicasRequest(
+                group=partition_id, replicas=["n2", "n3", "n1"]
+            ),
         }.items():
             with monkeypatch.context() as patch, pytest.raises(RequestFailed, match="KeyError in "):
                 patch.setattr(f"kvstore.node.{function}", Mock(side_effect=KeyError))
@@ -210,9 +212,9 @@ def test_changed_pages_of_a_restore_leave_all_keys_usable(mode, conflicts, seed)
         rows = call(cluster, pb.BackupPageRequest(group=db.where("k").group, level=CLIENT_LEVEL)).data
         db.create_keyspace("tested", mode=mode, conflicts=conflicts, partitions=1)
         space = db.keyspace("tested").with_options(read=3 if mode == "leaderless" else None)
-        group = space.where("k").group
+        partition_id = space.where("k").group
         pages = (rows.replace(b"key-000", b"key-%03d" % (number // 2)) for number in range(200))
-        requests = (pb.RestorePageRequest(group=group, rows=page) for page in pages)
+        requests = (pb.RestorePageRequest(group=partition_id, rows=page) for page in pages)
         codes = send_changed(cluster, requests, Random(f"{mode} {conflicts} {seed}"))
         assert codes[""], codes
         assert codes["InvalidRequest"], codes

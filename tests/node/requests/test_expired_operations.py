@@ -32,14 +32,14 @@ class Store:
         assert isinstance(self.cluster.answer("n1", CreateKeyspaceRequest(settings)), AdminResult)
         self.cluster.run(2_000)
         self.node = self.cluster.leader_of(b"key", "carts") if mode == "leader" else self.cluster.names[0]
-        self.group = self.cluster.group_of(b"key", "carts")
+        self.partition_id = self.cluster.partition_id_of(b"key", "carts")
 
     def put(self, sequence: int, client: int = CLIENT) -> Answer:
         command = Command(sequence, Kind.PUT.value, b"key", b"%d" % sequence)
-        return self.cluster.answer(self.node, WriteRequest(self.group, encode(batch_of(client, 0, [command]))))  # type: ignore[arg-type]
+        return self.cluster.answer(self.node, WriteRequest(self.partition_id, encode(batch_of(client, 0, [command]))))  # type: ignore[arg-type]
 
     def outcome(self, sequence: int, client: int = CLIENT) -> Answer:
-        return self.cluster.answer(self.node, OutcomeRequest(self.group, client, sequence))  # type: ignore[arg-type]
+        return self.cluster.answer(self.node, OutcomeRequest(self.partition_id, client, sequence))  # type: ignore[arg-type]
 
     def wait(self, ms: int) -> None:
         """What was written is flushed before and after."""

@@ -23,7 +23,7 @@ from kvstore.core.errors import (
     ValueTooLarge,
     WrongPartition,
 )
-from kvstore.core.ids import GroupId, Instant, KeyspaceId, Millis, NodeId, PartitionId
+from kvstore.core.ids import Instant, KeyspaceId, Millis, NodeId, PartitionId, PartitionNumber
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.members.clock_guard import ClockGuard
@@ -46,10 +46,10 @@ from kvstore.placement.hashing import partition_of
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 
-GROUP, NOW, LATER = GroupId(4), Millis(1_000), Millis(2_000)
+PARTITION_ID, NOW, LATER = PartitionId(4), Millis(1_000), Millis(2_000)
 SETTINGS = Settings("k", replicas=1, partitions=2, value_bytes_max=100)
-PARTITIONS = tuple(Partition(GroupId(3 + i), (NodeId("n1"),)) for i in range(2))
-PLACE = Place(Keyspace(KeyspaceId(1), SETTINGS, PARTITIONS), PartitionId(1), PARTITIONS[1])
+PARTITIONS = tuple(Partition(PartitionId(3 + i), (NodeId("n1"),)) for i in range(2))
+PLACE = Place(Keyspace(KeyspaceId(1), SETTINGS, PARTITIONS), PartitionNumber(1), PARTITIONS[1])
 MINE = next(b"%d" % i for i in range(100) if partition_of(b"%d" % i, 2, hash_tags=False) == 1)
 NOT_MINE = next(b"%d" % i for i in range(100) if partition_of(b"%d" % i, 2, hash_tags=False) == 0)
 MIB = 1 << 20
@@ -74,7 +74,7 @@ def open_requests() -> OpenRequests:
 
 
 def write(*commands: Command, client: int = 77, acks: int = 0) -> WriteRequest:
-    return WriteRequest(GROUP, encode(CommandBatch(client, 0, False, list(commands))), acks)
+    return WriteRequest(PARTITION_ID, encode(CommandBatch(client, 0, False, list(commands))), acks)
 
 
 def put(sequence: int = 1, key: bytes = MINE, value: bytes = b"v") -> Command:
@@ -85,9 +85,9 @@ def put(sequence: int = 1, key: bytes = MINE, value: bytes = b"v") -> Command:
 
 
 def test_requests_are_counted_until_they_are_answered_once(open_requests: OpenRequests) -> None:
-    open_requests.admit(1, WriteRequest(GROUP, b"x" * 100), LATER, NOW, forwarded=True)
-    open_requests.admit(2, ReadRequest(GROUP, [b"key", b"another"]), LATER, NOW)
-    open_requests.admit(3, PageRequest(GROUP, b""), LATER, NOW)
+    open_requests.admit(1, WriteRequest(PARTITION_ID, b"x" * 100), LATER, NOW, forwarded=True)
+    open_requests.admit(2, ReadRequest(PARTITION_ID, [b"key", b"another"]), LATER, NOW)
+    open_requests.admit(3, PageRequest(PARTITION_ID, b""), LATER, NOW)
     assert (open_requests.requests_open, open_requests.bytes_open) == (3, 100 + 10 + 64)
     assert open_requests.is_open(2) and open_requests.remaining_ms(2, NOW) == 1_000
     assert open_requests.close(2) and not open_requests.close(2)
@@ -98,12 +98,12 @@ def test_requests_are_counted_until_they_are_answered_once(open_requests: OpenRe
 REFUSALS: list[tuple[Callable[[OpenRequests], None], type[KvError], str]] = [
     (lambda open_requests: setattr(open_requests, "stopping", True), NotReady, "stopping"),
     (
-        lambda open_requests: open_requests.admit(9, WriteRequest(GROUP, b"x" * (MIB // 2 + 1)), LATER, NOW),
+        lambda open_requests: open_requests.admit(9, WriteRequest(PARTITION_ID, b"x" * (MIB // 2 + 1)), LATER, NOW),
         RequestTooLarge,
         "524289",
     ),
     (
-        lambda open_requests: open_requests.admit(9, ReadRequest(GROUP, []), NOW, NOW),
+        lambda open_requests: open_requests.admit(9, ReadRequest(PARTITION_ID, []), NOW, NOW),
         DeadlineExceeded,
         "deadline had passed",
     ),
@@ -116,7 +116,7 @@ def test_what_is_refused_is_not_counted(
 ) -> None:
     with pytest.raises(kind, match=words):
         make(open_requests)
-        open_requests.admit(1, ReadRequest(GROUP, []), LATER, NOW)
+        open_requests.admit(1, ReadRequest(PARTITION_ID, []), LATER, NOW)
     assert (open_requests.requests_open, open_requests.bytes_open) == (0, 0)
 
 
@@ -124,20 +124,20 @@ def test_too_many_requests_or_bytes_are_refused_as_overloaded_with_a_retry_time(
     open_requests: OpenRequests,
 ) -> None:
     for handle in (1, 2):
-        open_requests.admit(handle, WriteRequest(GROUP, b"x" * (MIB // 2)), LATER, NOW, forwarded=True)
+        open_requests.admit(handle, WriteRequest(PARTITION_ID, b"x" * (MIB // 2)), LATER, NOW, forwarded=True)
     with pytest.raises(Overloaded) as caught:
-        open_requests.admit(3, WriteRequest(GROUP, b"x"), LATER, NOW, forwarded=True)
+        open_requests.admit(3, WriteRequest(PARTITION_ID, b"x"), LATER, NOW, forwarded=True)
     assert caught.value.retry_after_ms > 0 and caught.value.definite
     open_requests.close(1)
-    open_requests.admit(3, WriteRequest(GROUP, b"x"), LATER, NOW, forwarded=True)
-    open_requests.admit(4, WriteRequest(GROUP, b"x"), LATER, NOW, forwarded=True)
+    open_requests.admit(3, WriteRequest(PARTITION_ID, b"x"), LATER, NOW, forwarded=True)
+    open_requests.admit(4, WriteRequest(PARTITION_ID, b"x"), LATER, NOW, forwarded=True)
     with pytest.raises(Overloaded, match="3 requests are waiting"):
-        open_requests.admit(5, ReadRequest(GROUP, []), LATER, NOW)
+        open_requests.admit(5, ReadRequest(PARTITION_ID, []), LATER, NOW)
 
 
 def test_requests_are_answered_when_their_deadline_passes(open_requests: OpenRequests) -> None:
-    open_requests.admit(1, ReadRequest(GROUP, []), Millis(1_500), NOW)
-    open_requests.admit(2, ReadRequest(GROUP, []), Millis(1_501), NOW)
+    open_requests.admit(1, ReadRequest(PARTITION_ID, []), Millis(1_500), NOW)
+    open_requests.admit(2, ReadRequest(PARTITION_ID, []), Millis(1_501), NOW)
     out = StepOutput(Instant(Millis(1_500), Millis(0)))
     open_requests.expire(out)
     [(handle, answer)] = out.effects.replies
@@ -147,7 +147,7 @@ def test_requests_are_answered_when_their_deadline_passes(open_requests: OpenReq
 
 def test_waiting_polls_do_not_count_against_the_limit(open_requests: OpenRequests) -> None:
     for handle in range(10):
-        open_requests.admit(handle, FeedRequest(GROUP), LATER, NOW)
+        open_requests.admit(handle, FeedRequest(PARTITION_ID), LATER, NOW)
     assert (open_requests.requests_open, open_requests.bytes_open) == (0, 0)
     assert open_requests.is_open(4) and open_requests.remaining_ms(4, NOW) == 1_000
     assert open_requests.close(4) and not open_requests.close(4) and not open_requests.is_open(4)
@@ -165,7 +165,7 @@ def test_a_valid_batch_is_returned_decoded(check_write: OpenRequests) -> None:
 
 
 BAD_WRITES: list[tuple[WriteRequest, type[KvError], str]] = [
-    (WriteRequest(GROUP, b"\xc1"), MalformedFrame, "not a command batch"),
+    (WriteRequest(PARTITION_ID, b"\xc1"), MalformedFrame, "not a command batch"),
     (write(), InvalidRequest, "1 to 10000 commands, this has 0"),
     (write(*map(put, range(OPERATIONS_PER_BATCH_MAX + 1))), InvalidRequest, "this has 10001"),
     (write(put(), client=0), InvalidRequest, "client id 0"),
@@ -186,7 +186,7 @@ BAD_WRITES: list[tuple[WriteRequest, type[KvError], str]] = [
 
 def puts(*rows: tuple[bytes, bytes], first: int = 1, client: int = 77) -> WriteRequest:
     keys, values = [key for key, _ in rows], [value for _, value in rows]
-    return WriteRequest(GROUP, encode(PutBatch(client, 0, first, keys, values)))
+    return WriteRequest(PARTITION_ID, encode(PutBatch(client, 0, first, keys, values)))
 
 
 BAD_WRITES += [
@@ -255,12 +255,12 @@ def test_a_clock_far_ahead_stamps_nothing() -> None:
 
 
 GOOD_READS = [
-    ReadRequest(GROUP, [MINE], 3),
-    ReadRequest(GROUP, []),
-    PageRequest(GROUP, b"", b""),
-    PageRequest(GROUP, b"k" * 480 + b"\0", b"k" * 481, level=3),
-    HistoryRequest(GROUP, MINE, 10),
-    OutcomeRequest(GROUP, 77, 1),
+    ReadRequest(PARTITION_ID, [MINE], 3),
+    ReadRequest(PARTITION_ID, []),
+    PageRequest(PARTITION_ID, b"", b""),
+    PageRequest(PARTITION_ID, b"k" * 480 + b"\0", b"k" * 481, level=3),
+    HistoryRequest(PARTITION_ID, MINE, 10),
+    OutcomeRequest(PARTITION_ID, 77, 1),
 ]
 
 
@@ -270,17 +270,17 @@ def test_a_good_read_passes(request_: AnyRead) -> None:
 
 
 BAD_READS: list[tuple[AnyRead, type[KvError]]] = [
-    (ReadRequest(GROUP, [MINE, b""]), EmptyKey),
-    (ReadRequest(GROUP, [b"k" * 481]), KeyTooLarge),
-    (ReadRequest(GROUP, [NOT_MINE]), WrongPartition),
-    (ReadRequest(GROUP, [MINE], 5), InvalidRequest),
-    (ReadRequest(GROUP, [MINE], -1), InvalidRequest),
-    (PageRequest(GROUP, b"", level=5), InvalidRequest),
-    (PageRequest(GROUP, b"k" * 482), KeyTooLarge),
-    (PageRequest(GROUP, b"", b"k" * 482), KeyTooLarge),
-    (HistoryRequest(GROUP, b""), EmptyKey),
-    (HistoryRequest(GROUP, NOT_MINE), WrongPartition),
-    (HistoryRequest(GROUP, MINE, level=4), InvalidRequest),
+    (ReadRequest(PARTITION_ID, [MINE, b""]), EmptyKey),
+    (ReadRequest(PARTITION_ID, [b"k" * 481]), KeyTooLarge),
+    (ReadRequest(PARTITION_ID, [NOT_MINE]), WrongPartition),
+    (ReadRequest(PARTITION_ID, [MINE], 5), InvalidRequest),
+    (ReadRequest(PARTITION_ID, [MINE], -1), InvalidRequest),
+    (PageRequest(PARTITION_ID, b"", level=5), InvalidRequest),
+    (PageRequest(PARTITION_ID, b"k" * 482), KeyTooLarge),
+    (PageRequest(PARTITION_ID, b"", b"k" * 482), KeyTooLarge),
+    (HistoryRequest(PARTITION_ID, b""), EmptyKey),
+    (HistoryRequest(PARTITION_ID, NOT_MINE), WrongPartition),
+    (HistoryRequest(PARTITION_ID, MINE, level=4), InvalidRequest),
 ]
 
 

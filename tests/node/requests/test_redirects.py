@@ -31,12 +31,12 @@ def test_a_node_without_a_replica_finds_the_leader_and_remembers_another_one():
             forwards = [line for line in lines if f"{outsider} -> " in line and type(request).__name__ in line]
             return [line.split(" -> ")[1].split()[0] for line in forwards]
 
-        read = ReadRequest(partition.group, [b"key"])
-        write = WriteRequest(partition.group, encode(batch_of(7, 0, [Command(1, Kind.PUT.value, b"key", b"value")])))
+        read = ReadRequest(partition.id, [b"key"])
+        write = WriteRequest(partition.id, encode(batch_of(7, 0, [Command(1, Kind.PUT.value, b"key", b"value")])))
         assert route_of(read) == route_of(write) == [preferred]
-        assert route_of(ReadRequest(partition.group, [b"key"], ReadLevel.FOLLOWER)) == [nearest]
+        assert route_of(ReadRequest(partition.id, [b"key"], ReadLevel.FOLLOWER)) == [nearest]
 
-        cluster.inject(LeaderTransfer(partition.group, third))
+        cluster.inject(LeaderTransfer(partition.id, third))
         cluster.sleep(0.1)
         assert route_of(read) == [preferred, third]
         assert route_of(read) == [third]

@@ -37,10 +37,10 @@ def test_all_replicas_know_the_fingerprint_of_a_deleted_write_after_restarts_and
 
         def check():
             cluster.sleep(1)
-            group = db.where("k").group
+            partition_id = db.where("k").group
             for node in cluster.nodes:
-                assert write(cluster, node, group, numbered(2, is_crdt=is_crdt)) == "OperationReused"
-                assert write(cluster, node, group, numbered(1, is_crdt=is_crdt)) == "WRITTEN"
+                assert write(cluster, node, partition_id, numbered(2, is_crdt=is_crdt)) == "OperationReused"
+                assert write(cluster, node, partition_id, numbered(1, is_crdt=is_crdt)) == "WRITTEN"
             assert db.get("k") is None
 
         cluster.sleep(1)
@@ -64,12 +64,12 @@ def test_all_replicas_know_the_fingerprint_of_a_deleted_write_after_restarts_and
 def test_replicas_that_accept_one_id_independently_keep_all_writes(mode):
     with SimCluster(3, partitions=1, mode=mode) as cluster:
         db = cluster.client()
-        group = db.where("k").group
+        partition_id = db.where("k").group
         writes = [numbered(1), numbered(2), numbered(3, b"other")]
         cluster.sleep(3)
         cluster.partition(["n1"], ["n2"])
         for node, batch in zip(cluster.nodes, writes, strict=True):
-            assert write(cluster, node, group, batch, write_quorum=1) == "WRITTEN"
+            assert write(cluster, node, partition_id, batch, write_quorum=1) == "WRITTEN"
         cluster.heal()
         cluster.sleep(10)
         assert sorted(each.value for each in db.read("k").siblings) == [b"1", b"2"]

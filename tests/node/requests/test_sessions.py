@@ -5,7 +5,7 @@ import pytest
 
 from kvstore.core.causality import encode_context
 from kvstore.core.commands import StoredValue
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ids import Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES
 from kvstore.node.config import MultileaderConfig
 from kvstore.node.requests.messages import (
@@ -34,7 +34,7 @@ def cluster() -> SteppedCluster:
 
 def follower_read(cluster: SteppedCluster, index: int) -> ReadRequest:
     after = encode_context({LOG: index})
-    return ReadRequest(GroupId(cluster.group_of(KEY)), [KEY], ReadLevel.FOLLOWER, after=after)
+    return ReadRequest(cluster.partition_id_of(KEY), [KEY], ReadLevel.FOLLOWER, after=after)
 
 
 @pytest.mark.detects("followers-have-come-so-far")
@@ -46,7 +46,7 @@ def test_a_follower_that_is_cut_off_does_not_answer_a_session_that_has_seen_more
     cluster.cut.add(follower)
     written = cluster.answer(leader, cluster.put(KEY, b"new"))
     assert isinstance(written, Written)
-    stale = cluster.answer(follower, ReadRequest(GroupId(cluster.group_of(KEY)), [KEY], ReadLevel.FOLLOWER))
+    stale = cluster.answer(follower, ReadRequest(cluster.partition_id_of(KEY), [KEY], ReadLevel.FOLLOWER))
     assert isinstance(stale, Found) and b"old" in stale.versions, "without a session it says what it has"
     refused = cluster.answer(follower, follower_read(cluster, written.receipt.index), ms=6_000)
     assert isinstance(refused, Failure) and refused.retryable
@@ -65,7 +65,7 @@ def test_a_session_from_the_future_is_refused_at_once(cluster: SteppedCluster) -
 
 
 def test_an_invalid_position_is_refused(cluster: SteppedCluster) -> None:
-    request = ReadRequest(GroupId(cluster.group_of(KEY)), [KEY], ReadLevel.FOLLOWER, after=b"nonsense")
+    request = ReadRequest(cluster.partition_id_of(KEY), [KEY], ReadLevel.FOLLOWER, after=b"nonsense")
     refused = cluster.answer(NodeId("n1"), request, ms=500)
     assert isinstance(refused, Failure) and refused.code == "InvalidRequest"
 
@@ -78,14 +78,14 @@ class Notes:
         settings = Settings("notes", mode="multileader", replicas=3, partitions=1)
         assert isinstance(cluster.answer(NodeId("n1"), CreateKeyspaceRequest(settings)), AdminResult)
         cluster.run(500)
-        self.group = GroupId(cluster.group_of(KEY, "notes"))
+        self.partition_id = cluster.partition_id_of(KEY, "notes")
 
     def read(self, after: bytes) -> ReadRequest:
-        return ReadRequest(self.group, [KEY], after=after)
+        return ReadRequest(self.partition_id, [KEY], after=after)
 
     def put(self, node: str, value: bytes, after: bytes = b"") -> bytes:
         """Write at this node; return the position of its leader afterwards."""
-        request = msgspec.structs.replace(self.cluster.put(KEY, value), group=self.group, after=after)
+        request = msgspec.structs.replace(self.cluster.put(KEY, value), group=self.partition_id, after=after)
         written = self.cluster.answer(NodeId(node), request)
         assert isinstance(written, Written)
         return written.receipt.position
@@ -104,8 +104,10 @@ def test_a_leader_that_is_behind_waits_for_what_a_session_has_seen() -> None:
     assert isinstance(stale, Found) and b"new" not in stale.versions
     handles = [
         cluster.request(far, notes.read(position)),
-        cluster.request(far, PageRequest(notes.group, b"", after=position)),
-        cluster.request(far, msgspec.structs.replace(cluster.put(b"b", b"later"), group=notes.group, after=position)),
+        cluster.request(far, PageRequest(notes.partition_id, b"", after=position)),
+        cluster.request(
+            far, msgspec.structs.replace(cluster.put(b"b", b"later"), group=notes.partition_id, after=position)
+        ),
     ]
     cluster.run(300)
     assert not cluster.answers.keys() & set(handles), "all wait"

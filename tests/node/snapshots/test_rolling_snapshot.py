@@ -16,10 +16,12 @@ from kvstore.node.storage.state_rows import row_key, row_range
 from kvstore.replication.raft.messages import ROLLING_CURSOR, SnapshotChunk
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive, NodeArchives
-from kvstore.storage.group_metadata import (
+from kvstore.storage.keys import DELETING, META, OUTCOME, STATE_TABLES, VALUE, table_range
+from kvstore.storage.memory_engine import MemoryEngine
+from kvstore.storage.replica_metadata import (
     NO_DATA,
-    GroupMetadata,
     PartitionRow,
+    ReplicaMetadata,
     delete_partition,
     load_metadata,
     load_partitions,
@@ -27,8 +29,6 @@ from kvstore.storage.group_metadata import (
     put_metadata,
     put_partition,
 )
-from kvstore.storage.keys import DELETING, META, OUTCOME, STATE_TABLES, VALUE, table_range
-from kvstore.storage.memory_engine import MemoryEngine
 from tests.support.node.disks import bare
 
 GROUP, OWN = 1, 100
@@ -108,7 +108,7 @@ class Sender:
 class Receiver:
     def __init__(self):
         self.engine, batch = MemoryEngine(), DiskBatch()
-        put_metadata(batch, GROUP, GroupMetadata(1))
+        put_metadata(batch, GROUP, ReplicaMetadata(1))
         self.engine.commit(batch)
         self.restart()
 

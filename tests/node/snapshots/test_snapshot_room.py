@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.members.disaster_recovery import inventory_of
 from kvstore.node.requests.messages import OutcomeRequest, ReadLevel, ReadRequest, Written
@@ -26,7 +26,7 @@ class Outdated:
         cluster.run(3_000)
         self.put_all(OLD)
         self.leader = cluster.leader_of(KEYS[0])
-        self.group = cluster.nodes[self.leader].replicas.partition(GroupId(cluster.group_of(KEYS[0]))).carrier.group
+        self.group = cluster.nodes[self.leader].replicas.partition(cluster.partition_id_of(KEYS[0])).raft_group.id
         self.name = next(name for name in cluster.names if name != self.leader)
         cluster.crash(self.name)
         for engine in cluster.engines.values():  # so little that no older versions are kept
@@ -54,7 +54,7 @@ class Outdated:
         pytest.fail("the rows were not discarded")
 
     def values(self):
-        requests = [ReadRequest(GroupId(self.cluster.group_of(key)), [key], ReadLevel.FOLLOWER) for key in KEYS]
+        requests = [ReadRequest(self.cluster.partition_id_of(key), [key], ReadLevel.FOLLOWER) for key in KEYS]
         return {msgspec.msgpack.decode(self.cluster.answer(self.name, each).versions)[0][1] for each in requests}
 
 
@@ -125,7 +125,7 @@ def test_it_keeps_the_rows_until_a_quorum_of_others_is_up():
 def test_a_request_that_names_a_follower_is_not_forwarded_for_ever():
     outdated = Outdated()
     outdated.start_until_discarded()
-    request = OutcomeRequest(GroupId(outdated.cluster.group_of(KEYS[0])), 77, 1, outdated.name)
+    request = OutcomeRequest(PartitionId(outdated.cluster.partition_id_of(KEYS[0])), 77, 1, outdated.name)
     assert outdated.cluster.answer(outdated.name, request).code == "NotLeader"
 
 

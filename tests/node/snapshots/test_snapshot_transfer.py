@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvstore.core.commands import Command, CommandBatch, EntryPayload, Kind, encode
 from kvstore.core.errors import Corruption, MalformedFrame
-from kvstore.core.ids import GroupId, Index, NodeId, Term
+from kvstore.core.ids import Index, NodeId, RaftGroupId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.leader.level1.state import SinglePartitionState
 from kvstore.node.leader.rows.expiry import NEVER
@@ -24,7 +24,7 @@ from kvstore.storage.keys import EXPIRY, HISTORY, META, OUTCOME, STATE_TABLES, V
 from kvstore.storage.memory_engine import MemoryEngine
 from tests.support.node.disks import bare
 
-GROUP, PEER, OTHER = GroupId(1), NodeId("n2"), NodeId("n3")
+GROUP, PEER, OTHER = RaftGroupId(1), NodeId("n2"), NodeId("n3")
 DATA, COPY = 5, 9
 HISTORY_KEPT = History(10, 600)
 
@@ -221,7 +221,7 @@ def test_rows_of_other_states_are_not_sent(source: Source) -> None:
 
 def test_closing_releases_the_views(source: Source) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
-    for group in (GROUP, GroupId(2)):
+    for group in (GROUP, RaftGroupId(2)):
         for peer in (PEER, OTHER):
             sender.read(group, wanted(peer=peer), DATA)
     assert source.views == 4
@@ -230,7 +230,7 @@ def test_closing_releases_the_views(source: Source) -> None:
     assert source.views == 3
     sender.close_all(GROUP)
     assert source.views == 2
-    sender.close_all(GroupId(2))
+    sender.close_all(RaftGroupId(2))
     assert source.views == 0
 
 

@@ -10,9 +10,9 @@ from kvstore.node.storage.state_rows import row_key
 from kvstore.node.storage.state_store import StateStore
 from kvstore.placement.hashing import partition_of
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import next_data_id
 from kvstore.storage.keys import OUTCOME, VALUE
 from kvstore.storage.memory_engine import MemoryEngine
+from kvstore.storage.replica_metadata import next_data_id
 from kvstore.storage.split_records import Division, SplitPosition, SplitRecord, put_split_record
 from tests.support.node.disks import bare
 

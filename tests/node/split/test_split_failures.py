@@ -89,7 +89,7 @@ def test_a_node_learns_of_the_switch_from_a_snapshot(mode):
         cluster.begin()
         cluster.isolate_at_switch(name)
         replicas = cluster.machines[name].node.replicas
-        metadata_rows = replicas.metadata_group.group_metadata.data_id
+        metadata_rows = replicas.metadata_group.replica_metadata.data_id
         copied = list(cluster.record_on(name).division.children.values())
         cluster.kill(name)
         for number in range(40):
@@ -98,8 +98,8 @@ def test_a_node_learns_of_the_switch_from_a_snapshot(mode):
         cluster.inject(Heal())
         cluster.check()
         replicas = cluster.machines[name].node.replicas
-        assert replicas.metadata_group.group_metadata.data_id != metadata_rows
-        assert [replicas.data_id_of(each.group) for each in cluster.keyspace.partitions] == copied
+        assert replicas.metadata_group.replica_metadata.data_id != metadata_rows
+        assert [replicas.data_id_of(each.id) for each in cluster.keyspace.partitions] == copied
 
 
 @both_modes
@@ -181,7 +181,7 @@ def test_a_write_that_is_left_only_as_a_hint_reaches_the_children():
         cluster.wait(lambda: cluster.metadata.split.stage is SplitStage.FENCED)
         hint = Store(1, [(b"k", encode(Versions({5: 1}, (Sibling(5, 1, 1, b"v"),))))], owner)
         identity = cluster.machines[sender].node.identity
-        frame = FrameArrived(sender, identity.incarnation, [(cluster.parent.group, hint)], identity.boot)
+        frame = FrameArrived(sender, identity.incarnation, [(cluster.parent.id, hint)], identity.boot)
         cluster.machines[fallback].receive(frame)
         cluster.values[b"k"] = b"v"
         cluster.sleep(1)

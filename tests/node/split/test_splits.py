@@ -87,7 +87,7 @@ def test_a_child_of_moved_replicas_does_not_deny_an_operation_that_it_cannot_kno
         written = cluster.db.write("k", b"v")
         cluster.db.delete("k")
         spare = next(name for name in cluster.nodes if name not in cluster.parent.replicas)
-        cluster._cluster.ask_leader(0, ChangeReplicasRequest(cluster.parent.group, (spare,)))
+        cluster._cluster.ask_leader(0, ChangeReplicasRequest(cluster.parent.id, (spare,)))
         cluster.wait_until_clean()
         cluster.split()
         with pytest.raises(OperationExpired):
@@ -106,7 +106,7 @@ def test_children_remove_inherited_tombstones_and_expired_values(mode):
         assert cluster.db.get("expires") == b"v"
         cluster.sleep(1)
         replicas = [
-            machine.node.replicas.causal_partition(partition.group)
+            machine.node.replicas.causal_partition(partition.id)
             for machine in cluster.machines.values()
             for partition in cluster.keyspace.partitions
         ]

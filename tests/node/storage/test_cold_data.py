@@ -210,12 +210,12 @@ def test_a_watch_of_expirations(scene):
 def test_a_page_of_a_restore_that_is_sent_again(scene):
     machine = next(iter(scene.disks)).machine
     node = machine.node
-    partitions = [node.replicas.causal_partition(each.group) for each in node.ring.keyspace("large").partitions]
+    partitions = [node.replicas.causal_partition(each.id) for each in node.ring.keyspace("large").partitions]
     answers = []
-    pages = {each.group: encode(each.state.page(b"", b"", 0, 1 << 20)[0]) for each in partitions}
+    pages = {each.id: encode(each.state.page(b"", b"", 0, 1 << 20)[0]) for each in partitions}
     with scene.cold(settle_s=2):
-        for handle, (group, rows) in enumerate(pages.items(), 1 << 30):
-            machine.request(handle, RestorePageRequest(group, "", rows), 5_000, answers.append)
+        for handle, (partition_id, rows) in enumerate(pages.items(), 1 << 30):
+            machine.request(handle, RestorePageRequest(partition_id, "", rows), 5_000, answers.append)
     assert [type(answer) for answer in answers] == [AdminResult] * 2
 
 

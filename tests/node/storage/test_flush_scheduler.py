@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore.core.commands import Command, Kind, Status, decode_results
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import ClientRequest, Effects, Event, Persisted, RowsWritten
 from kvstore.node.leader.rows.flush import Flush
@@ -62,7 +62,7 @@ class SlowDisks(SteppedCluster):
 
 
 def host_of(nodes: SteppedCluster, name: NodeId, key: bytes, keyspace: str = "default") -> LeaderPartition:
-    host = nodes.nodes[name].replicas.get(GroupId(nodes.group_of(key, keyspace)))
+    host = nodes.nodes[name].replicas.get(PartitionId(nodes.partition_id_of(key, keyspace)))
     assert isinstance(host, LeaderPartition)
     return host
 
@@ -92,8 +92,10 @@ def test_applied_values_wait_for_their_interval_and_then_reach_their_rows(alone:
 
 
 def many(nodes: SteppedCluster, count: int) -> list[Command]:
-    group = nodes.group_of(b"k0")
-    keys = [key for key in (b"k%d" % i for i in range(20 * count)) if nodes.group_of(key) == group][:count]
+    partition_id = nodes.partition_id_of(b"k0")
+    keys = [key for key in (b"k%d" % i for i in range(20 * count)) if nodes.partition_id_of(key) == partition_id][
+        :count
+    ]
     begin, nodes.sequence = nodes.sequence + 1, nodes.sequence + count
     return [Command(begin + i, Kind.PUT.value, key, b"v") for i, key in enumerate(keys)]
 
@@ -219,12 +221,12 @@ def test_a_replica_with_a_slow_disk_takes_writes_only_as_fast_as_it_flushes_them
     nodes.run(FOUNDED_MS)
     nodes.answer(N1, CreateKeyspaceRequest(Settings("k", mode=mode, partitions=1)))
     nodes.run(3_000)
-    group, writer = nodes.group_of(b"key", "k"), nodes.leader_of(b"key", "k") if mode == "leader" else N1
+    partition_id, writer = nodes.partition_id_of(b"key", "k"), nodes.leader_of(b"key", "k") if mode == "leader" else N1
     slow = next(node for name, node in nodes.nodes.items() if name != writer)
     nodes.slow.add(slow.me)
     for number in range(50):
         assert isinstance(
-            nodes.answer(writer, replace(nodes.put(b"%d" % number, bytes(200_000)), group=group)), Written
+            nodes.answer(writer, replace(nodes.put(b"%d" % number, bytes(200_000)), group=partition_id)), Written
         )
         nodes.run(100)
     assert 2 << 20 < sum(slow.flush_scheduler.unflushed_bytes(slow.replicas)) < 4 << 20
@@ -240,11 +242,11 @@ def test_a_bulk_load_that_waits_for_its_flush_does_not_stop_another_keyspace(mod
     nodes.run(FOUNDED_MS)
     nodes.answer(N1, CreateKeyspaceRequest(Settings("k", mode=mode, partitions=1)))
     nodes.run(3_000)
-    group = nodes.group_of(b"key", "k")
+    partition_id = nodes.partition_id_of(b"key", "k")
     nodes.slow.update(nodes.names)
     for _ in range(30):
         load = nodes.batch([Command(each.sequence, each.kind, b"%d" % each.sequence, b"") for each in many(nodes, 900)])
-        answer = nodes.answer(N1, replace(load, group=group))
+        answer = nodes.answer(N1, replace(load, group=partition_id))
         for node in nodes.nodes.values():
             node.disk_space.measure()
     assert answer.code == "Overloaded"
@@ -262,9 +264,11 @@ def test_a_leaderless_replica_that_lost_its_disk_copies_only_as_fast_as_it_flush
     nodes.run(FOUNDED_MS)
     nodes.answer(N1, CreateKeyspaceRequest(Settings("k", mode="leaderless", partitions=1)))
     nodes.run(3_000)
-    group = nodes.group_of(b"key", "k")
+    partition_id = nodes.partition_id_of(b"key", "k")
     for number in range(50):
-        assert isinstance(nodes.answer(N1, replace(nodes.put(b"%d" % number, bytes(200_000)), group=group)), Written)
+        assert isinstance(
+            nodes.answer(N1, replace(nodes.put(b"%d" % number, bytes(200_000)), group=partition_id)), Written
+        )
         nodes.run(100)
     nodes.wipe(lost)
     nodes.start(lost)
@@ -280,7 +284,7 @@ def test_a_leaderless_replica_that_lost_its_disk_copies_only_as_fast_as_it_flush
     assert 2 << 20 < sum(slow.flush_scheduler.unflushed_bytes(slow.replicas)) < 4 << 20
     nodes.release()
     nodes.run(20_000)
-    assert not slow.replicas.by_id(group).replica.is_recovering
+    assert not slow.replicas.by_id(partition_id).replica.is_recovering
     assert sum(len(row) > 200_000 for _, row in slow.engine.scan(VALUE, bytes([VALUE[0] + 1]))) == 50
 
 
@@ -291,7 +295,7 @@ def test_a_replica_that_cannot_flush_yet_takes_further_entries(monkeypatch: pyte
     nodes.run(FOUNDED_MS)
     leader = nodes.leader_of(b"key")
     follower = next(node for name, node in nodes.nodes.items() if name != leader)
-    state = follower.replicas.raft_group(nodes.group_of(b"key")).state
+    state = follower.replicas.raft_group(nodes.partition_id_of(b"key")).state
     monkeypatch.setattr(state, "_redo_until", state.applied.index + 20)
     for _ in range(20):
         assert isinstance(nodes.answer(leader, nodes.put(b"key", bytes(10_000))), Written)
@@ -324,14 +328,14 @@ def test_a_keyspace_dropped_during_its_flush_stops_no_other_flushes() -> None:
     nodes.run(2_000)
     host = host_of(nodes, N1, b"key", "brief")
     put = nodes.batch([Command(1, Kind.PUT.value, b"key", b"v")])
-    request = type(put)(host.group, put.commands)
+    request = type(put)(host.id, put.commands)
     assert isinstance(nodes.answer(N1, request), Written)
     nodes.slow.add(N1)
     while not any(event for _, event in nodes.held) or not (host.state is not None and host.state.flusher.is_flushing):
         nodes.run(10)
     assert isinstance(nodes.answer(nodes.names[1], DropKeyspaceRequest("brief")), AdminResult)
     nodes.run(100)
-    assert nodes.nodes[N1].replicas.get(host.group) is None, "n1 received it while its own disk was stalled"
+    assert nodes.nodes[N1].replicas.get(host.id) is None, "n1 received it while its own disk was stalled"
     nodes.release()
     nodes.run(100)
     assert isinstance(nodes.answer(N1, nodes.put(b"key", b"v")), Written)
@@ -369,7 +373,7 @@ def half_a_slice(nodes: SlowDisks) -> LeaderPartition:
     host = host_of(nodes, N1, b"k0")
     nodes.settle()
     nodes.step(N1, [])
-    assert nodes.nodes[N1].flush_scheduler._slice_groups, "the flush must begin in the step after the reply"
+    assert nodes.nodes[N1].flush_scheduler._slice_replicas, "the flush must begin in the step after the reply"
     assert (
         host.state is not None
         and host.state.flusher.is_flushing
@@ -383,10 +387,10 @@ def test_half_a_slice_of_a_state_that_is_gone_does_not_outlive_it() -> None:
     nodes = SlowDisks(1, storage=StorageConfig(flush_interval_ms=200, flush_rows_max=50, flush_slice_rows=40))
     nodes.run(FOUNDED_MS)
     host = half_a_slice(nodes)
-    doomed, batch = host.group_metadata.data_id, DiskBatch()
+    doomed, batch = host.replica_metadata.data_id, DiskBatch()
     nodes.nodes[N1].replicas.snapshots.states.schedule_deletion(batch, doomed)  # as when a snapshot replaces it
     nodes.engines[N1].commit(batch)
-    host.carrier._drop_state()
+    host.raft_group._drop_state()
     nodes.now += 1_000  # a heartbeat, with which doomed states are removed
     nodes.step(N1, [])
     nodes.run(1_000)
@@ -429,13 +433,13 @@ def test_nothing_is_left_of_a_state_that_was_dropped_during_a_slice() -> None:
     host = host_of(nodes, N1, b"key", "brief")
     commands = [Command(10_000 + i, Kind.PUT.value, b"brief%d" % i, b"v") for i in range(150)]
     put = nodes.batch(commands)
-    assert isinstance(nodes.answer(N1, type(put)(host.group, put.commands)), Written)
+    assert isinstance(nodes.answer(N1, type(put)(host.id, put.commands)), Written)
     nodes.answer(N1, nodes.batch(many(nodes, 1_200)))
     nodes.rows_of.clear()
     while not (host.state is not None and host.state.flusher.is_flushing and not host.state.flusher.has_slices):
         nodes.run(10)
     assert not nodes.rows_of, "all its rows are in the slice, which others are filling"
-    data = host.group_metadata.data_id
+    data = host.replica_metadata.data_id
     assert isinstance(nodes.answer(N1, DropKeyspaceRequest("brief")), AdminResult)
     nodes.run(5_000)
     assert unflushed(host_of(nodes, N1, b"k0")) == 0

@@ -31,14 +31,16 @@ def test_a_majority_of_older_disks_waits_until_they_are_accepted() -> None:
         cluster.start(name)
     cluster.run(5_000)
     assert set(cluster.behind) == {N2, N3}
-    group = cluster.group_of(b"k")
-    assert all(cluster.nodes[name].replicas.get(group).group_metadata.is_recovering for name in copies)  # type: ignore[union-attr]
+    partition_id = cluster.partition_id_of(b"k")
+    assert all(cluster.nodes[name].replicas.get(partition_id).replica_metadata.is_recovering for name in copies)  # type: ignore[union-attr]
     cluster.crash(N2)  # one is enough: it votes for the node that has everything, and the other one recovers
-    assert group in accept(cluster.engines[N2])
+    assert partition_id in accept(cluster.engines[N2])
     cluster.start(N2)
     cluster.run(8_000)
-    assert not any(cluster.nodes[name].replicas.get(group).group_metadata.is_recovering for name in cluster.names)  # type: ignore[union-attr]
-    answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(group, [b"k"]))
+    assert not any(
+        cluster.nodes[name].replicas.get(partition_id).replica_metadata.is_recovering for name in cluster.names
+    )  # type: ignore[union-attr]
+    answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(partition_id, [b"k"]))
     assert isinstance(answer, Found) and b"old" in answer.versions
 
 
@@ -97,5 +99,7 @@ def test_a_write_to_an_older_disk_does_not_undo_a_later_delete(monkeypatch: pyte
         cluster.heal()
         cluster.sleep(20)
         assert [each.get_many(["k", "unsent"]) for each in clients] == [{"unsent": b"v"}] * 3
-        group = db.partitions()[0].group
-        assert not any(each.node.replicas.causal_partition(group).state.record(b"k") for each in cluster._cluster.up())
+        partition_id = db.partitions()[0].group
+        assert not any(
+            each.node.replicas.causal_partition(partition_id).state.record(b"k") for each in cluster._cluster.up()
+        )

@@ -48,7 +48,7 @@ def seen(position: int, incarnation: int = 7) -> DiskSeen:
 
 
 def has_value(cluster: SteppedCluster, value: bytes) -> bool:
-    answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(cluster.group_of(b"k"), [b"k"]))
+    answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(cluster.partition_id_of(b"k"), [b"k"]))
     return isinstance(answer, Found) and value in answer.versions
 
 
@@ -146,15 +146,15 @@ def test_no_acknowledged_write_is_lost_when_all_nodes_stop_and_one_disk_is_resto
         return answers[0]
 
     assert cluster.ring is not None
-    groups = [partition.group for partition in cluster.ring.keyspace("default").partitions]
-    keys = {next(k for k in (b"%d" % i for i in range(999)) if cluster.ring.partition_of("default", k).group == g): g
-            for g in groups}  # fmt: skip
+    partition_ids = [partition.id for partition in cluster.ring.keyspace("default").partitions]
+    keys = {next(k for k in (b"%d" % i for i in range(999)) if cluster.ring.partition_of("default", k).id == g): g
+            for g in partition_ids}  # fmt: skip
     cluster.inject(Crash((N3,)))
     cluster.run_for(3 * SECOND)
     cluster.inject(CopyDisk(N2))
-    for number, (key, group) in enumerate(keys.items(), 1):
+    for number, (key, partition_id) in enumerate(keys.items(), 1):
         command = Command(number, Kind.PUT.value, key, b"acknowledged")
-        assert isinstance(send_request(WriteRequest(group, encode(batch_of(77, 0, [command])))), Written)
+        assert isinstance(send_request(WriteRequest(partition_id, encode(batch_of(77, 0, [command])))), Written)
     cluster.run_for(SECOND // 10)
     cluster.inject(Stop(N1))
     cluster.inject(Stop(N2))
@@ -162,8 +162,8 @@ def test_no_acknowledged_write_is_lost_when_all_nodes_stop_and_one_disk_is_resto
     cluster.inject(RestoreDisk(N2))
     cluster.inject(Restart((N1, N2, N3)))
     cluster.run_for(10 * SECOND)
-    for key, group in keys.items():
-        answer = send_request(ReadRequest(group, [key]))
+    for key, partition_id in keys.items():
+        answer = send_request(ReadRequest(partition_id, [key]))
         assert isinstance(answer, Found) and b"acknowledged" in answer.versions, (key, answer)
 
 

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import Persisted
 from kvstore.node.requests.messages import AdminResult, DropKeyspaceRequest, Failure, Scrubbed, ScrubRequest
@@ -47,7 +47,7 @@ def test_a_flipped_bit_in_a_leaderless_partition_is_found_and_repaired() -> None
     carts.run(3_000)
     sound = scrubbed(carts, N2)
     assert sound.rows > 300 and (sound.damaged, sound.mending) == (0, 0)
-    key = flip(carts, N2, carts.group(), VALUE, b"k77")
+    key = flip(carts, N2, carts.partition_id(), VALUE, b"k77")
     rotten = carts.engines[N2].get(key)
     found = scrubbed(carts, N2)
     assert (found.damaged, found.mending) == (1, 1)
@@ -66,7 +66,7 @@ def test_a_flipped_bit_in_leader_mode_is_found_and_a_snapshot_is_sent() -> None:
     cluster.answer(N1, cluster.put(b"key", b"precious"))
     cluster.run(2_000)
     for name in cluster.names:  # the leader among them
-        flip(cluster, name, GroupId(cluster.group_of(b"key")), VALUE, b"key")
+        flip(cluster, name, cluster.partition_id_of(b"key"), VALUE, b"key")
         found = scrubbed(cluster, name)
         assert (found.damaged, found.mending) == (1, 1)
         cluster.run(8_000)
@@ -79,8 +79,8 @@ def test_a_state_that_waits_for_a_snapshot_is_not_read_again() -> None:
     cluster.answer(N1, cluster.put(b"key", b"precious"))
     cluster.run(2_000)
     cluster.cut = {N2}
-    group = GroupId(cluster.group_of(b"key"))
-    flip(cluster, N2, group, META)
+    partition_id = cluster.partition_id_of(b"key")
+    flip(cluster, N2, partition_id, META)
     for expected in (1, 0):
         handle = cluster.request(N2, ScrubRequest(N2))
         cluster.run(500)
@@ -88,7 +88,7 @@ def test_a_state_that_waits_for_a_snapshot_is_not_read_again() -> None:
         assert isinstance(done, AdminResult) and msgspec.json.decode(done.json, type=Scrubbed).damaged == expected
     cluster.cut = set()
     cluster.run(8_000)
-    host = cluster.nodes[N2].replicas.get(group)
+    host = cluster.nodes[N2].replicas.get(partition_id)
     assert host is not None and host.state is not None
     assert scrubbed(cluster, N2).damaged == 0
 
@@ -98,12 +98,12 @@ def test_rows_that_describe_a_leaderless_state_are_read_too() -> None:
     for number in range(20):
         carts.write(N1, b"k%d" % number, b"v")
     carts.run(3_000)
-    key = flip(carts, N3, carts.group(), META)
+    key = flip(carts, N3, carts.partition_id(), META)
     found = scrubbed(carts, N3)
     assert (found.damaged, found.mending) == (1, 1)
     carts.run(100)
     assert scrubbed(carts, N3).damaged == 0 and carts.engines[N3].get(key) is not None
-    flip(carts, N3, carts.group(), OUTCOME)
+    flip(carts, N3, carts.partition_id(), OUTCOME)
     found = scrubbed(carts, N3)
     assert (found.damaged, found.mending) == (1, 0)  # no other node has the outcomes of this one
     assert sum("checksum" in what for what in carts.nodes[N3].damage) >= 1
@@ -113,7 +113,7 @@ def test_a_single_node_reports_damage_that_it_cannot_repair() -> None:
     carts = Carts(1, replicas=1)
     carts.write(N1, b"k", b"v")
     carts.run(3_000)
-    flip(carts, N1, carts.group(), VALUE)
+    flip(carts, N1, carts.partition_id(), VALUE)
     for _ in range(3):
         found = scrubbed(carts, N1)
         assert (found.damaged, found.mending) == (1, 0)
@@ -188,14 +188,14 @@ def test_what_is_committed_beyond_a_snapshot_is_applied_to_it(single_groups: boo
     cluster.run(3_000)
     cluster.answer(N1, cluster.put(b"key", b"flushed"))
     cluster.run(5_000)
-    follower, group = (
+    follower, partition_id = (
         next(name for name in cluster.names if name != cluster.leader_of(b"key")),
-        GroupId(cluster.group_of(b"key")),
+        cluster.partition_id_of(b"key"),
     )
     cluster.answer(N1, cluster.put(b"key", b"only in the log"))
     cluster.run(300)
-    flip(cluster, follower, group, VALUE, b"key")
-    raft, step, held = cluster.nodes[follower].replicas.partition(group).raft, cluster.step, []
+    flip(cluster, follower, partition_id, VALUE, b"key")
+    raft, step, held = cluster.nodes[follower].replicas.partition(partition_id).raft, cluster.step, []
 
     def with_slow_disk(name, events):
         if name == follower and raft.installing and events and isinstance(events[0], Persisted):
@@ -210,4 +210,4 @@ def test_what_is_committed_beyond_a_snapshot_is_applied_to_it(single_groups: boo
     cluster.step = step
     step(follower, held)
     cluster.run(300)
-    assert cluster.nodes[follower].replicas.partition(group).state.rows.read(b"key")[1] == b"only in the log"
+    assert cluster.nodes[follower].replicas.partition(partition_id).state.rows.read(b"key")[1] == b"only in the log"

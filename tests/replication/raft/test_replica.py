@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
+from kvstore.core.ids import Index, Millis, NodeId, RaftGroupId, Term
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState, LogPosition
 from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft import effects, messages
@@ -23,7 +23,7 @@ def newborn(
 ) -> RaftReplica:
     return RaftReplica(
         me=N1,
-        group=GroupId(1),
+        group=RaftGroupId(1),
         voters=voters,
         settings=RaftSettings(),
         hard_state=INITIAL_HARD_STATE,

@@ -80,14 +80,14 @@ async def test_a_call_without_a_rule_is_refused_even_for_root(cluster, monkeypat
 
 
 async def test_an_administrator_of_one_keyspace_can_do_nothing_elsewhere(cluster):
-    user, group = await add_user(cluster, *may("a")), cluster.group_of(b"k", SECRET)
+    user, partition_id = await add_user(cluster, *may("a")), cluster.partition_id_of(b"k", SECRET)
     for method in pb.DESCRIPTOR.services_by_name["Admin"].methods:
-        fields = {"name": SECRET, "keyspace": SECRET, "group": group, "if_absent": True}
+        fields = {"name": SECRET, "keyspace": SECRET, "group": partition_id, "if_absent": True}
         named = {name: value for name, value in fields.items() if name in method.input_type.fields_by_name}
         if method.name not in FOR_ANY_USER:
             async with denied():
                 await getattr(user.admin, method.name)(GetMessageClass(method.input_type)(**named))
-    own_and_other = [{"group": cluster.group_of(b"k", "leader")}, {"group": group}]
+    own_and_other = [{"group": cluster.partition_id_of(b"k", "leader")}, {"group": partition_id}]
     for call in (
         user.admin.BackupPage(pb.BackupPageRequest(group=0)),  # the metadata, with the hashes of passwords
         user.admin.BackupLog(pb.BackupLogRequest(group=0)),
@@ -101,14 +101,17 @@ async def test_an_administrator_of_one_keyspace_can_do_nothing_elsewhere(cluster
 
 
 async def test_reading_the_cluster_and_writing_a_keyspace_is_no_administration(cluster):
-    admin, group = (await add_user(cluster, *may("r", ""), *may("w"))).admin, cluster.group_of(b"k", "leader")
+    admin, partition_id = (
+        (await add_user(cluster, *may("r", ""), *may("w"))).admin,
+        cluster.partition_id_of(b"k", "leader"),
+    )
     assert (await admin.Plan(pb.PlanRequest())).plan_json
     assert (await admin.CreateKeyspace(pb.CreateKeyspaceRequest(name="leader", if_absent=True))).name == "leader"
     for call in (
         admin.Plan(pb.PlanRequest(paused=False)),
         admin.DropKeyspace(pb.DropKeyspaceRequest(name="leader")),
         admin.CreateKeyspace(pb.CreateKeyspaceRequest(name="new", if_absent=True)),
-        admin.RestorePage(pb.RestorePageRequest(group=group)),
+        admin.RestorePage(pb.RestorePageRequest(group=partition_id)),
     ):
         async with denied():
             await call
@@ -116,10 +119,12 @@ async def test_reading_the_cluster_and_writing_a_keyspace_is_no_administration(c
 
 
 async def test_a_backup_of_one_keyspace_contains_nothing_of_another_in_its_group(cluster, tmp_path):
-    user, group = await add_user(cluster, *may("a")), cluster.group_of(b"k", "leader")
-    client, mark = await user.client(), await user.admin.BackupMark(pb.BackupMarkRequest(group=group))
+    user, partition_id = await add_user(cluster, *may("a")), cluster.partition_id_of(b"k", "leader")
+    client, mark = await user.client(), await user.admin.BackupMark(pb.BackupMarkRequest(group=partition_id))
     await asyncio.gather(*(cluster.root.keyspace(SECRET).put(f"salary{number}", b"") for number in range(8)))
-    assert b"salary" not in (await user.admin.BackupLog(pb.BackupLogRequest(group=group, after=mark.position))).data
+    assert (
+        b"salary" not in (await user.admin.BackupLog(pb.BackupLogRequest(group=partition_id, after=mark.position))).data
+    )
     with pytest.raises(PermissionDenied, match="name the keyspaces"):
         await client.backup(tmp_path)
     await client.backup(tmp_path, keyspaces=["leader"], share=1)
@@ -176,7 +181,7 @@ async def test_the_ring_the_status_and_the_metrics_name_only_keyspaces_with_righ
 
 async def test_the_conflict_ledger_shows_only_allowed_keys(cluster):
     keys = [b"theirs:lost"] * 101 + [b"mine:lost"] * 101  # one sibling too many for each
-    await User(cluster, "root").write(cluster.group_of(b"k", "multileader"), PutBatch(1, 0, 1, keys, keys))
+    await User(cluster, "root").write(cluster.partition_id_of(b"k", "multileader"), PutBatch(1, 0, 1, keys, keys))
     lost = {value.key: str(value.id) for value in await cluster.root.keyspace("multileader").conflicts.list()}
     admin, space = (await add_user(cluster, *may("r", "multileader", b"mine:"))).admin, {"keyspace": "multileader"}
     for key, operation in lost.items():
@@ -216,7 +221,7 @@ async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
     )
     assert set((await anext(pages)).keys) - {b"mine:lost"} == {b"mine:note"}
     stream.cancel()
-    actor = cluster.one.node.replicas.multileader_partition(cluster.group_of(b"k", "multileader")).replica.actor
+    actor = cluster.one.node.replicas.multileader_partition(cluster.partition_id_of(b"k", "multileader")).replica.actor
     for message in (
         commit(b"theirs:key", 101),
         commit(b"mine:note", origin=actor),
@@ -262,13 +267,16 @@ async def test_the_writes_of_an_offline_leader_with_a_fast_clock_wait_for_their_
 @pytest.mark.detects("offline-ids-have-a-user")
 async def test_an_offline_leader_cannot_use_up_the_operation_ids_of_another_user(cluster):
     user = await add_user(cluster, *may("rw", "multileader", b"mine:"))
-    other, group = await add_user(cluster, *may("rw", "multileader")), cluster.group_of(b"theirs:new", "multileader")
-    key = next(key for n in range(99) if cluster.group_of(key := b"mine:%d" % n, "multileader") == group)
+    other, partition_id = (
+        await add_user(cluster, *may("rw", "multileader")),
+        cluster.partition_id_of(b"theirs:new", "multileader"),
+    )
+    key = next(key for n in range(99) if cluster.partition_id_of(key := b"mine:%d" % n, "multileader") == partition_id)
     forged = commit(key, 302, stamp=stamp_at(cluster.one.now().wall), client=client_id_of(other.name, 7), sequence=1)
     stream = await lead(user, b"mine:", forged)
-    replica = cluster.one.node.replicas.multileader_partition(group).replica
+    replica = cluster.one.node.replicas.multileader_partition(partition_id).replica
     await until(lambda: actor_of(302) in replica.vector, "it is not applied")
-    await other.write(group, PutBatch(7, 0, 1, [b"theirs:new"], [b"kept"]))
+    await other.write(partition_id, PutBatch(7, 0, 1, [b"theirs:new"], [b"kept"]))
     assert await cluster.root.keyspace("multileader").get("theirs:new") == b"kept"
     stream.cancel()
 
@@ -284,7 +292,9 @@ async def test_a_commit_of_a_keyspace_with_crdts_has_only_deltas(value):
 async def test_the_administrator_of_a_keyspace_cannot_restore_writes_of_the_future(cluster):
     user, rows = await add_user(cluster, *may("a", "multileader")), msgspec.msgpack.encode([(b"k", FUTURE_RECORD)])
     async with refused(ClockTooFarAhead, grpc.StatusCode.UNAVAILABLE):
-        await user.admin.RestorePage(pb.RestorePageRequest(group=cluster.group_of(b"k", "multileader"), rows=rows))
+        await user.admin.RestorePage(
+            pb.RestorePageRequest(group=cluster.partition_id_of(b"k", "multileader"), rows=rows)
+        )
 
 
 async def test_a_node_that_lags_changes_no_user_for_a_deleted_administrator(cluster, monkeypatch):

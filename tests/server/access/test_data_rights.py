@@ -74,8 +74,8 @@ async def test_every_request_batch_and_command_has_a_rule_or_is_sent_only_by_nod
     of_nodes = {Decision, DecisionQuery, DecisionForgotten, Publication}
     assert set(get_args(AnyBatch)) - set(data_rules.BATCH_RULES) == of_nodes
     assert set(data_rules.COMMAND_READS) == set(Kind)
-    user, group = await add_user(cluster, *may("rw", prefix=b"mine:")), cluster.group_of(MINE, "leader")
-    assert is_denied(await user.write(group, CommandBatch(CLIENT, 0, False, [Command(1, 99, MINE)])))
+    user, partition_id = await add_user(cluster, *may("rw", prefix=b"mine:")), cluster.partition_id_of(MINE, "leader")
+    assert is_denied(await user.write(partition_id, CommandBatch(CLIENT, 0, False, [Command(1, 99, MINE)])))
     with pytest.raises(PermissionDenied, match="no right allows a StatusRequest"):
         cluster.one.gate.guard.check(await user.caller(), StatusRequest("n1"))
 
@@ -108,9 +108,9 @@ async def test_a_refused_key_does_not_fail_the_others_of_its_batch(cluster):
 @pytest.mark.parametrize("mode", MODES)
 async def test_the_writes_of_a_key_keep_their_order_around_a_refused_key(cluster, mode):
     db = (await (await add_user(cluster, *may("rw", mode, prefix=b"mine:"))).client()).keyspace(mode)
-    key, group = "mine:order", (await db.where("mine:order")).group
+    key, partition_id = "mine:order", (await db.where("mine:order")).group
     for number in count():
-        if (await db.where(refused := f"theirs:{number}")).group == group:
+        if (await db.where(refused := f"theirs:{number}")).group == partition_id:
             break
     writes = [db.write(key, b"1"), db.write(refused, b""), db.write(key, b"2"), db.write(key, b"3")]
     first, denied, second, third = await asyncio.gather(*writes, return_exceptions=True)
@@ -126,7 +126,7 @@ async def test_a_causal_transaction_checks_only_keys_that_its_user_may_read(clus
     assert (await db.outcome(written)).verdict == "written"
     for key, checked in ((MINE, THEIRS), (THEIRS, MINE)):
         batch = CausalCommits(CLIENT, 0, True, [put(key)], [CausalCommit(1, [(checked, b"guess")])])
-        assert is_denied(await user.write(cluster.group_of(key, "multileader"), batch))
+        assert is_denied(await user.write(cluster.partition_id_of(key, "multileader"), batch))
 
 
 async def test_locks_and_transactions_need_only_the_prefix(cluster):
@@ -207,17 +207,17 @@ async def test_a_watch_group_is_open_to_users_who_may_read_its_name(cluster):
 @pytest.mark.detects("ranges-are-allowed-whole", "watches-are-allowed-whole")
 async def test_a_read_or_a_range_beyond_the_prefix_is_refused(cluster, body):
     user = await add_user(cluster, *may("rw", prefix=b"mine:"), *may("r", prefix=b"z:"))
-    assert is_denied(await user.call(cluster.group_of(THEIRS, "leader"), **body))
+    assert is_denied(await user.call(cluster.partition_id_of(THEIRS, "leader"), **body))
 
 
 async def test_the_keyspace_is_that_of_the_partition_and_a_shared_log_shows_nothing_else(cluster):
     user = await add_user(cluster, *may("rw"))
-    own, foreign = cluster.group_of(THEIRS, "leader"), cluster.group_of(THEIRS, SECRET)
+    own, foreign = cluster.partition_id_of(THEIRS, "leader"), cluster.partition_id_of(THEIRS, SECRET)
     reply = await user.call(foreign, read=pb.Read(keys=[THEIRS]))
     assert is_denied(reply) and SECRET not in reply.failure.message
     assert is_denied(await user.write(foreign, PutBatch(CLIENT, 0, 1, [THEIRS], [b""])))
-    carrier = cluster.one.node.ring.keyspaces.carrier_of(foreign)
-    for group, error in ((0, UnknownKeyspace), (carrier, (UnknownKeyspace, NotReady)), (foreign + 1000, NotReady)):
+    raft_group = cluster.one.node.ring.keyspaces.shared_group_of(foreign)
+    for group, error in ((0, UnknownKeyspace), (raft_group, (UnknownKeyspace, NotReady)), (foreign + 1000, NotReady)):
         assert isinstance(error_of(await user.call(group, page=pb.Page())), error)
     position = (await user.call(own, feed=pb.Feed())).feed.position
     await asyncio.gather(*(cluster.root.keyspace(SECRET).put(f"salary{number}", b"") for number in range(8)))
@@ -227,7 +227,7 @@ async def test_the_keyspace_is_that_of_the_partition_and_a_shared_log_shows_noth
 @pytest.mark.detects("every-share-needs-rights")
 async def test_every_share_of_a_transaction_is_checked(cluster):
     user = await add_user(cluster, *may("rw"))
-    own, foreign = cluster.group_of(MINE, "leader"), cluster.group_of(THEIRS, SECRET)
+    own, foreign = cluster.partition_id_of(MINE, "leader"), cluster.partition_id_of(THEIRS, SECRET)
     hidden = [share(put(THEIRS)), share(checks=[Check(THEIRS, 1)]), share(ranges=[RangeCheck(b"", b"", b"")]), share()]
     for each in hidden:
         shares = [(own, encode(share(put(MINE)))), (foreign, encode(each))]
@@ -243,7 +243,10 @@ async def test_every_share_of_a_transaction_is_checked(cluster):
 
 @pytest.mark.detects("conditions-need-read")
 async def test_a_write_whose_answer_depends_on_the_stored_value_needs_read(cluster):
-    user, group = await add_user(cluster, *may("w", prefix=b"theirs:")), cluster.group_of(THEIRS, "leader")
+    user, partition_id = (
+        await add_user(cluster, *may("w", prefix=b"theirs:")),
+        cluster.partition_id_of(THEIRS, "leader"),
+    )
     update = updates.encode(updates.Update(updates.Type.COUNTER, updates.Verb.ADD, [1]))
     commands = [put(THEIRS, condition=Condition.ABSENT), Command(1, Kind.UPDATE, THEIRS, update)]
     commands += [Command(1, Kind.EDIT, THEIRS, encode(edits.Take()))]
@@ -251,7 +254,7 @@ async def test_a_write_whose_answer_depends_on_the_stored_value_needs_read(clust
     batches += [share(checks=[Check(THEIRS, 1)]), share(put(THEIRS), snapshot=1)]
     batches += [share(ranges=[RangeCheck(b"theirs:", b"theirs;", b"")])]
     for batch in batches:
-        assert is_denied(await user.write(group, batch))
+        assert is_denied(await user.write(partition_id, batch))
     async with denied():
         await user.kv.Transact(pb.TransactRequest(compares=[pb.Compare(keyspace="leader", key=THEIRS)]))
     assert (await user.kv.Put(pb.PutRequest(keyspace="leader", key=b"theirs:new"))).version
@@ -261,15 +264,15 @@ async def test_a_write_whose_answer_depends_on_the_stored_value_needs_read(clust
 
 @pytest.mark.detects("locks-need-write")
 async def test_a_reader_can_neither_write_nor_lock(cluster):
-    user, group = await add_user(cluster, *may("r")), cluster.group_of(THEIRS, "leader")
-    assert error_of(await user.call(group, read=pb.Read(keys=[THEIRS]))) is None
+    user, partition_id = await add_user(cluster, *may("r")), cluster.partition_id_of(THEIRS, "leader")
+    assert error_of(await user.call(partition_id, read=pb.Read(keys=[THEIRS]))) is None
     lock = encode(LockRequest(CLIENT, 1, 1, False, 1000))
-    assert is_denied(await user.call(group, read=pb.Read(keys=[THEIRS], lock=lock)))
+    assert is_denied(await user.call(partition_id, read=pb.Read(keys=[THEIRS], lock=lock)))
     lock = encode(LockRequest(CLIENT, 1, 1, False, 1000, KeyRange(b"a", b"z")))
-    assert is_denied(await user.call(group, read=pb.Read(lock=lock)))
+    assert is_denied(await user.call(partition_id, read=pb.Read(lock=lock)))
     deletion = CommandBatch(CLIENT, 0, True, [Command(1, Kind.DELETE, THEIRS)])
     for batch in (PutBatch(CLIENT, 0, 1, [THEIRS], [b""]), deletion, share(put(THEIRS))):
-        assert is_denied(await user.write(group, batch))
+        assert is_denied(await user.write(partition_id, batch))
 
 
 @pytest.mark.parametrize("client", [CLIENT, 5])
@@ -277,30 +280,32 @@ async def test_a_reader_can_neither_write_nor_lock(cluster):
 async def test_the_operation_ids_of_another_user_can_be_neither_used_nor_queried(cluster, client):
     ann, bob = await add_user(cluster, *may("rw")), await add_user(cluster, *may("rw"))
     key, stored = b"ids:%d" % client, client_id_of(ann.name, client)
-    group = cluster.group_of(key, "leader")
+    partition_id = cluster.partition_id_of(key, "leader")
     for known in (client, stored):  # a watch shows the second
-        await bob.write(group, PutBatch(known, 0, 2, [key], [b"bob"]))
-    first = await ann.write(group, PutBatch(client, 0, 1, [key], [b"ann"]))
-    await ann.write(group, PutBatch(client, 0, 2, [key], [b"ann again"]))
-    retry = await ann.write(group, CommandBatch(client, 0, False, [put(key)]))
+        await bob.write(partition_id, PutBatch(known, 0, 2, [key], [b"bob"]))
+    first = await ann.write(partition_id, PutBatch(client, 0, 1, [key], [b"ann"]))
+    await ann.write(partition_id, PutBatch(client, 0, 2, [key], [b"ann again"]))
+    retry = await ann.write(partition_id, CommandBatch(client, 0, False, [put(key)]))
     assert await cluster.root.keyspace("leader").get(key) == b"ann again"
     assert decode_results(retry.results)[0].stamp == decode_results(first.results)[0].stamp
     for user, known, is_found in ((ann, client, True), (bob, client, False), (bob, stored, False)):
-        reply = await user.call(group, outcome=pb.OutcomeQuery(client=known, sequence=1))
+        reply = await user.call(partition_id, outcome=pb.OutcomeQuery(client=known, sequence=1))
         assert (msgspec.msgpack.decode(reply.outcome) is not None) == is_found
 
 
 @pytest.mark.parametrize("spans", [False, True])
 async def test_the_locks_of_another_user_cannot_be_released(cluster, spans):
     ann, bob = await add_user(cluster, *may("rw")), await add_user(cluster, *may("rw"))
-    group = cluster.group_of(b"locked", "leader")
+    partition_id = cluster.partition_id_of(b"locked", "leader")
     lock = LockRequest(CLIENT, 1, 1, True, 60_000)
-    await ann.call(group, read=pb.Read(keys=[b"locked"], lock=encode([lock] if spans else lock), spans=spans))
-    locks = cluster.runtimes[cluster.one.node.leader_of(group)].node.replicas.partition(group).admission.locks
+    await ann.call(partition_id, read=pb.Read(keys=[b"locked"], lock=encode([lock] if spans else lock), spans=spans))
+    locks = (
+        cluster.runtimes[cluster.one.node.leader_of(partition_id)].node.replicas.partition(partition_id).admission.locks
+    )
     for known in (CLIENT, client_id_of(ann.name, CLIENT)):
-        await bob.write(group, Release(known, 1))
+        await bob.write(partition_id, Release(known, 1))
     assert len(locks) == 1
-    await ann.write(group, Release(CLIENT, 1))
+    await ann.write(partition_id, Release(CLIENT, 1))
     assert len(locks) == 0
 
 
@@ -370,8 +375,8 @@ async def test_the_position_of_a_watch_of_expirations_contains_no_foreign_key(cl
     name = f"expiring-{is_key}".lower()
     await cluster.root.create_keyspace(name, partitions=1)
     user, root = await add_user(cluster, *may("r", name, b"mine:")), cluster.root.keyspace(name)
-    group, feed = cluster.group_of(b"k", name), {"prefix": prefix, "is_key": is_key, "expirations": True}
-    position = (await user.call(group, feed=pb.Feed(**feed))).feed.position
+    partition_id, feed = cluster.partition_id_of(b"k", name), {"prefix": prefix, "is_key": is_key, "expirations": True}
+    position = (await user.call(partition_id, feed=pb.Feed(**feed))).feed.position
     keys = [b"ahead:1", b"ahead:2", b"mine:1", b"mine:2", b"theirs:1", b"theirs:2"]
     await asyncio.gather(*(root.edit(key, edits.Assign(b"", ttl_ms=1)) for key in keys))
     await asyncio.sleep(0.01)
@@ -379,7 +384,7 @@ async def test_the_position_of_a_watch_of_expirations_contains_no_foreign_key(cl
     monkeypatch.setattr(change_search, "EXAMINED_MAX", 1)
     expired = []
     for _ in range(16):
-        found = (await user.call(group, feed=pb.Feed(after=position, **feed))).feed
+        found = (await user.call(partition_id, feed=pb.Feed(after=position, **feed))).feed
         position = found.position
         assert ExpiryMark.of(decode_context(position), 0).key not in (*keys[:2], *keys[4:])
         expired += [row.key for _, rows in decode_changes(found.feed) for row in rows if row.value is None]

@@ -46,12 +46,12 @@ def test_with_a_bound_a_node_that_is_cut_off_ends_its_watches_and_admits_clients
     with GatedCluster(mode="multileader", partitions=1, auth=AuthConfig(stale_rights_ms_max=2_000)) as cluster:
         cluster.lock(*READ)
         node = cluster[cluster.metadata_followers()[0]]
-        group = node.node.ring.partition_of("default", b"k").group
-        position = cluster.run(node.submit("app", FeedRequest(group))).position
+        partition_id = node.node.ring.partition_of("default", b"k").id
+        position = cluster.run(node.submit("app", FeedRequest(partition_id))).position
         cluster.partition([node.node.me])
         began = cluster.now
         with pytest.raises(NotReady):
-            cluster.run(node.submit("app", FeedRequest(group, after=position, wait_ms=2_900)))
+            cluster.run(node.submit("app", FeedRequest(partition_id, after=position, wait_ms=2_900)))
         assert 1.5 < cluster.now - began <= 2.3 and not cluster.run(node.admits_read("app", b"k"))
         cluster.heal()
         cluster.sleep(1.5)
@@ -77,7 +77,7 @@ def test_a_node_that_recovers_admits_clients_once_it_has_the_metadata_of_its_pee
         for _ in range(60):
             cluster.sleep(0.05)
             assert not (is_locked and cluster.run(cluster[wiped].admits_read("", b"k")))
-        assert cluster[wiped].node.replicas.metadata_group.group_metadata.is_recovering
+        assert cluster[wiped].node.replicas.metadata_group.replica_metadata.is_recovering
         assert cluster.run(cluster[wiped].admits_read("app" if is_locked else "", b"k"))
 
 

@@ -52,8 +52,11 @@ async def test_every_key_of_a_batch_or_a_transaction_counts():
 
 
 async def test_the_rate_is_shared_by_the_sessions_and_calls_of_a_user(cluster):
-    user, group = await add_user(cluster, *may("rw"), operations_per_s=1), cluster.group_of(b"k", "leader")
-    assert error_of(await user.call(group, read=pb.Read(keys=[b"k"] * 100))) is None
+    user, partition_id = (
+        await add_user(cluster, *may("rw"), operations_per_s=1),
+        cluster.partition_id_of(b"k", "leader"),
+    )
+    assert error_of(await user.call(partition_id, read=pb.Read(keys=[b"k"] * 100))) is None
     async with overloaded() as errors:
         await user.kv.Put(pb.PutRequest(keyspace="leader", key=b"limited"))
     assert 40_000 < errors[0].retry_after_ms <= 100_000 and "limited to 1 operations a second" in str(errors[0])
@@ -108,12 +111,12 @@ async def test_a_keyspace_at_its_quota_refuses_puts_and_names_the_quota(cluster,
 async def test_a_quiet_client_overtakes_a_flood_without_users(tmp_path):
     async with running_cluster(tmp_path, 1) as cluster:
         flood, quiet = [await User(cluster, "").session(RawFramedSession) for _ in range(2)]
-        group, node, count = cluster.group_of(b"k"), cluster.one.node, 4_000
-        await quiet.send(calls=[get(0, group, b"k")])
+        partition_id, node, count = cluster.partition_id_of(b"k"), cluster.one.node, 4_000
+        await quiet.send(calls=[get(0, partition_id, b"k")])
         await quiet.answers(0)
-        await flood.send(calls=[get(number, group, b"k") for number in range(count)])
+        await flood.send(calls=[get(number, partition_id, b"k") for number in range(count)])
         await flood.answers(0)
-        await quiet.send(calls=[get(1, group, b"k")])
+        await quiet.send(calls=[get(1, partition_id, b"k")])
         await quiet.answers(1)
         assert node.operations["read"] < count / 2
         assert cluster.one.metrics.registry.get_sample_value("kvstore_fairness_delays_total") > 0

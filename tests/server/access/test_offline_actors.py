@@ -36,7 +36,7 @@ def open_as(cluster, name, folder, prefix):
 
 def replica_of(runtime):
     (partition,) = runtime.node.ring.keyspace(KEYSPACE).partitions
-    return runtime.node.replicas.multileader_partition(partition.group).replica
+    return runtime.node.replicas.multileader_partition(partition.id).replica
 
 
 async def refusal_of_write(cluster, origin, number, dot=None, seen=None):

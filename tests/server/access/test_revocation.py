@@ -52,11 +52,14 @@ def unauthenticated():
 @pytest.mark.detects("waiting-reads-are-revoked")
 async def test_a_revoked_right_ends_watches_and_polls_and_leaves_the_others(cluster):
     lost, kept = may("r", prefix=b"mine:"), may("r", prefix=b"kept:")
-    user, group = await add_user(cluster, *lost, *kept, node="n2"), cluster.group_of(b"kept:key", "leader")
-    after, session = (await user.call(group, feed=pb.Feed(prefix=b"kept:"))).feed.position, await user.session()
+    user, partition_id = (
+        await add_user(cluster, *lost, *kept, node="n2"),
+        cluster.partition_id_of(b"kept:key", "leader"),
+    )
+    after, session = (await user.call(partition_id, feed=pb.Feed(prefix=b"kept:"))).feed.position, await user.session()
     feeds = [pb.Feed(after=after, prefix=prefix, wait_ms=WAIT_MS) for prefix in (b"mine:", b"kept:")]
     await session.send(
-        calls=[pb.Call(id=n, group=group, deadline_ms=WAIT_MS, feed=each) for n, each in enumerate(feeds)]
+        calls=[pb.Call(id=n, group=partition_id, deadline_ms=WAIT_MS, feed=each) for n, each in enumerate(feeds)]
     )
     watch = await watching(user)
     async with (await user.client()).keyspace("leader").watch(prefix="mine:") as events:
@@ -72,10 +75,10 @@ async def test_a_revoked_right_ends_watches_and_polls_and_leaves_the_others(clus
 
 
 async def test_a_right_on_a_whole_keyspace_is_not_remembered(cluster):
-    user, group = await add_user(cluster, *may("rw")), cluster.group_of(b"k", "leader")
-    assert not is_denied(await user.call(group, read=pb.Read(keys=[b"k"])))
+    user, partition_id = await add_user(cluster, *may("rw")), cluster.partition_id_of(b"k", "leader")
+    assert not is_denied(await user.call(partition_id, read=pb.Read(keys=[b"k"])))
     await change(cluster, AlterRole(user.name, revoke=may("r")))
-    assert is_denied(await user.call(group, read=pb.Read(keys=[b"k"])))
+    assert is_denied(await user.call(partition_id, read=pb.Read(keys=[b"k"])))
 
 
 async def test_a_scan_does_not_send_the_rest_of_a_page_to_a_slow_reader(cluster, monkeypatch):

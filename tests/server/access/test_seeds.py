@@ -121,7 +121,7 @@ def inject_fault(cluster, rng):
 
 
 def is_recovering(node):
-    return node.replicas.metadata_group.group_metadata.is_recovering
+    return node.replicas.metadata_group.replica_metadata.is_recovering
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))

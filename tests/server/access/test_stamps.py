@@ -24,13 +24,13 @@ def cluster():
         yield cluster
 
 
-def groups_of(cluster, keyspace="default"):
-    return [partition.group for partition in cluster["n1"].node.ring.keyspace(keyspace).partitions]
+def partition_ids_of(cluster, keyspace="default"):
+    return [partition.id for partition in cluster["n1"].node.ring.keyspace(keyspace).partitions]
 
 
 def read_at(cluster, node, stamp):
-    group = cluster[node].node.ring.partition_of("default", b"k").group
-    return cluster.run(cluster[node].submit("app", ReadRequest(group, [b"k"], SNAPSHOT, as_of=stamp)))
+    partition_id = cluster[node].node.ring.partition_of("default", b"k").id
+    return cluster.run(cluster[node].submit("app", ReadRequest(partition_id, [b"k"], SNAPSHOT, as_of=stamp)))
 
 
 @pytest.mark.detects("users-do-not-advance-clocks")
@@ -38,21 +38,25 @@ def test_no_request_with_a_future_stamp_shortens_a_ttl(cluster):
     node, db = cluster["n1"], cluster.client()
     db.create_keyspace("causal", mode="multileader", partitions=1)
     db.put("lock", b"held", ttl=5)
-    future, group = stamp_at(node.now().wall + 9_000), node.node.ring.partition_of("default", b"k").group
-    (other,), (causal,) = set(groups_of(cluster)) - {group}, groups_of(cluster, "causal")
+    future, partition_id = stamp_at(node.now().wall + 9_000), node.node.ring.partition_of("default", b"k").id
+    (other,), (causal,) = set(partition_ids_of(cluster)) - {partition_id}, partition_ids_of(cluster, "causal")
     share = PrepareRequest(7, 0, 1, future, [], [], [Command(1, Kind.PUT, b"k", b"")])
     prepared = msgspec.structs.replace(share, snapshot=0, prepared_at=future)
-    commit = CommitRequest(7, 0, 1, [(group, encode(prepared)), (other, encode(share))])
+    commit = CommitRequest(7, 0, 1, [(partition_id, encode(prepared)), (other, encode(share))])
     rows = encode([(b"k", encode_single(Sibling(9, 1, future, b"")))])
     requests = [
-        ReadRequest(group, [b"k"], SNAPSHOT, as_of=future),
-        PageRequest(group, b"", limit=1, level=SNAPSHOT, as_of=future),
-        *(WriteRequest(group, encode(batch)) for batch in (share, prepared, commit, CommitBatch([{group: share}]))),
+        ReadRequest(partition_id, [b"k"], SNAPSHOT, as_of=future),
+        PageRequest(partition_id, b"", limit=1, level=SNAPSHOT, as_of=future),
+        *(
+            WriteRequest(partition_id, encode(batch))
+            for batch in (share, prepared, commit, CommitBatch([{partition_id: share}]))
+        ),
     ]
-    calls = [admin_pb2.BackupMarkRequest(group=each, closes=future) for each in (group, causal)]
+    calls = [admin_pb2.BackupMarkRequest(group=each, closes=future) for each in (partition_id, causal)]
     calls.append(admin_pb2.BackupMarksRequest(requests=calls))
     calls.append(admin_pb2.RestorePageRequest(group=causal, rows=rows))
-    cluster.run(node.submit("app", ReadRequest(group, [b"k"])))  # later requests for this partition skip some checks
+    # later requests for this partition skip some checks
+    cluster.run(node.submit("app", ReadRequest(partition_id, [b"k"])))
     for send, request in [*((node.submit, each) for each in requests), *((node.call, each) for each in calls)]:
         with pytest.raises(NotReady, match="ahead of the clocks"):
             cluster.run(send("app", request))

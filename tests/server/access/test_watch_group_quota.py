@@ -18,11 +18,11 @@ def test_the_state_of_watch_groups_has_a_quota_that_an_administrator_can_raise(m
         cluster.lock(*may("r", "default"))
         node = cluster["n1"]
         cluster.run(node.call("app", CREATE_WATCH_GROUPS))
-        group, watched = node.node.ring.partition_of(WATCH_GROUPS, b"").group, node.node.ring.keyspace("default").id
+        partition_id, watched = node.node.ring.partition_of(WATCH_GROUPS, b"").id, node.node.ring.keyspace("default").id
 
         def put(number):
             batch = PutBatch(7, 0, number, [b"%d/group%d/member/a" % (watched, number)], [bytes(11_000)])
-            cluster.run(node.submit("app", WriteRequest(group, encode(batch))))
+            cluster.run(node.submit("app", WriteRequest(partition_id, encode(batch))))
             cluster.sleep(8)
 
         put(1)
@@ -42,7 +42,7 @@ def test_the_right_to_a_group_includes_its_state_from_before_a_split():
         cluster.client().alter_keyspace("default", partitions=2)
         key = b"%d/mailer/partition/1" % former
         request = WriteRequest(
-            node.node.ring.partition_of(WATCH_GROUPS, key).group, encode(PutBatch(7, 0, 1, [key], [b"v"]))
+            node.node.ring.partition_of(WATCH_GROUPS, key).id, encode(PutBatch(7, 0, 1, [key], [b"v"]))
         )
         cluster.run(node.submit("app", request))
         assert cluster.client().keyspace(WATCH_GROUPS).get(key) == b"v"

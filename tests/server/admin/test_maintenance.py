@@ -11,7 +11,7 @@ import grpc
 from kvstore.core import errors
 from kvstore.core.causality import Sibling
 from kvstore.core.dropped_values import DroppedValue, Reason
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.causal.conflict_ledger import LedgerEntry, LedgerPage
 from kvstore.replication.leaderless.settings import SIBLINGS_MAX
 from kvstore.server.admin import api as admin
@@ -28,9 +28,9 @@ def replica(cluster: InProcessCluster, name: str) -> tuple[int, bytes]:
     """Return the data id of the replica of carts on a node, and its record of the key."""
     node = cluster.runtimes[name].node
     assert node.ring is not None
-    host = node.replicas.leaderless_partition(node.ring.keyspace("carts").partitions[0].group)
+    host = node.replicas.leaderless_partition(node.ring.keyspace("carts").partitions[0].id)
     assert host is not None
-    return host.group_metadata.data_id, host.state.record(b"key")
+    return host.replica_metadata.data_id, host.state.record(b"key")
 
 
 async def test_a_scrub_finds_a_flipped_bit_on_a_real_disk_and_the_others_repair_it(tmp_path: Path) -> None:
@@ -92,7 +92,7 @@ N1, N2 = NodeId("n1"), NodeId("n2")
 
 
 def noted(stamp: int, number: int, reason: Reason = Reason.LAST_WRITER_WINS) -> LedgerEntry:
-    return LedgerEntry(stamp, GroupId(7), DroppedValue(b"k", reason, Sibling(1, number, 0, b"v", 77, number)))
+    return LedgerEntry(stamp, PartitionId(7), DroppedValue(b"k", reason, Sibling(1, number, 0, b"v", 77, number)))
 
 
 def found(pages: dict[NodeId, LedgerPage], limit: int = 0) -> tuple[list[tuple[str, int]], int]:

@@ -106,17 +106,17 @@ async def test_unknown_failpoints_are_refused_and_nothing_is_changed(cluster: In
 async def test_a_lost_message_of_a_client_is_never_answered_and_a_broken_connection_ends(
     cluster: InProcessCluster,
 ) -> None:
-    leader, group = cluster.leader_of(KEY), cluster.group_of(KEY)
+    leader, partition_id = cluster.leader_of(KEY), cluster.partition_id_of(KEY)
     await hurt(cluster, leader, clients=pb.Weather(loss_per_mille=1_000))
     session = await conversation(cluster, leader)
-    await session.send(calls=[put(1, group, KEY, b"lost", 1)])
+    await session.send(calls=[put(1, partition_id, KEY, b"lost", 1)])
     await until(lambda: _injector(cluster, leader).counts["messages lost"] == 1, "nothing was lost")
     await hurt(cluster, leader)
-    await session.send(calls=[get(2, group, KEY)])
+    await session.send(calls=[get(2, partition_id, KEY)])
     (reply,) = await session.answers(2)
     assert values_of(reply) == [None] and 1 not in session.replies
     await hurt(cluster, leader, clients=pb.Weather(reset_per_mille=1_000))
-    await session.send(calls=[get(3, group, KEY)])
+    await session.send(calls=[get(3, partition_id, KEY)])
     with pytest.raises(grpc.aio.AioRpcError) as error:
         await session.answers(3)
     assert error.value.code() is grpc.StatusCode.UNAVAILABLE

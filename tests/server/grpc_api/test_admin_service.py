@@ -83,11 +83,11 @@ async def test_invalid_keyspaces(
 
 
 async def test_leadership_can_be_transferred_only_to_existing_nodes(cluster: InProcessCluster) -> None:
-    group = cluster.group_of(b"key")
+    partition_id = cluster.partition_id_of(b"key")
     async with refused(errors.InvalidRequest, INVALID) as reported:
-        await cluster.admin().TransferLeader(pb.TransferLeaderRequest(group=group, to="n9"))
+        await cluster.admin().TransferLeader(pb.TransferLeaderRequest(group=partition_id, to="n9"))
     assert "no node 'n9'" in str(reported[0])
-    await cluster.admin().TransferLeader(pb.TransferLeaderRequest(group=group, to="n1"))
+    await cluster.admin().TransferLeader(pb.TransferLeaderRequest(group=partition_id, to="n1"))
 
 
 async def test_a_node_reports_on_itself(cluster: InProcessCluster) -> None:
@@ -131,10 +131,10 @@ async def test_in_a_cluster_any_node_passes_on_what_it_cannot_do_itself(tmp_path
                 assert found.record.value == name.encode()
         reports = (await cluster.admin("n2").Status(pb.StatusRequest(whole_cluster=True))).nodes_json
         assert [msgspec.json.decode(report)["node"] for report in reports] == ["n2", "n1", "n3"]
-        group, leader = cluster.group_of(b"key"), cluster.leader_of(b"key")
+        partition_id, leader = cluster.partition_id_of(b"key"), cluster.leader_of(b"key")
         other = next(name for name in ("n1", "n2", "n3") if name != leader)
-        await cluster.admin(other).TransferLeader(pb.TransferLeaderRequest(group=group, to=other))
-        await until(lambda: cluster.runtimes[other].node.leader_of(group) == other, "leadership never moved")
+        await cluster.admin(other).TransferLeader(pb.TransferLeaderRequest(group=partition_id, to=other))
+        await until(lambda: cluster.runtimes[other].node.leader_of(partition_id) == other, "leadership never moved")
         await cluster.stop("n3")
         reports = (await cluster.admin("n1").Status(pb.StatusRequest(whole_cluster=True))).nodes_json
         silent = msgspec.json.decode(reports[-1])

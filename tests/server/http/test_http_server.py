@@ -88,7 +88,7 @@ async def test_metrics_are_what_prometheus_reads(tmp_path: Path) -> None:
             for family in families.values()
             for sample in family.samples
         }
-        partition = str(cluster.group_of(b"key"))
+        partition = str(cluster.partition_id_of(b"key"))
         [group] = [
             sample.labels["group"]
             for sample in families["kvstore_partition_group"].samples

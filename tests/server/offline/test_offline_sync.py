@@ -151,5 +151,5 @@ async def test_messages_of_a_dropped_keyspace_are_not_sent(cluster: InProcessClu
     if is_created_again:
         again = admin_pb2.CreateKeyspaceRequest(name="notes", mode="multileader", partitions=2)
         await cluster.admin().CreateKeyspace(again, timeout=timeout)
-    stream.send([(ring.keyspace("notes").partitions[0].group, Truncated(b""))])
+    stream.send([(ring.keyspace("notes").partitions[0].id, Truncated(b""))])
     assert not stream._waiting

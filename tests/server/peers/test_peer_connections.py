@@ -12,7 +12,7 @@ from zlib import crc32
 import msgspec
 import pytest
 
-from kvstore.core.ids import GroupId, Incarnation, Millis, NodeId, Term
+from kvstore.core.ids import Incarnation, Millis, NodeId, ReplicaSetId, Term
 from kvstore.node.config.schema import split_address
 from kvstore.node.effects import NODE_LEVEL, LinkLost, NodeHeartbeat
 from kvstore.replication.raft.messages import TimeoutNow, VoteRequest
@@ -32,7 +32,7 @@ def greeting(cluster: str, node: str, incarnation: int = 5, members: list[NodeId
 
 
 GOOD_GREETING = greeting("stage", "n2")
-FRAME = encode_frame([(GroupId(1), TimeoutNow(Term(3)))])
+FRAME = encode_frame([(ReplicaSetId(1), TimeoutNow(Term(3)))])
 HEARTBEAT = encode_frame([(NODE_LEVEL, NodeHeartbeat(Incarnation(5), 7, Millis(0), False, Incarnation(0)))])
 
 
@@ -116,8 +116,8 @@ async def test_invalid_data_ends_the_connection_and_is_counted(cluster: InProces
 
 MISPLACED = {
     "a message of a kind that newer nodes know": sealed(pb.Frame(messages=[pb.Addressed(group=1)])),
-    "a message for a group that is not here": encode_frame([(GroupId(77), TimeoutNow(Term(3)))]),
-    "a message of a group for the node itself": encode_frame([(GroupId(0xFFFF_FFFF), TimeoutNow(Term(3)))]),
+    "a message for a group that is not here": encode_frame([(ReplicaSetId(77), TimeoutNow(Term(3)))]),
+    "a message of a group for the node itself": encode_frame([(ReplicaSetId(0xFFFF_FFFF), TimeoutNow(Term(3)))]),
     "an empty frame": encode_frame([]),
     "a second greeting": GOOD_GREETING,
 }
@@ -152,7 +152,7 @@ async def test_a_connection_that_arrives_while_the_node_stops_is_closed(cluster:
 
 async def test_a_cluster_works_while_unknown_peers_flood_it(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 3) as cluster:
-        vote = encode_frame([(cluster.group_of(b"key"), VoteRequest(Term(10**9), (0, 0)))])  # type: ignore[arg-type]
+        vote = encode_frame([(cluster.partition_id_of(b"key"), VoteRequest(Term(10**9), (0, 0)))])  # type: ignore[arg-type]
         for data in [*BAD_STREAMS.values(), greeting("another", "n2") + vote]:
             async with dialled(cluster, data) as reader:
                 assert await is_ended(reader)

@@ -52,7 +52,9 @@ async def test_a_session_has_one_at_a_time_and_none_after_its_end(tmp_path):
 
         async def served():
             reader = await connect()
-            writers[-1].write(encode_session_frame(pb.SessionRequest(calls=[get(7, cluster.group_of(b"a"), b"a")])))
+            writers[-1].write(
+                encode_session_frame(pb.SessionRequest(calls=[get(7, cluster.partition_id_of(b"a"), b"a")]))
+            )
             reply = pb.SessionReply.FromString(await reader.readexactly(int.from_bytes(await reader.readexactly(4))))
             assert reply.replies[0].id == 7 and not reply.HasField("ring")
             return reader

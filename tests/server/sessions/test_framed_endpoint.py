@@ -51,15 +51,15 @@ async def is_refused(port: int, ticket: bytes) -> bool:
 
 
 async def test_calls_keep_their_order_across_the_move(cluster: InProcessCluster) -> None:
-    session, group = await welcomed(cluster), cluster.group_of(b"key")
+    session, partition_id = await welcomed(cluster), cluster.partition_id_of(b"key")
     await session.connect()
-    session.writer.write(encode_session_frame(pb.SessionRequest(calls=[put(2, group, b"key", b"second", 2)])))
+    session.writer.write(encode_session_frame(pb.SessionRequest(calls=[put(2, partition_id, b"key", b"second", 2)])))
     await until(
         lambda: any(not one._transport.is_reading() for one in cluster.listeners["n1"].framed.connections), "unread"
     )
-    await session.move([put(1, group, b"key", b"first", 1)])
+    await session.move([put(1, partition_id, b"key", b"first", 1)])
     await session.answers(1, 2)
-    await session.send(calls=[get(3, group, b"key")])
+    await session.send(calls=[get(3, partition_id, b"key")])
     assert values_of((await session.answers(3))[0]) == [b"second"]
     assert b"kvstore_framed_sessions_total 1.0" in cluster.one.metrics.text()
     await session.end()
@@ -70,8 +70,8 @@ async def test_a_ticket_is_valid_once_and_only_during_its_session(
 ) -> None:
     used, ended = await welcomed(cluster), await welcomed(cluster)
     await used.connect()
-    await used.move([get(1, cluster.group_of(b"key"), b"key")])
-    await used.send(calls=[get(2, cluster.group_of(b"key"), b"key")])
+    await used.move([get(1, cluster.partition_id_of(b"key"), b"key")])
+    await used.send(calls=[get(2, cluster.partition_id_of(b"key"), b"key")])
     await until(lambda: cluster.one.node.operations["read"] == 2, "the session did not move")
     await ended.end()
     port = used.welcome.framed.port
@@ -92,7 +92,9 @@ async def test_an_invalid_frame_ends_the_session_with_its_reason(
 ) -> None:
     session = RawFramedSession(cluster.kv())
     await session.send(pb.SessionHello(client=77))
-    session.writer.write(frame + encode_session_frame(pb.SessionRequest(calls=[get(1, cluster.group_of(b"a"), b"a")])))
+    session.writer.write(
+        frame + encode_session_frame(pb.SessionRequest(calls=[get(1, cluster.partition_id_of(b"a"), b"a")]))
+    )
     while await session.receive():
         pass
     assert type(session.refused) is error and cluster.one.node.operations["read"] == 0
@@ -104,7 +106,7 @@ async def test_a_session_ends_with_either_connection(cluster: InProcessCluster) 
     watchers = list(cluster.one._ring_watchers)
     first, second = RawFramedSession(cluster.kv()), RawFramedSession(cluster.kv())
     for session in (first, second):
-        await session.send(pb.SessionHello(client=77), [get(1, cluster.group_of(b"a"), b"a")])
+        await session.send(pb.SessionHello(client=77), [get(1, cluster.partition_id_of(b"a"), b"a")])
         await session.answers(1)
     first.writer.close()
     assert await first._stream.read() is grpc.aio.EOF
@@ -114,10 +116,10 @@ async def test_a_session_ends_with_either_connection(cluster: InProcessCluster) 
 
 
 async def test_a_stopping_node_answers_the_open_calls(cluster: InProcessCluster) -> None:
-    session, group, runtime = RawFramedSession(cluster.kv()), cluster.group_of(b"key"), cluster.one
-    await session.send(pb.SessionHello(client=77), [put(1, group, b"key", bytes(1 << 20), 1)])
+    session, partition_id, runtime = RawFramedSession(cluster.kv()), cluster.partition_id_of(b"key"), cluster.one
+    await session.send(pb.SessionHello(client=77), [put(1, partition_id, b"key", bytes(1 << 20), 1)])
     await session.answers(1)
-    await session.send(calls=[get(number, group, b"key") for number in range(2, 14)])
+    await session.send(calls=[get(number, partition_id, b"key") for number in range(2, 14)])
     await until(lambda: runtime.node.operations["read"] == 12, "the calls did not arrive")
     _, replies = await asyncio.gather(cluster.stop("n1"), session.answers(*range(2, 14)))
     assert all(values_of(reply) == [bytes(1 << 20)] for reply in replies)

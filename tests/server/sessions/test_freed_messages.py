@@ -25,7 +25,7 @@ async def test_a_lost_connection_frees_its_session(tmp_path: Path) -> None:
         with no_values_in_cycles():
             before = instances_of(ServerSession)
             session = RawFramedSession(cluster.kv())
-            await session.send(pb.SessionHello(client=1), [get(1, cluster.group_of(b"k"), b"k")])
+            await session.send(pb.SessionHello(client=1), [get(1, cluster.partition_id_of(b"k"), b"k")])
             await session.answers(1)
             session.writer.close()
             await until(lambda: instances_of(ServerSession) <= before, "the session stayed in memory")

@@ -81,22 +81,24 @@ async def test_many_calls_of_all_kinds_in_one_message_are_each_answered_once(
     cluster: InProcessCluster, raw_session: RawSession
 ) -> None:
     keys = [b"key%d" % i for i in range(500)]
-    calls = [put(i, cluster.group_of(key), key, b"v%d" % i, i + 1) for i, key in enumerate(keys)]
+    calls = [put(i, cluster.partition_id_of(key), key, b"v%d" % i, i + 1) for i, key in enumerate(keys)]
     await raw_session.send(pb.SessionHello(client=77), calls)
     written = await raw_session.answers(*range(500))
     assert {reply.WhichOneof("body") for reply in written} == {"results"}
     assert all(reply.receipt.on_disk == 1 and reply.receipt.mode == "leader" for reply in written)
-    await raw_session.send(calls=[get(1_000 + i, cluster.group_of(key), key) for i, key in enumerate(keys)])
+    await raw_session.send(calls=[get(1_000 + i, cluster.partition_id_of(key), key) for i, key in enumerate(keys)])
     assert [values_of(reply)[0] for reply in await raw_session.answers(*range(1_000, 1_500))] == [
         b"v%d" % i for i in range(500)
     ]
-    group = cluster.group_of(keys[0])
-    page = pb.Call(id=2_000, group=group, deadline_ms=DEADLINE_MS, page=pb.Page(start=b"key"))
-    outcome = pb.Call(id=2_001, group=group, deadline_ms=DEADLINE_MS, outcome=pb.OutcomeQuery(client=77, sequence=1))
+    partition_id = cluster.partition_id_of(keys[0])
+    page = pb.Call(id=2_000, group=partition_id, deadline_ms=DEADLINE_MS, page=pb.Page(start=b"key"))
+    outcome = pb.Call(
+        id=2_001, group=partition_id, deadline_ms=DEADLINE_MS, outcome=pb.OutcomeQuery(client=77, sequence=1)
+    )
     await raw_session.send(calls=[page, outcome])
     paged, known = await raw_session.answers(2_000, 2_001)
     assert [row[0] for row in msgspec.msgpack.decode(paged.page.rows)] == sorted(
-        key for key in keys if cluster.group_of(key) == group
+        key for key in keys if cluster.partition_id_of(key) == partition_id
     )
     assert msgspec.msgpack.decode(known.outcome)[0] == 0
     await raw_session.end()
@@ -119,13 +121,13 @@ async def test_a_foreign_client_or_one_without_a_hello_is_refused_and_its_calls_
     cluster: InProcessCluster, hello: pb.SessionHello | None, kind: type[KvError], words: str
 ) -> None:
     raw_session = RawSession(cluster.kv())
-    group = cluster.group_of(b"key")
-    await raw_session.send(hello, [put(1, group, b"key", b"v", 1)])
+    partition_id = cluster.partition_id_of(b"key")
+    await raw_session.send(hello, [put(1, partition_id, b"key", b"v", 1)])
     await raw_session.end()
     assert type(raw_session.refused) is kind and words in str(raw_session.refused)
     assert raw_session.replies == {} and raw_session.welcome is None
     other = RawSession(cluster.kv())
-    await other.send(pb.SessionHello(client=2), [get(1, group, b"key")])
+    await other.send(pb.SessionHello(client=2), [get(1, partition_id, b"key")])
     [reply] = await other.answers(1)
     assert values_of(reply) == [None]
     await other.end()
@@ -134,20 +136,20 @@ async def test_a_foreign_client_or_one_without_a_hello_is_refused_and_its_calls_
 async def test_bad_calls_fail_alone_and_the_session_continues(
     cluster: InProcessCluster, raw_session: RawSession
 ) -> None:
-    group = cluster.group_of(b"key")
-    malformed = pb.Call(id=1, group=group, deadline_ms=DEADLINE_MS, write=pb.Write(commands=b"\xc1garbage"))
+    partition_id = cluster.partition_id_of(b"key")
+    malformed = pb.Call(id=1, group=partition_id, deadline_ms=DEADLINE_MS, write=pb.Write(commands=b"\xc1garbage"))
     calls = {
         malformed.id: (malformed, "MalformedFrame"),
-        2: (pb.Call(id=2, group=group, deadline_ms=DEADLINE_MS), "MalformedFrame"),
-        3: (put(3, group, b"key", b"v", 1, deadline_ms=0), "InvalidRequest"),
-        4: (put(4, group, b"k" * 481, b"v", 2), "KeyTooLarge"),
-        5: (put(5, group, b"", b"v", 3), "EmptyKey"),
-        6: (put(6, group, b"key", b"v" * (MIB + 1), 4), "ValueTooLarge"),
-        7: (put(7, group + 1000, b"key", b"v", 5), "NotReady"),  # type: ignore[arg-type]
-        8: (put(8, group, b"key", b"v", -1), "InvalidRequest"),
-        9: (get(9, group, b""), "EmptyKey"),
+        2: (pb.Call(id=2, group=partition_id, deadline_ms=DEADLINE_MS), "MalformedFrame"),
+        3: (put(3, partition_id, b"key", b"v", 1, deadline_ms=0), "InvalidRequest"),
+        4: (put(4, partition_id, b"k" * 481, b"v", 2), "KeyTooLarge"),
+        5: (put(5, partition_id, b"", b"v", 3), "EmptyKey"),
+        6: (put(6, partition_id, b"key", b"v" * (MIB + 1), 4), "ValueTooLarge"),
+        7: (put(7, partition_id + 1000, b"key", b"v", 5), "NotReady"),  # type: ignore[arg-type]
+        8: (put(8, partition_id, b"key", b"v", -1), "InvalidRequest"),
+        9: (get(9, partition_id, b""), "EmptyKey"),
         10: (
-            pb.Call(id=10, group=group, deadline_ms=DEADLINE_MS, page=pb.Page(start=b"k" * 600)),
+            pb.Call(id=10, group=partition_id, deadline_ms=DEADLINE_MS, page=pb.Page(start=b"k" * 600)),
             "KeyTooLarge",
         ),
     }
@@ -157,9 +159,9 @@ async def test_bad_calls_fail_alone_and_the_session_continues(
         number: code for number, (_, code) in calls.items()
     }
     assert all(reply.failure.definite for reply in replies.values())
-    await raw_session.send(calls=[put(20, group, b"key", b"good", 9), get(21, group, b"key")])
+    await raw_session.send(calls=[put(20, partition_id, b"key", b"good", 9), get(21, partition_id, b"key")])
     await raw_session.answers(20, 21)
-    await raw_session.send(calls=[get(22, group, b"key")])
+    await raw_session.send(calls=[get(22, partition_id, b"key")])
     [reply] = await raw_session.answers(22)
     assert values_of(reply) == [b"good"]
     await raw_session.end()
@@ -172,11 +174,11 @@ async def test_a_reply_that_cannot_be_encoded_fails_alone(cluster, raw_session, 
         original(to, number, answer)
 
     monkeypatch.setattr(session, "put_reply", put_reply)
-    group = cluster.group_of(b"key")
-    await raw_session.send(pb.SessionHello(client=77), [put(1, group, b"key", b"v", 1)])
+    partition_id = cluster.partition_id_of(b"key")
+    await raw_session.send(pb.SessionHello(client=77), [put(1, partition_id, b"key", b"v", 1)])
     [reply] = await raw_session.answers(1)
     assert (reply.failure.code, reply.failure.definite) == ("UnknownError", False)
-    await raw_session.send(calls=[get(2, group, b"key")])
+    await raw_session.send(calls=[get(2, partition_id, b"key")])
     assert values_of((await raw_session.answers(2))[0]) == [b"v"]
     await raw_session.end()
 
@@ -191,11 +193,11 @@ async def test_a_client_that_names_no_cluster_is_accepted(cluster: InProcessClus
 async def test_a_session_ends_when_its_client_stops_sending_at_any_moment(
     cluster: InProcessCluster,
 ) -> None:
-    stub, group = cluster.kv(), cluster.group_of(b"key")
+    stub, partition_id = cluster.kv(), cluster.partition_id_of(b"key")
 
     async def brief(number: int) -> bool:
         raw_session = RawSession(stub)
-        await raw_session.send(pb.SessionHello(client=77), [get(i, group, b"key") for i in range(number % 4)])
+        await raw_session.send(pb.SessionHello(client=77), [get(i, partition_id, b"key") for i in range(number % 4)])
         for _ in range(number % 7):
             await asyncio.sleep(0)
         await raw_session.end()
@@ -210,10 +212,10 @@ async def test_answers_too_large_for_one_message_come_in_several(
     cluster: InProcessCluster, raw_session: RawSession
 ) -> None:
     """gRPC refuses a message above its limit, and the stream with it."""
-    group = cluster.group_of(b"large")
-    await raw_session.send(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
+    partition_id = cluster.partition_id_of(b"large")
+    await raw_session.send(pb.SessionHello(client=77), [put(1, partition_id, b"large", b"v" * MIB, 1)])
     await raw_session.answers(1)
-    await raw_session.send(calls=[get(number, group, b"large") for number in range(10, 50)])
+    await raw_session.send(calls=[get(number, partition_id, b"large") for number in range(10, 50)])
     for reply in await raw_session.answers(*range(10, 50)):
         assert values_of(reply) == [b"v" * MIB]
     await raw_session.end()
@@ -222,16 +224,16 @@ async def test_answers_too_large_for_one_message_come_in_several(
 async def test_values_that_make_more_than_a_message_are_refused_or_paged(
     cluster: InProcessCluster, raw_session: RawSession
 ) -> None:
-    group = cluster.group_of(b"large")
-    keys = [key for key in (b"large%d" % i for i in range(400)) if cluster.group_of(key) == group][:20]
+    partition_id = cluster.partition_id_of(b"large")
+    keys = [key for key in (b"large%d" % i for i in range(400)) if cluster.partition_id_of(key) == partition_id][:20]
     await raw_session.send(pb.SessionHello(client=77))
     for number, key in enumerate(keys):
-        await raw_session.send(calls=[put(number, group, key, b"v" * MIB, number + 1)])
+        await raw_session.send(calls=[put(number, partition_id, key, b"v" * MIB, number + 1)])
     await raw_session.answers(*range(20))
-    await raw_session.send(calls=[get(100, group, *keys)])
+    await raw_session.send(calls=[get(100, partition_id, *keys)])
     [reply] = await raw_session.answers(100)
     assert reply.failure.code == "RequestTooLarge" and "ask for fewer" in reply.failure.message
-    page = pb.Call(id=101, group=group, deadline_ms=DEADLINE_MS, page=pb.Page(start=b"large", bytes_max=1 << 30))
+    page = pb.Call(id=101, group=partition_id, deadline_ms=DEADLINE_MS, page=pb.Page(start=b"large", bytes_max=1 << 30))
     await raw_session.send(calls=[page])
     [reply] = await raw_session.answers(101)
     assert reply.page.more and 8 <= len(msgspec.msgpack.decode(reply.page.rows)) <= 16
@@ -248,7 +250,7 @@ async def test_a_client_that_disconnects_leaves_nothing_behind(cluster: InProces
     assert len(runtime._ring_watchers) == watchers + 3
     sessions[0].cancel()
     await sessions[1].end()
-    await sessions[2].send(calls=[get(1, cluster.group_of(b"key"), b"key")])
+    await sessions[2].send(calls=[get(1, cluster.partition_id_of(b"key"), b"key")])
     sessions[2].cancel()
     await until(lambda: len(runtime._ring_watchers) == watchers, "a session outlived its client")
     await until(lambda: runtime.node.open_requests.requests_open == 0, "a request was never answered")
@@ -270,15 +272,19 @@ async def test_a_session_receives_a_changed_ring(cluster: InProcessCluster, raw_
 
 def neighbour(cluster: InProcessCluster, key: bytes) -> bytes:
     """Another key of the same partition."""
-    return next(other for other in (b"n%d" % i for i in range(400)) if cluster.group_of(other) == cluster.group_of(key))
+    return next(
+        other
+        for other in (b"n%d" % i for i in range(400))
+        if cluster.partition_id_of(other) == cluster.partition_id_of(key)
+    )
 
 
 async def test_a_client_that_does_not_read_gets_no_more_values_and_the_memory_of_the_node_is_bounded(
     cluster: InProcessCluster, raw_session: RawSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session, "UNREAD_BYTES_MAX", 8 * MIB)
-    runtime, group = cluster.one, cluster.group_of(b"large")
-    await raw_session.send(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
+    runtime, partition_id = cluster.one, cluster.partition_id_of(b"large")
+    await raw_session.send(pb.SessionHello(client=77), [put(1, partition_id, b"large", b"v" * MIB, 1)])
     await raw_session.answers(1)
     requested = range(10, 110)
     most = 0
@@ -289,7 +295,10 @@ async def test_a_client_that_does_not_read_gets_no_more_values_and_the_memory_of
         return runtime.node.operations["read"] == len(requested) and runtime.node.open_requests.requests_open == 0
 
     await raw_session.send(
-        calls=[*(get(i, group, b"large") for i in requested), put(200, group, neighbour(cluster, b"large"), b"v", 2)]
+        calls=[
+            *(get(i, partition_id, b"large") for i in requested),
+            put(200, partition_id, neighbour(cluster, b"large"), b"v", 2),
+        ]
     )
     await until(answered, "the calls were never answered")
     assert most < 12 * MIB
@@ -298,7 +307,7 @@ async def test_a_client_that_does_not_read_gets_no_more_values_and_the_memory_of
     refusals = [reply.failure for reply in raw_session.replies.values() if reply.failure.code]
     assert all(failure.definite and failure.retryable for failure in refusals)
     assert (await raw_session.answers(200))[0].WhichOneof("body") == "results", "the result of a write is always sent"
-    await raw_session.send(calls=[get(300, group, b"large")])
+    await raw_session.send(calls=[get(300, partition_id, b"large")])
     assert values_of((await raw_session.answers(300))[0]) == [b"v" * MIB]
     await raw_session.end()
     await until(lambda: runtime.unread_bytes == 0, "a session that is over still counts")
@@ -308,16 +317,16 @@ async def test_calls_of_a_client_that_does_not_read_are_not_read(
     cluster: InProcessCluster, raw_session: RawSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session, "UNREAD_BYTES_PAUSE", 2 * MIB)
-    runtime, group = cluster.one, cluster.group_of(b"large")
-    await raw_session.send(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
+    runtime, partition_id = cluster.one, cluster.partition_id_of(b"large")
+    await raw_session.send(pb.SessionHello(client=77), [put(1, partition_id, b"large", b"v" * MIB, 1)])
     await raw_session.answers(1)
     for i in range(10, 110):
-        await raw_session.send(calls=[get(i, group, b"large")])
+        await raw_session.send(calls=[get(i, partition_id, b"large")])
     small = neighbour(cluster, b"large")
     other = RawSession(cluster.kv())  # once it has been answered, the node has read all that it is going to
     await other.send(pb.SessionHello(client=78))
     for i in range(100):
-        await other.send(calls=[get(i, group, small)])
+        await other.send(calls=[get(i, partition_id, small)])
         await other.answers(i)
     assert runtime.node.operations["read"] < 100 + 90 and runtime.unread_bytes < 8 * MIB
     assert all(values_of(reply) == [b"v" * MIB] for reply in await raw_session.answers(*range(10, 110)))
@@ -330,8 +339,8 @@ async def test_more_calls_than_a_message_may_hold_end_the_session(
     cluster: InProcessCluster, raw_session: RawSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session, "CALLS_MAX", 10)
-    group = cluster.group_of(b"key")
-    await raw_session.send(pb.SessionHello(client=77), [put(i, group, b"key", b"v", i) for i in range(1, 12)])
+    partition_id = cluster.partition_id_of(b"key")
+    await raw_session.send(pb.SessionHello(client=77), [put(i, partition_id, b"key", b"v", i) for i in range(1, 12)])
     while await raw_session.receive():
         pass
     assert type(raw_session.refused) is RequestTooLarge and "11 calls in a message" in str(raw_session.refused)
@@ -341,10 +350,10 @@ async def test_more_calls_than_a_message_may_hold_end_the_session(
 async def test_waiting_requests_of_a_disconnected_client_are_dropped(
     cluster: InProcessCluster, raw_session: RawSession
 ) -> None:
-    runtime, group = cluster.one, cluster.group_of(b"large")
-    await raw_session.send(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
+    runtime, partition_id = cluster.one, cluster.partition_id_of(b"large")
+    await raw_session.send(pb.SessionHello(client=77), [put(1, partition_id, b"large", b"v" * MIB, 1)])
     await raw_session.answers(1)
-    await raw_session.send(calls=[get(i, group, b"large") for i in range(10, 60)])
+    await raw_session.send(calls=[get(i, partition_id, b"large") for i in range(10, 60)])
     await until(lambda: runtime.unread_bytes > 4 * MIB, "nothing ever waited")
     reported = runtime.metrics.registry.get_sample_value("kvstore_reply_bytes_unread")
     assert reported == runtime.unread_bytes
@@ -353,7 +362,7 @@ async def test_waiting_requests_of_a_disconnected_client_are_dropped(
 
 
 async def test_sessions_and_failures_are_counted(cluster: InProcessCluster, raw_session: RawSession) -> None:
-    await raw_session.send(pb.SessionHello(client=77), [get(1, cluster.group_of(b"key"), b"")])
+    await raw_session.send(pb.SessionHello(client=77), [get(1, cluster.partition_id_of(b"key"), b"")])
     await raw_session.answers(1)
     await raw_session.end()
     text = cluster.one.metrics.text().decode()

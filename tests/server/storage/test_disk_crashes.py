@@ -8,17 +8,17 @@ from typing import Any
 
 import pytest
 
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, ReplicaSetId
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import (
     HARD_STATE,
     LOG,
     deletion_key,
-    group_metadata_key,
     hard_state_key,
     log_key,
     log_range,
     meta_key,
+    replica_metadata_key,
     value_prefix,
 )
 from kvstore.storage.lmdb_engine import WriteTransaction
@@ -36,7 +36,7 @@ from tests.support.server.disk_writer_fixture import (
 from tests.support.sigkill import last_output
 
 ROOT = Path(__file__).parents[3]
-G = GroupId(1)
+G = ReplicaSetId(1)
 Rows = dict[bytes, bytes]
 
 
@@ -70,7 +70,7 @@ class BatchHistory:
         beside = self.rng.random() < 0.3
         for _ in range(self.rng.choice((1, 1, 2))):
             make = self._flush if beside else self.rng.choice(makers)
-            make(batch, GroupId(self.rng.randint(1, 2)), b"%d" % number)
+            make(batch, ReplicaSetId(self.rng.randint(1, 2)), b"%d" % number)
         self.beside.append(beside)
         self.batches.append(batch)
         self.for_journal.append(batch.is_for_journal)
@@ -78,33 +78,33 @@ class BatchHistory:
         self.rows.append(rows_in(self._engine))
         return batch
 
-    def _append(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
+    def _append(self, batch: DiskBatch, group: ReplicaSetId, mark: bytes) -> None:
         for _ in range(self.rng.randint(1, 3)):
             self._ends[group] += 1
             batch.put_log(log_key(group, Index(self._ends[group])), mark * self.rng.randint(1, 40))
 
-    def _vote(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
+    def _vote(self, batch: DiskBatch, group: ReplicaSetId, mark: bytes) -> None:
         batch.put_log(hard_state_key(group), mark)
 
-    def _flush(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
+    def _flush(self, batch: DiskBatch, group: ReplicaSetId, mark: bytes) -> None:
         for _ in range(self.rng.randint(1, 4)):
             batch.put(value_prefix(group) + b"%d" % self.rng.randint(0, 20), mark * 20)
         batch.delete(value_prefix(group) + b"%d" % self.rng.randint(0, 20))
         batch.put(meta_key(group), mark)
 
-    def _cut(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
+    def _cut(self, batch: DiskBatch, group: ReplicaSetId, mark: bytes) -> None:
         self._ends[group] = max(0, self._ends[group] - self.rng.randint(0, 5))
         batch.delete_log(log_key(group, Index(self._ends[group] + 1)), log_range(group)[1])
         self._append(batch, group, mark)
 
-    def _compact(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
+    def _compact(self, batch: DiskBatch, group: ReplicaSetId, mark: bytes) -> None:
         batch.delete_range(log_range(group)[0], log_key(group, Index(max(0, self._ends[group] - 3))))
-        batch.put(group_metadata_key(group), mark)
+        batch.put(replica_metadata_key(group), mark)
 
-    def _drop(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
+    def _drop(self, batch: DiskBatch, group: ReplicaSetId, mark: bytes) -> None:
         batch.delete_range(*log_range(group))
         batch.delete(hard_state_key(group))
-        batch.put(group_metadata_key(group), mark)
+        batch.put(replica_metadata_key(group), mark)
         batch.put(deletion_key(group), mark)
 
 
@@ -217,7 +217,7 @@ async def test_a_crash_at_any_moment_leaves_what_was_reported(
 ACKNOWLEDGER = """
     import asyncio, sys
     from pathlib import Path
-    from kvstore.core.ids import GroupId, Index
+    from kvstore.core.ids import ReplicaSetId, Index
     from kvstore.server.storage.disk_writer import DiskWriter
     from kvstore.server.storage.journal import Journal
     from kvstore.storage.engine import DiskBatch

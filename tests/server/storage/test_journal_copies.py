@@ -12,7 +12,7 @@ from kvstore.core.errors import StorageFull
 from kvstore.core.ids import Index
 from kvstore.server.storage import disk_writer
 from kvstore.storage.journal import load_position
-from kvstore.storage.keys import group_metadata_key, log_key, log_range, meta_key
+from kvstore.storage.keys import log_key, log_range, meta_key, replica_metadata_key
 from kvstore.storage.lmdb_engine import WriteTransaction
 from kvstore.storage.memory_engine import MemoryEngine
 from tests.support.server.disk_writer_fixture import (
@@ -101,10 +101,10 @@ async def test_the_rows_of_a_refused_copy_are_taken_over_later(
             harness.writer.submit(entry(index, LARGE), index)
             await harness.completed(index)
             await until(lambda: harness.writer._copy_job is None, "the copy does not end")
-    harness.writer.submit(put(group_metadata_key(GROUP)), 3)
+    harness.writer.submit(put(replica_metadata_key(GROUP)), 3)
     await harness.completed(3)
     assert set(harness.errors.values()) == {None} and journal_of(harness).used_bytes == 0
-    assert list(rows_after_a_crash(copied(tmp_path, tmp_path / "copy"))) == [group_metadata_key(GROUP), FIRST, SECOND]
+    assert list(rows_after_a_crash(copied(tmp_path, tmp_path / "copy"))) == [replica_metadata_key(GROUP), FIRST, SECOND]
 
 
 async def test_truncated_and_compacted_entries_do_not_come_back(harness: WriterHarness, tmp_path: Path) -> None:
@@ -114,7 +114,7 @@ async def test_truncated_and_compacted_entries_do_not_come_back(harness: WriterH
         for _ in range(rng.randint(1, 12)):
             key = log_key(GROUP, Index(rng.randint(1, 40)))
             append = put(key, rng.randbytes(rng.randint(1, KIB)))
-            compact = batch_of((start, None, key), (group_metadata_key(GROUP), key, None))
+            compact = batch_of((start, None, key), (replica_metadata_key(GROUP), key, None))
             (batch,) = rng.choices([append, batch_of((key, None, end)), compact], weights=[20, 2, 1])
             submitted += 1
             model.commit(batch)

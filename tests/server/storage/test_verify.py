@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import ConfigError, Unavailable
-from kvstore.core.ids import ClusterId, GroupId, Index, NodeId, Term
+from kvstore.core.ids import ClusterId, Index, NodeId, ReplicaSetId, Term
 from kvstore.core.log_entries import Entry, HardState, LogPosition
 from kvstore.node.leader.rows.row_format import pack_superseded
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, JOURNAL_FILE, MANIFEST_FILE, DataDirectory
@@ -15,25 +15,25 @@ from kvstore.server.storage.verify import FINDINGS_MAX, VerifyReport, verify_dir
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.entry_log import put_hard_state
-from kvstore.storage.group_metadata import GroupMetadata, put_metadata
 from kvstore.storage.keys import (
-    GROUP_METADATA,
     HARD_STATE,
     JOURNAL_POSITION,
     LOG,
+    REPLICA_METADATA,
     deletion_key,
     expiry_key,
-    group_metadata_key,
     hard_state_key,
     history_key,
     log_key,
     meta_key,
     outcome_key,
+    replica_metadata_key,
     value_prefix,
 )
 from kvstore.storage.lmdb_engine import DATA_FILE
+from kvstore.storage.replica_metadata import ReplicaMetadata, put_metadata
 
-GROUP = GroupId(3)
+GROUP = ReplicaSetId(3)
 Change = Callable[[DiskBatch], None]
 
 
@@ -59,7 +59,7 @@ def delete(key: bytes) -> Change:
 def a_life(batch: DiskBatch) -> None:
     """Rows of every table."""
     put_hard_state(batch, GROUP, HardState(Term(2), NodeId("n1")))
-    put_metadata(batch, GROUP, GroupMetadata(1, LogPosition(Term(1), Index(10))))
+    put_metadata(batch, GROUP, ReplicaMetadata(1, LogPosition(Term(1), Index(10))))
     entry_log.append(batch, GROUP, [Entry(Term(2), Index(index), b"payload") for index in range(11, 31)], None)
     batch.put(meta_key(1), with_checksum(b"applied"))
     for number in range(100):
@@ -105,7 +105,7 @@ def test_a_sound_directory(path: Path) -> None:
     ("key", "finding"),
     [
         (hard_state_key(GROUP), "ballots of group 3: group 3: its hard state fails its checksum"),
-        (group_metadata_key(GROUP), "places of group 3: group 3: its metadata fails its checksum"),
+        (replica_metadata_key(GROUP), "places of group 3: group 3: its metadata fails its checksum"),
         (log_key(GROUP, Index(15)), "log entries of group 3, index 15: group 3: log entry 15 fails its checksum"),
         (meta_key(1), "states of data 1, key '': the row fails its checksum"),
         (value_prefix(1) + b"key007", "values of data 1, key 'key007': the row fails its checksum"),
@@ -129,7 +129,7 @@ def test_a_bad_row_of_every_table(path: Path, key: bytes, finding: str) -> None:
         (b"zebra", "row 'zebra': belongs to a table that is unknown to this version"),
         (b"\xff" * 511, "belongs to a table that is unknown"),
         (HARD_STATE + b"abc", "has a key of 4 bytes"),
-        (GROUP_METADATA + b"abcdefgh", "has a key of 9 bytes"),
+        (REPLICA_METADATA + b"abcdefgh", "has a key of 9 bytes"),
         (LOG + b"abc", "has a key of 4 bytes"),
         (value_prefix(1), "has a key of 5 bytes"),
         (expiry_key(1, 7), "has a key of 13 bytes"),
@@ -143,7 +143,7 @@ def test_keys_that_fit_no_table(path: Path, key: bytes, finding: str) -> None:
 def test_an_invalid_body_with_a_valid_checksum(path: Path) -> None:
     change(
         path,
-        put(group_metadata_key(GROUP), with_checksum(b"\xc1")),
+        put(replica_metadata_key(GROUP), with_checksum(b"\xc1")),
         put(hard_state_key(GROUP), with_checksum(b"short")),
     )
     assert [finding.problem.split(": ")[1].split(" cannot")[0] for finding in verify_directory(path).findings] == [
@@ -166,7 +166,7 @@ def test_a_log_that_begins_too_late(path: Path) -> None:
 
 
 def test_rows_of_a_compacted_log_that_are_still_there_are_no_finding(path: Path) -> None:
-    change(path, lambda batch: put_metadata(batch, GROUP, GroupMetadata(1, LogPosition(Term(2), Index(25)))))
+    change(path, lambda batch: put_metadata(batch, GROUP, ReplicaMetadata(1, LogPosition(Term(2), Index(25)))))
     assert verify_directory(path).is_intact
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvstore.core.errors import KeyTooLarge, OutcomeUnknown, StorageFull, Unavailable
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, ReplicaSetId
 from kvstore.server.storage.journal import Journal
 from kvstore.server.storage.write_jobs import Job, route
 from kvstore.storage.engine import DiskBatch
@@ -18,10 +18,10 @@ from kvstore.storage.keys import (
     HARD_STATE,
     JOURNAL_POSITION,
     LOG,
-    group_metadata_key,
     log_key,
     log_range,
     meta_key,
+    replica_metadata_key,
     value_prefix,
 )
 from kvstore.storage.lmdb_engine import LmdbEngine, WriteTransaction
@@ -42,7 +42,7 @@ from tests.support.server.disk_writer_fixture import (
 from tests.support.server.real_nodes import until
 
 ROOT = Path(__file__).parents[3]
-G = GroupId(1)
+G = ReplicaSetId(1)
 Rows = dict[bytes, bytes]
 
 
@@ -87,11 +87,11 @@ async def test_everything_else_takes_the_journals_rows_along(harness: WriterHarn
     harness.writer.submit(entry(2), 2)
     await harness.completed(2)
     compaction = batch_of(
-        (log_range(G)[0], None, log_key(G, Index(2))), (group_metadata_key(G), b"cut at 1", None), urgent=True
+        (log_range(G)[0], None, log_key(G, Index(2))), (replica_metadata_key(G), b"cut at 1", None), urgent=True
     )
     harness.writer.submit(compaction, 3)
     await harness.completed(3)
-    assert rows_in(harness.engine) == {log_key(G, Index(2)): b"entry", group_metadata_key(G): b"cut at 1"}
+    assert rows_in(harness.engine) == {log_key(G, Index(2)): b"entry", replica_metadata_key(G): b"cut at 1"}
     assert harness.engine.deferred_bytes == journal_of(harness).used_bytes == 0 and not journal_of(harness).pending
 
 
@@ -241,7 +241,7 @@ async def test_no_batch_overtakes_a_journal_that_cannot_be_handed_over(
             raise StorageFull("no room for what the journal holds")
         real(transaction, batch, *more, **options)
 
-    deleting = batch_of((log_key(G, Index(1)), None, None), (group_metadata_key(G), None, None))
+    deleting = batch_of((log_key(G, Index(1)), None, None), (replica_metadata_key(G), None, None))
     harness.writer.submit(entry(1), 1)
     await harness.completed(1)
     with monkeypatch.context() as patch:
@@ -260,7 +260,7 @@ def some_batch(rng: Random) -> DiskBatch:
     batch = DiskBatch()
     batch.urgent = rng.random() < 0.3
     for _ in range(rng.randint(1, 3)):
-        group, index = GroupId(rng.randint(1, 2)), rng.randint(1, 30)
+        group, index = ReplicaSetId(rng.randint(1, 2)), rng.randint(1, 30)
         size = rng.choice((10, 1_000, 6_000)) if not batch.urgent else 10
         match rng.randint(0, 5):
             case 0 | 1:
@@ -268,7 +268,7 @@ def some_batch(rng: Random) -> DiskBatch:
             case 2 | 3:
                 batch.put(value_prefix(group) + b"%d" % rng.randint(0, 60), b"%d" % rng.randint(0, 9) * size)
             case 4:
-                batch.put(group_metadata_key(group), b"%d" % rng.randint(0, 9) * size)
+                batch.put(replica_metadata_key(group), b"%d" % rng.randint(0, 9) * size)
             case _ if rng.random() < 0.5:
                 batch.delete_log(log_key(group, Index(index)), log_range(group)[1])
             case _:
@@ -296,7 +296,7 @@ async def test_after_a_failed_append_nothing_is_written_any_more(
         harness.writer.submit(batch, 2)
         await harness.completed(2)
     for ticket, later in enumerate(
-        (entry(3), put(group_metadata_key(G), urgent=True), put(meta_key(1), urgent=True)), 3
+        (entry(3), put(replica_metadata_key(G), urgent=True), put(meta_key(1), urgent=True)), 3
     ):
         harness.writer.submit(later, ticket)
         await harness.completed(ticket)
@@ -314,7 +314,7 @@ async def test_an_injected_fault_stops_the_journal_too(
     harness.writer.submit(entry(1), 1)
     await harness.completed(1)
     harness.writer.submit(entry(2), 2)
-    harness.writer.submit(put(group_metadata_key(G)), 3)
+    harness.writer.submit(put(replica_metadata_key(G)), 3)
     await harness.completed(3)
     assert harness.errors == {1: OutcomeUnknown, 2: Unavailable, 3: Unavailable}
     assert not journal_of(harness).pending and rows_in(harness.engine) == {}

@@ -27,7 +27,7 @@ class Checked:
         assert cluster.run_for(30 * SECOND, lambda: all(each.node and each.node.is_ready for each in self.machines))
         self.call(self.machines[0], CreateKeyspaceRequest(Settings("one", mode, 3, 1)))
         cluster.run_for(SECOND)
-        self.group = cluster.ring.partition_of("one", b"k").group
+        self.partition_id = cluster.ring.partition_of("one", b"k").id
 
     def call(self, machine, request):
         answers = []
@@ -37,4 +37,4 @@ class Checked:
 
     def write(self, sequence, kind=Kind.PUT, key=b"k"):
         value = b"v" if kind is Kind.PUT else b""
-        return WriteRequest(self.group, encode(batch_of(7, 0, [Command(sequence, kind.value, key, value)])))
+        return WriteRequest(self.partition_id, encode(batch_of(7, 0, [Command(sequence, kind.value, key, value)])))

@@ -41,7 +41,7 @@ def failure_of(error: KvError) -> pb.Failure:
 
 
 @dataclass
-class FakeGroup:
+class FakePartition:
     """The state of one partition, shared by all its replicas."""
 
     number: int
@@ -145,7 +145,7 @@ class FakeCluster:
         self.nodes = {f"n{i}": FakeNode(f"n{i}", f"10.0.0.{i}:7401") for i in range(1, nodes + 1)}
         self.epoch = 1
         self.timeline, self.cluster = TIMELINE, CLUSTER
-        self.groups: dict[int, FakeGroup] = {}
+        self.partitions: dict[int, FakePartition] = {}
         self.forgotten: list[str] = []
         """Offline leaders."""
         self.keyspaces: dict[str, ring_pb2.RingKeyspace] = {}
@@ -173,30 +173,30 @@ class FakeCluster:
         )  # fmt: skip
         names = list(self.nodes)
         for number in range(partitions):
-            group = next(self._group_numbers)
+            partition_id = next(self._group_numbers)
             first = number % len(names)
             replicas = (names[first:] + names[:first])[:3]
-            self.groups[group] = FakeGroup(group, replicas, replicas[0])
-            keyspace.partitions.add(group=group, replicas=replicas)
+            self.partitions[partition_id] = FakePartition(partition_id, replicas, replicas[0])
+            keyspace.partitions.add(group=partition_id, replicas=replicas)
         self.keyspaces[name] = keyspace
         self.epoch += 1
         return keyspace
 
     def drop_keyspace(self, name: str) -> None:
         for partition in self.keyspaces.pop(name).partitions:
-            del self.groups[partition.group]
+            del self.partitions[partition.group]
         self.epoch += 1
 
-    def group_of(self, key: bytes, keyspace: str = "default") -> FakeGroup:
+    def partition_of(self, key: bytes, keyspace: str = "default") -> FakePartition:
         partitions = self.keyspaces[keyspace].partitions
-        return self.groups[partitions[partition_of(key, len(partitions), self.keyspaces[keyspace].hash_tags)].group]
+        return self.partitions[partitions[partition_of(key, len(partitions), self.keyspaces[keyspace].hash_tags)].group]
 
     def leader_of(self, key: bytes) -> FakeNode:
-        return self.nodes[self.group_of(key).leader]
+        return self.nodes[self.partition_of(key).leader]
 
     def keys_of_group(self, number: int, count: int) -> list[bytes]:
         keys = (f"key:{i}".encode() for i in range(100_000))
-        found = (key for key in keys if self.group_of(key).number == number)
+        found = (key for key in keys if self.partition_of(key).number == number)
         return [next(found) for _ in range(count)]
 
     def ring(self) -> ring_pb2.Ring:
@@ -207,7 +207,7 @@ class FakeCluster:
             copy = ring.keyspaces.add()
             copy.CopyFrom(keyspace)
             for partition in copy.partitions:
-                partition.leader = self.groups[partition.group].leader
+                partition.leader = self.partitions[partition.group].leader
         return ring
 
     def publish(self, *names: str) -> None:
@@ -218,7 +218,7 @@ class FakeCluster:
                     link.push(pb.SessionReply(ring=self.ring()))
 
     def move_leader(self, group: int, to: str, publish: bool = True) -> None:
-        self.groups[group].leader = to
+        self.partitions[group].leader = to
         if publish:
             self.publish()
 
@@ -246,34 +246,36 @@ class FakeCluster:
             decided = node.always(call)
             if decided is not False:
                 return decided  # type: ignore[return-value]
-        group = self.groups.get(call.group)
-        if group is None:
+        partition = self.partitions.get(call.group)
+        if partition is None:
             return WrongPartition(f"no group {call.group} here")
         follower_read = call.read.level == pb.READ_LEVEL_FOLLOWER or call.page.level == pb.READ_LEVEL_FOLLOWER
-        if group.leader != node.name and not follower_read:
-            return NotLeader(f"{node.name} does not lead group {call.group}", leader=group.leader or None)
-        return self.execute(node, group, call)
+        if partition.leader != node.name and not follower_read:
+            return NotLeader(f"{node.name} does not lead group {call.group}", leader=partition.leader or None)
+        return self.execute(node, partition, call)
 
-    def execute(self, node: FakeNode, group: FakeGroup, call: pb.Call) -> pb.Reply:
-        reply = pb.Reply(receipt=pb.Receipt(mode="leader", group=group.number, term=1, node=node.name, acknowledged=3))
+    def execute(self, node: FakeNode, partition: FakePartition, call: pb.Call) -> pb.Reply:
+        reply = pb.Reply(
+            receipt=pb.Receipt(mode="leader", group=partition.number, term=1, node=node.name, acknowledged=3)
+        )
         kind = call.WhichOneof("body")
         if kind == "write":
-            reply.results = encode(shortest(group.write(call.write.commands)))
+            reply.results = encode(shortest(partition.write(call.write.commands)))
         elif kind == "read":
-            rows = group.rows_at(call.read.as_of)
+            rows = partition.rows_at(call.read.as_of)
             reply.versions = msgspec.msgpack.encode([rows.get(key) for key in call.read.keys])
         elif kind == "page":
-            reply.page.CopyFrom(page_of(group, call.page))
+            reply.page.CopyFrom(page_of(partition, call.page))
         elif kind == "history":
-            reply.page.CopyFrom(history_of(group, call.history))
+            reply.page.CopyFrom(history_of(partition, call.history))
         else:
-            found = group.answers.get((call.outcome.client, call.outcome.sequence))
+            found = partition.answers.get((call.outcome.client, call.outcome.sequence))
             reply.outcome = msgspec.msgpack.encode(None if found is None else (found.status, found.stamp))
         return reply
 
 
-def page_of(group: FakeGroup, page: pb.Page) -> pb.PageReply:
-    found = group.rows_at(page.as_of)
+def page_of(partition: FakePartition, page: pb.Page) -> pb.PageReply:
+    found = partition.rows_at(page.as_of)
     keys = sorted(key for key in found if key >= page.start and (not page.end or key < page.end))
     rows: list[tuple[bytes, int, bytes]] = []
     size = 0
@@ -286,11 +288,11 @@ def page_of(group: FakeGroup, page: pb.Page) -> pb.PageReply:
     return pb.PageReply(rows=msgspec.msgpack.encode(rows), more=len(rows) < len(keys))
 
 
-def history_of(group: FakeGroup, requested: pb.History) -> pb.PageReply:
+def history_of(partition: FakePartition, requested: pb.History) -> pb.PageReply:
     """Two versions a page."""
     past = [
         (stamp, value, 0)
-        for stamp, key, value in reversed(group.log)
+        for stamp, key, value in reversed(partition.log)
         if key == requested.key and (not requested.before or stamp < requested.before)
     ]
     page = past[: min(2, requested.limit)]
@@ -465,5 +467,5 @@ class FakeTransport:
 
     async def transfer_leader(self, request: admin_pb2.TransferLeaderRequest, timeout_s: float) -> None:
         await self._admin()
-        group = self.cluster.groups[request.group]
+        group = self.cluster.partitions[request.group]
         group.leader = request.to or group.replicas[1]

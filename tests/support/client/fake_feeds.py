@@ -12,9 +12,9 @@ class FeedCluster(FakeCluster):
 
     def __init__(self, nodes: int = 3, partitions: int = 4) -> None:
         super().__init__(nodes, partitions)
-        self.logs: dict[int, list[list[FeedChange]]] = {number: [] for number in self.groups}
+        self.logs: dict[int, list[list[FeedChange]]] = {number: [] for number in self.partitions}
         """For each group, the batches of writes in log order."""
-        self.begins = dict.fromkeys(self.groups, 0)
+        self.begins = dict.fromkeys(self.partitions, 0)
         """The number of compacted entries of each log."""
         self.behind_ms = 0
         self.changes_per_reply = 1_000
@@ -22,15 +22,15 @@ class FeedCluster(FakeCluster):
 
     def write(self, *pairs: tuple[bytes, bytes | None]) -> None:
         """Write some keys of one partition together; None deletes."""
-        group, changes = self.group_of(pairs[0][0]), []
+        partition_id, changes = self.partition_of(pairs[0][0]), []
         for key, value in pairs:
-            group.stamp += 1
-            changes.append(FeedChange(key, group.stamp, value, 0, 7, group.stamp))
+            partition_id.stamp += 1
+            changes.append(FeedChange(key, partition_id.stamp, value, 0, 7, partition_id.stamp))
             if value is None:
-                group.rows.pop(key, None)
+                partition_id.rows.pop(key, None)
             else:
-                group.rows[key] = (group.stamp, value)
-        self.logs[group.number].append(changes)
+                partition_id.rows[key] = (partition_id.stamp, value)
+        self.logs[partition_id.number].append(changes)
         parked, self._parked = self._parked, []
         for node, call in parked:
             self._send(node, call)
@@ -54,7 +54,7 @@ class FeedCluster(FakeCluster):
     def serve(self, node: FakeNode, call: pb.Call) -> Answer:
         if not call.HasField("feed"):
             return super().serve(node, call)
-        group, log = self.groups[call.group], self.logs[call.group]
+        group, log = self.partitions[call.group], self.logs[call.group]
         if group.leader != node.name:
             return NotLeader(f"{node.name} does not lead", leader=group.leader)
         at = decode_context(call.feed.after).get(0, 0) if call.feed.after else len(log)

@@ -12,7 +12,7 @@ from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.transaction_messages import CommitRequest, LockRequest, PrepareRequest, Release, decode_any, digest_of
 from kvstore.v1 import kv_pb2 as pb
-from tests.support.client.fake_cluster import Answer, FakeCluster, FakeGroup, FakeNode, page_of
+from tests.support.client.fake_cluster import Answer, FakeCluster, FakeNode, FakePartition, page_of
 
 
 @dataclass
@@ -60,22 +60,22 @@ class TransactionalCluster(FakeCluster):
 
     def put(self, key: bytes, value: bytes, keyspace: str = "default") -> None:
         """Write as another client."""
-        group = self.group_of(key, keyspace)
+        partition_id = self.partition_of(key, keyspace)
         self.now += 1
-        group.rows[key] = (self.now, value)
-        group.log.append((self.now, key, value))
+        partition_id.rows[key] = (self.now, value)
+        partition_id.log.append((self.now, key, value))
 
     def delete(self, key: bytes) -> None:
         """Delete as another client."""
-        group = self.group_of(key)
+        partition_id = self.partition_of(key)
         self.now += 1
-        del group.rows[key]
-        group.log.append((self.now, key, None))
+        del partition_id.rows[key]
+        partition_id.log.append((self.now, key, None))
 
-    def execute(self, node: FakeNode, group: FakeGroup, call: pb.Call) -> pb.Reply:
+    def execute(self, node: FakeNode, partition: FakePartition, call: pb.Call) -> pb.Reply:
         if call.WhichOneof("body") == "write":
-            return self._write(node, group, call)
-        reply = super().execute(node, group, call)
+            return self._write(node, partition, call)
+        reply = super().execute(node, partition, call)
         reply.receipt.stamp = self.now
         return reply
 
@@ -89,26 +89,26 @@ class TransactionalCluster(FakeCluster):
                 return error
         return super().serve(node, call)
 
-    def _write(self, node: FakeNode, group: FakeGroup, call: pb.Call) -> pb.Reply:
+    def _write(self, node: FakeNode, partition: FakePartition, call: pb.Call) -> pb.Reply:
         batch = decode_any(call.write.commands)
         if not isinstance(batch, PrepareRequest | CommitRequest | Release):
-            group.stamp = self.now
-            reply = super().execute(node, group, call)
-            self.now = group.stamp
+            partition.stamp = self.now
+            reply = super().execute(node, partition, call)
+            self.now = partition.stamp
             return reply
         name = (batch.client, batch.sequence)
         self.ended.append(batch)
         self.locks.release(name)
-        reply = pb.Reply(receipt=pb.Receipt(mode="leader", group=group.number, node=node.name, stamp=self.now))
+        reply = pb.Reply(receipt=pb.Receipt(mode="leader", group=partition.number, node=node.name, stamp=self.now))
         if isinstance(batch, Release):
             return reply
-        if name not in group.answers:
-            group.answers[name] = self._end(group, batch)
-        reply.results = encode([group.answers[name]])
+        if name not in partition.answers:
+            partition.answers[name] = self._end(partition, batch)
+        reply.results = encode([partition.answers[name]])
         return reply
 
-    def _end(self, group: FakeGroup, batch: PrepareRequest | CommitRequest) -> Result:
-        shares = [(group, batch)] if isinstance(batch, PrepareRequest) else self._shares(batch)
+    def _end(self, partition: FakePartition, batch: PrepareRequest | CommitRequest) -> Result:
+        shares = [(partition, batch)] if isinstance(batch, PrepareRequest) else self._shares(batch)
         for place, share in shares:
             found = judged(place, share)
             if found is not None:
@@ -121,35 +121,36 @@ class TransactionalCluster(FakeCluster):
                     return refusal
         return Result(Status.WRITTEN, self.now)
 
-    def _shares(self, commit: CommitRequest) -> list[tuple[FakeGroup, PrepareRequest]]:
+    def _shares(self, commit: CommitRequest) -> list[tuple[FakePartition, PrepareRequest]]:
         return [
-            (self.groups[group], msgspec.msgpack.decode(data, type=PrepareRequest)) for group, data in commit.shares
+            (self.partitions[partition_id], msgspec.msgpack.decode(data, type=PrepareRequest))
+            for partition_id, data in commit.shares
         ]
 
-    def _apply(self, group: FakeGroup, command: Command) -> Result | None:
+    def _apply(self, partition: FakePartition, command: Command) -> Result | None:
         if command.kind == Kind.DELETE:
-            if group.rows.pop(command.key, None) is not None:
-                group.log.append((self.now, command.key, None))
+            if partition.rows.pop(command.key, None) is not None:
+                partition.log.append((self.now, command.key, None))
             return None
         value: object = command.value
         if command.kind == Kind.UPDATE:
-            value = value_after(group.rows.get(command.key, (0, None))[1], command.value, self.now, 1 << 20)
+            value = value_after(partition.rows.get(command.key, (0, None))[1], command.value, self.now, 1 << 20)
             if not isinstance(value, bytes):
                 return Result(value.status, 0, context=command.key)  # type: ignore[union-attr]
         assert isinstance(value, bytes)
-        group.rows[command.key] = (self.now, value)
-        group.log.append((self.now, command.key, value))
+        partition.rows[command.key] = (self.now, value)
+        partition.log.append((self.now, command.key, value))
         return None
 
 
-def judged(group: FakeGroup, share: PrepareRequest) -> int | None:
+def judged(partition: FakePartition, share: PrepareRequest) -> int | None:
     """Return the position of the first check that fails; None if all hold."""
-    stamps = {key: stamp for key, (stamp, _) in group.rows.items()}
+    stamps = {key: stamp for key, (stamp, _) in partition.rows.items()}
     for place, check in enumerate(share.checks):
         if stamps.get(check.key, 0) != check.stamp:
             return place
     for place, what in enumerate(share.ranges, len(share.checks)):
-        rows = msgspec.msgpack.decode(page_of(group, pb.Page(start=what.start, end=what.end)).rows)
+        rows = msgspec.msgpack.decode(page_of(partition, pb.Page(start=what.start, end=what.end)).rows)
         if digest_of((key, stamp) for key, stamp, _ in rows) != what.digest:
             return place
     for place, command in enumerate(share.commands, len(share.checks) + len(share.ranges)):

@@ -71,8 +71,8 @@ class SimulatedWorld(World):
         """Yield each node with its stored record of a key. A leader keeps expired values as history."""
         if self.kind.mode != "leader":
             for machine in self._machines:
-                group = machine.node.ring.partition_of(KEYSPACE, key.encode()).group
-                if partition := machine.node.replicas.partition(group):
+                partition_id = machine.node.ring.partition_of(KEYSPACE, key.encode()).id
+                if partition := machine.node.replicas.partition(partition_id):
                     yield machine.name, partition.state.record(key.encode())
 
     async def restart(self, rng):

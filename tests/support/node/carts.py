@@ -6,7 +6,7 @@ import msgspec
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, encode_context
 from kvstore.core.commands import Command, CommandBatch, Kind, encode
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.config import LeaderlessConfig, StorageConfig
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, Found, ReadRequest, WriteRequest, Written
 from kvstore.placement.keyspaces import Settings
@@ -30,8 +30,8 @@ class Carts(SteppedCluster):
         assert isinstance(self.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
         self.run(300)
 
-    def group(self, key: bytes = b"k") -> GroupId:
-        return GroupId(self.group_of(key, "carts"))
+    def partition_id(self, key: bytes = b"k") -> PartitionId:
+        return PartitionId(self.partition_id_of(key, "carts"))
 
     def write(
         self, at: NodeId, key: bytes, value: bytes | None, context: dict[int, int] | None = None, **more: int
@@ -48,10 +48,10 @@ class Carts(SteppedCluster):
         seen = encode_context(context) if context is not None else b""
         command = Command(self.sequence, kind.value, key, value or b"", 0, 0, seen)
         data = encode(CommandBatch(77, 0, False, [command]))
-        return self.answer(at, WriteRequest(self.group(key), data, **more))
+        return self.answer(at, WriteRequest(self.partition_id(key), data, **more))
 
     def try_to_read(self, at: NodeId, key: bytes, **more: int) -> object:
-        return self.answer(at, ReadRequest(self.group(key), [key], **more))
+        return self.answer(at, ReadRequest(self.partition_id(key), [key], **more))
 
     def read(self, at: NodeId, key: bytes, **more: int) -> Versions:
         answer = self.try_to_read(at, key, **more)
@@ -60,6 +60,6 @@ class Carts(SteppedCluster):
         return decode(record) if record else EMPTY_VERSIONS
 
     def records(self, name: NodeId, key: bytes = b"k") -> bytes:
-        host = self.nodes[name].replicas.leaderless_partition(self.group(key))
+        host = self.nodes[name].replicas.leaderless_partition(self.partition_id(key))
         assert host is not None, f"{name} holds no replica"
         return host.state.record(key)

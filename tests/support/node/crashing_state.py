@@ -12,8 +12,8 @@ from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import PartitionRow
 from kvstore.storage.memory_engine import MemoryEngine
+from kvstore.storage.replica_metadata import PartitionRow
 
 GROUP = 1
 PARTITION = 2

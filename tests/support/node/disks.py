@@ -1,6 +1,6 @@
 """Inspects and damages what a stepped node has stored."""
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import STATE_TABLES, table_range
@@ -8,17 +8,17 @@ from kvstore.storage.memory_engine import MemoryEngine
 from tests.support.node.three_nodes import SteppedCluster
 
 
-def groups_of(cluster: SteppedCluster, keyspace: str, by: NodeId) -> list[GroupId]:
+def partition_ids_of(cluster: SteppedCluster, keyspace: str, by: NodeId) -> list[PartitionId]:
     ring = cluster.nodes[by].ring
     assert ring is not None
-    return [partition.group for partition in ring.keyspace(keyspace).partitions]
+    return [partition.id for partition in ring.keyspace(keyspace).partitions]
 
 
-def flip(cluster: SteppedCluster, name: NodeId, group: GroupId, table: bytes, end: bytes = b"") -> bytes:
+def flip(cluster: SteppedCluster, name: NodeId, group: PartitionId, table: bytes, end: bytes = b"") -> bytes:
     """Flip a bit in a row whose key ends so; its key in the engine."""
     host = cluster.nodes[name].replicas.get(group)
     assert host is not None
-    data = host.data_id if isinstance(host, LeaderPartition) else host.group_metadata.data_id
+    data = host.data_id if isinstance(host, LeaderPartition) else host.replica_metadata.data_id
     rows = [row for row in cluster.engines[name].scan(*table_range(table, data)) if row[0].endswith(end)]
     key, row = rows[0]
     batch = DiskBatch()

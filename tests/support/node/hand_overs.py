@@ -4,7 +4,6 @@ import msgspec
 
 from kvstore.core.causality import encode_context
 from kvstore.core.change_feed import decode_changes
-from kvstore.core.ids import GroupId
 from kvstore.core.session_token import LOG
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest, Found, ReadLevel, ReadRequest
@@ -26,8 +25,8 @@ def metadata(cluster):
     return max((node.replicas.metadata for node in cluster.nodes.values()), key=lambda each: each.epoch)
 
 
-def carriers(cluster, key=KEY):
-    return {node.replicas.raft_group(cluster.group_of(key)).group for node in cluster.nodes.values()}
+def raft_groups(cluster, key=KEY):
+    return {node.replicas.raft_group(cluster.partition_id_of(key)).id for node in cluster.nodes.values()}
 
 
 def write(cluster, request):
@@ -43,7 +42,7 @@ def write(cluster, request):
 
 def read(cluster, name, key=KEY, after=0):
     position = encode_context({LOG: after}) if after else b""
-    answer = cluster.answer(name, ReadRequest(cluster.group_of(key), [key], ReadLevel.FOLLOWER, after=position))
+    answer = cluster.answer(name, ReadRequest(cluster.partition_id_of(key), [key], ReadLevel.FOLLOWER, after=position))
     assert isinstance(answer, Found) and answer.receipt.node == name, answer
     (version,) = msgspec.msgpack.decode(answer.versions)
     return version and version[1]
@@ -71,6 +70,6 @@ def run_until_stage(cluster, stage):
 
 
 def changes(cluster, position, key=KEY, keyspace="default"):
-    found = write(cluster, FeedRequest(GroupId(cluster.group_of(key, keyspace)), position))
+    found = write(cluster, FeedRequest(cluster.partition_id_of(key, keyspace), position))
     assert isinstance(found, FeedFound)
     return [change.value for _, together in decode_changes(found.feed) for change in together], found.position

@@ -23,7 +23,7 @@ class Moving:
         self.db = self.client.keyspace("moving")
         self.cluster.sleep(0.2)
         (partition,) = self.ring.keyspace("moving").partitions
-        self.group, self.old = partition.group, list(partition.replicas)
+        self.partition_id, self.old = partition.id, list(partition.replicas)
         self.spare = [name for name in self.cluster.nodes if name not in self.old]
 
     def __enter__(self):
@@ -40,12 +40,12 @@ class Moving:
 
     @property
     def step(self):
-        change = self.ring.replica_set(self.group).change
+        change = self.ring.replica_set(self.partition_id).change
         return change and change.present_step.name
 
     @property
     def replicas(self):
-        return list(self.ring.replica_set(self.group).replicas)
+        return list(self.ring.replica_set(self.partition_id).replicas)
 
     def node(self, name):
         machine = self.simulator.machines[name]
@@ -53,7 +53,7 @@ class Moving:
         return machine.node
 
     def host(self, name):
-        return self.node(name).replicas.causal_partition(self.group)
+        return self.node(name).replicas.causal_partition(self.partition_id)
 
     def values_on(self, name, key):
         record = self.host(name).state.record(key.encode())
@@ -82,7 +82,7 @@ class Moving:
         return answers[0]
 
     def begin(self, *replicas):
-        self.request(ChangeReplicasRequest(self.group, replicas))
+        self.request(ChangeReplicasRequest(self.partition_id, replicas))
 
     def cancel(self):
         self.begin()

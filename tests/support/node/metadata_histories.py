@@ -52,5 +52,5 @@ def _next_change(rng, state, name):
             return plan_in_groups(state, settings, if_absent=False)
         return CreateKeyspace(settings, tuple(tuple(rng.sample(NAMES, 3)) for _ in range(settings.partitions)))
     if keyspace.settings.mode == "leader" and state.groups and state.hand_over is None and rng.random() < 0.5:
-        return BeginHandOver(rng.choice(keyspace.partitions).group, rng.choice(state.groups).id)
+        return BeginHandOver(rng.choice(keyspace.partitions).id, rng.choice(state.groups).id)
     return DropKeyspace(name)

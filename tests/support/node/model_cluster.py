@@ -121,7 +121,7 @@ class ModelCluster:
         assert max(receiving.values(), default=0) <= MOVES_PER_NODE_MAX
         for node in change.arriving:
             self.copied[node] += sum(
-                size for each, size in self._partitions() if (each.carrier or each.group) == change.group
+                size for each, size in self._partitions() if (each.shared_group or each.id) == change.replica_set_id
             )
 
     def _check_layout(self):
@@ -131,14 +131,16 @@ class ModelCluster:
             for each in keyspace.partitions:
                 rows.append(each.replicas)
                 assert resize or len(each.replicas) >= keyspace.settings.replicas, f"{keyspace.name} lacks a replica"
-                assert each.carrier or len(each.replicas) <= keyspace.settings.replicas, "quorums would not intersect"
+                assert each.shared_group or len(each.replicas) <= keyspace.settings.replicas, (
+                    "quorums would not intersect"
+                )
         gone = {node.id for node in self.metadata.nodes if node.standing is MembershipState.GONE}
         assert gone.isdisjoint(node for row in rows for node in row), "a node that is gone has a replica"
 
     def _partitions(self):
         for keyspace in self.metadata.keyspaces:
             for each in keyspace.partitions:
-                yield each, self.uneven_sizes.get(each.group, self.sizes[keyspace.id])
+                yield each, self.uneven_sizes.get(each.id, self.sizes[keyspace.id])
 
     def held(self, keyspace=None):
         """Return the bytes on each node, or its partitions of one keyspace."""
@@ -150,7 +152,9 @@ class ModelCluster:
         return {node.id: str(node.standing) for node in self.metadata.nodes}
 
     def moves(self):
-        return [each for each in self.begun if each.group != METADATA_GROUP and (each.arriving or each.leaving)]
+        return [
+            each for each in self.begun if each.replica_set_id != METADATA_GROUP and (each.arriving or each.leaving)
+        ]
 
     def _report(self):
         up = [node for node in self.metadata.nodes if node.is_member and node.id not in self.down]

@@ -6,7 +6,7 @@ import msgspec
 
 from kvstore.core.causality import Versions, decode
 from kvstore.core.commands import Command, Kind, batch_of, encode
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests.messages import Found, ReadRequest, WriteRequest
 from tests.support.node.three_nodes import SteppedCluster
@@ -25,20 +25,20 @@ def answer(moving, name, request):
     return answers[0]
 
 
-def put(cluster: SteppedCluster, group: GroupId, value: bytes, key: bytes = b"k", **more: Any) -> WriteRequest:
+def put(cluster: SteppedCluster, group: PartitionId, value: bytes, key: bytes = b"k", **more: Any) -> WriteRequest:
     cluster.sequence += 1
     batch = batch_of(77, 0, [Command(cluster.sequence, Kind.PUT.value, key, value)])
     return WriteRequest(group, encode(batch), **more)
 
 
-def known(cluster: SteppedCluster, node: NodeId, group: GroupId, key: bytes = b"k") -> Versions:
+def known(cluster: SteppedCluster, node: NodeId, group: PartitionId, key: bytes = b"k") -> Versions:
     answer = cluster.answer(node, ReadRequest(group, [key]))
     assert isinstance(answer, Found), answer
     (record,) = msgspec.msgpack.decode(answer.versions)
     return decode(record) if record else Versions({})
 
 
-def host(cluster: SteppedCluster, node: NodeId, group: GroupId) -> MultileaderPartition:
-    found = cluster.nodes[node].replicas.multileader_partition(group)
+def host(cluster: SteppedCluster, node: NodeId, partition_id: PartitionId) -> MultileaderPartition:
+    found = cluster.nodes[node].replicas.multileader_partition(partition_id)
     assert found is not None
     return found

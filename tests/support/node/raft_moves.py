@@ -30,7 +30,7 @@ def founded(count=4, replicas=3, *, single_groups=False, values=20, mode="leader
 
 
 def replicas(cluster):
-    return metadata(cluster).ring().place_of(cluster.group_of(KEY)).partition.replicas
+    return metadata(cluster).ring().place_of(cluster.partition_id_of(KEY)).partition.replicas
 
 
 def others(cluster):
@@ -38,11 +38,11 @@ def others(cluster):
 
 
 def raft_of(cluster, name=None):
-    return cluster.nodes[name or cluster.leader_of(KEY)].replicas.raft_group(cluster.group_of(KEY)).raft
+    return cluster.nodes[name or cluster.leader_of(KEY)].replicas.raft_group(cluster.partition_id_of(KEY)).raft
 
 
 def begin(cluster, after, group=None):
-    request = ChangeReplicasRequest(cluster.group_of(KEY) if group is None else group, tuple(after))
+    request = ChangeReplicasRequest(cluster.partition_id_of(KEY) if group is None else group, tuple(after))
     assert isinstance(write(cluster, request), AdminResult)
 
 

@@ -4,7 +4,7 @@ from kvstore.core.commands import Status, decode_results, encode
 from kvstore.node.requests.messages import Failure, WriteRequest
 
 
-def begin_write(cluster, node, group, batch, **options):
+def begin_write(cluster, node, partition_id, batch, **options):
     """Send a batch. Return a list that gets the answer, as the name of its error or of its status."""
     answers = []
 
@@ -13,7 +13,7 @@ def begin_write(cluster, node, group, batch, **options):
             is_failure = isinstance(answer, Failure)
             answers.append(answer.code if is_failure else Status(decode_results(answer.results)[0].status).name)
 
-    request = WriteRequest(group, encode(batch), **options)
+    request = WriteRequest(partition_id, encode(batch), **options)
     cluster._machine(node).request(cluster._cluster.new_handle(), request, 3_000, on_answer)
     return answers
 

@@ -3,23 +3,23 @@
 import pytest
 
 from kvstore.core.hybrid_clock import COUNTER_BITS
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import RaftGroupId
 from kvstore.core.log_entries import Entry
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import (
-    GroupMetadata,
+from kvstore.storage.memory_engine import MemoryEngine
+from kvstore.storage.replica_metadata import (
+    ReplicaMetadata,
     delete_partition,
     load_partitions,
     next_data_id,
     put_metadata,
     put_partition,
 )
-from kvstore.storage.memory_engine import MemoryEngine
 from tests.support.node.partition_model import whole
 
-GROUP, DATA = GroupId(9), 1
+GROUP, DATA = RaftGroupId(9), 1
 KEYS = [b"a", b"b", b"c"]
 SECOND = 1000 << COUNTER_BITS
 
@@ -30,7 +30,7 @@ class Replica:
     def __init__(self) -> None:
         self.engine = MemoryEngine()
         batch = DiskBatch()
-        put_metadata(batch, GROUP, GroupMetadata(DATA))
+        put_metadata(batch, GROUP, ReplicaMetadata(DATA))
         self.engine.commit(batch)
         self.open()
 

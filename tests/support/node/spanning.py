@@ -16,7 +16,7 @@ def cluster():
     cluster = SteppedCluster(raft=RaftConfig(log_entries_max=16), storage=StorageConfig(flush_interval_ms=300))
     cluster.run(3_000)
     cluster.leader = cluster.leader_of(KEYS[0])
-    cluster.other_key = next(key for key in KEYS if cluster.group_of(key) != cluster.group_of(KEYS[0]))
+    cluster.other_key = next(key for key in KEYS if cluster.partition_id_of(key) != cluster.partition_id_of(KEYS[0]))
     return cluster
 
 
@@ -27,20 +27,20 @@ def puts(cluster, value, keys=KEYS, **fields):
 
 
 def spanning(cluster, commands, acks=0):
-    return WriteRequest(cluster.group_of(KEYS[0]), encode(batch_of(77, 0, commands)), acks, spans=True)
+    return WriteRequest(cluster.partition_id_of(KEYS[0]), encode(batch_of(77, 0, commands)), acks, spans=True)
 
 
 def from_node(cluster, batch, key):
     """Append what only a coordinator may send, without waiting for its answer."""
     node, cluster.handles = cluster.nodes[cluster.leader], cluster.handles + 1
     node.open_requests.admit_internal(cluster.handles, cluster.now + 5_000)
-    node.replicas.partition(cluster.group_of(key)).write(
+    node.replicas.partition(cluster.partition_id_of(key)).write(
         type("Out", (), {"now": cluster.instant()}),
         cluster.handles,
         WriteRequest(0, encode(batch), Acks.MAJORITY),
         batch,
     )
-    node.replicas.touch_partition(cluster.group_of(key))
+    node.replicas.touch_partition(cluster.partition_id_of(key))
 
 
 def prepare(cluster, key):

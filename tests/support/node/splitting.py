@@ -4,8 +4,8 @@ from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.node.requests.cluster_requests import CancelSplitRequest, SplitRequest
 from kvstore.node.requests.messages import WriteRequest, Written
 from kvstore.placement.split import SplitStage
-from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import DELETING, SPLIT, STATE_TABLES
+from kvstore.storage.replica_metadata import load_all_metadata, load_partitions
 from kvstore.testing import SimCluster
 
 SETTINGS = {"storage": {"flush_interval_ms": 50, "flush_slice_rows": 10}}
@@ -36,10 +36,10 @@ class SplittingCluster(SimCluster):
         return next(name for name in self.parent.replicas if name != self._cluster.leader_of(0))
 
     def replica_on(self, name):
-        return self.machines[name].node.replicas.causal_partition(self.parent.group)
+        return self.machines[name].node.replicas.causal_partition(self.parent.id)
 
     def record_on(self, name):
-        copy = self.machines[name].node.split_copies.by_parent.get(self.parent.group)
+        copy = self.machines[name].node.split_copies.by_parent.get(self.parent.id)
         return copy and copy.record
 
     def wait(self, is_done, seconds=60):
@@ -88,7 +88,7 @@ class SplittingCluster(SimCluster):
         (number,) = keyspace.partitions_of([key])
         commands = encode(batch_of(7, 0, [Command(sequence, Kind.PUT.value, key, value)]))
         answers = []
-        request = WriteRequest(keyspace.partitions[number].group, commands)
+        request = WriteRequest(keyspace.partitions[number].id, commands)
         machine.request(self._cluster.new_handle(), request, 1_000, answers.append)
         self.wait(lambda: answers)
         return isinstance(answers[0], Written)
@@ -105,7 +105,7 @@ class SplittingCluster(SimCluster):
         for number, partition in enumerate(keyspace.partitions):
             expected = {key for key in self.values if keyspace.partitions_of([key]) == [number]}
             for name in partition.replicas:
-                state = self.machines[name].node.replicas.causal_partition(partition.group).state
+                state = self.machines[name].node.replicas.causal_partition(partition.id).state
                 records, _ = state.page(b"", b"", 0, 1 << 30)
                 assert {key for key, _ in records if state.known(key).values} == expected, (name, number)
         assert dict(self.client().scan()) == self.values
@@ -127,5 +127,5 @@ class SplittingCluster(SimCluster):
         used = {row.data_id for row in groups.values()} | {row.data_id for _, row in load_partitions(engine)}
         stored = {int.from_bytes(key[1:5]) for table in STATE_TABLES for key, _ in engine.scan(table, table + b"\xff")}
         left = [key for table in (SPLIT, DELETING) for key, _ in engine.scan(table, table + b"\xff")]
-        is_open = groups.keys() == {replica.group for replica in node.replicas.all()}
+        is_open = groups.keys() == {replica.id for replica in node.replicas.all()}
         return is_open and stored <= used and not left and node.lifecycle.have_all_recovered()

@@ -171,17 +171,17 @@ class SteppedCluster:
             self.run(10)
         return self.answers[handle]
 
-    def group_of(self, key: bytes, keyspace: str = "default") -> int:
+    def partition_id_of(self, key: bytes, keyspace: str = "default") -> int:
         ring = next(node.ring for node in self.nodes.values() if node.ring is not None and node.ring.epoch > 1)
-        return ring.partition_of(keyspace, key).group
+        return ring.partition_of(keyspace, key).id
 
     def leader_of(self, key: bytes, keyspace: str = "default") -> NodeId:
-        group = self.group_of(key, keyspace)
+        partition_id = self.partition_id_of(key, keyspace)
         leaders = [
             name for name, node in self.nodes.items()
-            if (host := node.replicas.get(group)) is not None and host.raft.is_leader  # type: ignore[arg-type]
+            if (host := node.replicas.get(partition_id)) is not None and host.raft.is_leader  # type: ignore[arg-type]
         ]  # fmt: skip
-        return max(leaders, key=lambda name: self.nodes[name].replicas.get(group).raft.term)  # type: ignore[arg-type, union-attr]
+        return max(leaders, key=lambda name: self.nodes[name].replicas.get(partition_id).raft.term)  # type: ignore[arg-type, union-attr]
 
     def put(self, key: bytes, value: bytes, **more: int) -> WriteRequest:
         self.sequence += 1
@@ -192,5 +192,5 @@ class SteppedCluster:
         return self.batch([Command(self.sequence, Kind.DELETE.value, key, b"", **more)])
 
     def batch(self, commands: list[Command], acks: int = 0, *, atomic: bool = False) -> WriteRequest:
-        group = self.group_of(commands[0].key)
-        return WriteRequest(group, encode(batch_of(77, 0, commands, atomic=atomic)), acks)  # type: ignore[arg-type]
+        partition_id = self.partition_id_of(commands[0].key)
+        return WriteRequest(partition_id, encode(batch_of(77, 0, commands, atomic=atomic)), acks)  # type: ignore[arg-type]

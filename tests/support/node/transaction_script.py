@@ -87,7 +87,7 @@ class ScriptRunner(SteppedCluster):
         self.run(3_000)
         by_leader = defaultdict(dict)
         for key in (b"k%d" % number for number in range(100)):
-            by_leader[self._leader(self.group_of(key))][self.group_of(key)] = key
+            by_leader[self._leader(self.partition_id_of(key))][self.partition_id_of(key)] = key
 
         for names, keys in zip(groups, by_leader.values(), strict=False):
             for name, (partition, key) in zip(names.split(","), keys.items(), strict=False):
@@ -95,7 +95,7 @@ class ScriptRunner(SteppedCluster):
                 self.keys[name] = key
         self.run(100)
 
-        self.partitions = {self.group_of(key): name.upper() for name, key in self.keys.items()}
+        self.partitions = {self.partition_id_of(key): name.upper() for name, key in self.keys.items()}
         for node in self.nodes.values():
             self._observe_requests(node.transaction_coordinators)
 
@@ -116,7 +116,7 @@ class ScriptRunner(SteppedCluster):
             checks = [Check(key, reads[each])] if each in reads else []
             commands = [Command(0, int(Kind.PUT), key, writes[each].encode())] if each in writes else []
             prepare = PrepareRequest(CLIENT, 0, sequence, snapshot, checks, [], commands)
-            parts.append((self.group_of(key), encode(prepare)))
+            parts.append((self.partition_id_of(key), encode(prepare)))
 
         first, batch = parts[0]
         if len(parts) > 1:
@@ -128,7 +128,7 @@ class ScriptRunner(SteppedCluster):
         self._call(name, self.transactions[name].commit)
 
     def do_release(self, name, key):
-        self._call(name, WriteRequest(self.group_of(self.keys[key]), encode(Release(CLIENT, int(name[1:])))))
+        self._call(name, WriteRequest(self.partition_id_of(self.keys[key]), encode(Release(CLIENT, int(name[1:])))))
 
     def do_get(self, *keys):
         for key in keys:
@@ -138,7 +138,7 @@ class ScriptRunner(SteppedCluster):
         self._call("client", self.put(self.keys[key], value.encode()))
 
     def do_crash(self, partition):
-        leader = self._leader(self.group_of(self.keys[partition.lower()]))
+        leader = self._leader(self.partition_id_of(self.keys[partition.lower()]))
         self.crash(leader)
         self._unanswered.clear()
         for to, event in list(self.inbox):
@@ -166,7 +166,7 @@ class ScriptRunner(SteppedCluster):
         return next(name for name, replica in replicas.items() if replica is not None and replica.raft.is_leader)
 
     def _read(self, caller, key, **options):
-        self._call(caller, ReadRequest(self.group_of(self.keys[key]), [self.keys[key]], **options))
+        self._call(caller, ReadRequest(self.partition_id_of(self.keys[key]), [self.keys[key]], **options))
 
     def _call(self, caller, request):
         self.now += 1  # so that a later transaction is younger
@@ -260,4 +260,4 @@ class ScriptRunner(SteppedCluster):
         return "ok"
 
     def _name(self, key):
-        return self.partitions[self.group_of(key)].lower()
+        return self.partitions[self.partition_id_of(key)].lower()

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.change_feed import FeedChange, decode_changes
 from kvstore.core.commands import Command, Kind, batch_of, encode
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId
 from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
@@ -27,7 +27,7 @@ class Watched:
         self.cluster = cluster
         assert cluster.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("one", partitions=1))) == AdminResult()
         cluster.run(2_000)
-        self.group = GroupId(cluster.group_of(b"any", "one"))
+        self.partition_id = cluster.partition_id_of(b"any", "one")
         self.position = self.request().position
 
     @property
@@ -36,7 +36,7 @@ class Watched:
 
     def write(self, *commands: Command, client: int = 77, atomic: bool = False) -> None:
         data = encode(batch_of(client, 0, commands, atomic=atomic))
-        assert isinstance(self.cluster.answer(self.leader, WriteRequest(self.group, data)), Written)
+        assert isinstance(self.cluster.answer(self.leader, WriteRequest(self.partition_id, data)), Written)
 
     def put(self, key: bytes, value: bytes) -> None:
         self.cluster.sequence += 1
@@ -44,7 +44,7 @@ class Watched:
 
     def request(self, after: bytes = b"", prefix: bytes = b"", *, is_key: bool = False, node: str = "") -> FeedFound:
         answer = self.cluster.answer(
-            NodeId(node) if node else self.leader, FeedRequest(self.group, after, prefix, is_key, wait_ms=500)
+            NodeId(node) if node else self.leader, FeedRequest(self.partition_id, after, prefix, is_key, wait_ms=500)
         )
         assert isinstance(answer, FeedFound), answer
         return answer

@@ -12,7 +12,7 @@ from random import Random
 
 import msgspec
 
-from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.ids import Index, Millis, NodeId, RaftGroupId
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState, LogPosition
 from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft.configuration import Membership
@@ -175,7 +175,7 @@ class RaftCluster:
         assert node.replica is None, f"{name} runs already"
         node.replica = RaftReplica(
             me=node.name,
-            group=GroupId(1),
+            group=RaftGroupId(1),
             voters=self.first_voters,
             settings=self.settings,
             hard_state=disk.hard_state,

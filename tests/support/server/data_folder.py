@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, ReplicaSetId
 from kvstore.server.storage.journal import Journal
 from kvstore.storage.engine import Operation
 from kvstore.storage.keys import LOG, log_key
@@ -13,7 +13,7 @@ from kvstore.storage.lmdb_engine import LmdbEngine
 
 KIB = 1 << 10
 SIZE = 4 * KIB
-G = GroupId(1)
+G = ReplicaSetId(1)
 
 
 def entry(index: int, value: bytes = b"entry") -> list[Operation]:

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
 
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, ReplicaSetId
 from kvstore.server.fault_injection.disk import Failpoints, FaultyDisk
 from kvstore.server.storage.disk_writer import Completion, DiskWriter
 from kvstore.server.storage.journal import Journal
@@ -17,7 +17,7 @@ from kvstore.storage.lmdb_engine import DATA_FILE, LmdbEngine
 from kvstore.storage.memory_engine import MemoryEngine
 
 KIB, MIB = 1 << 10, 1 << 20
-GROUP = GroupId(1)
+GROUP = ReplicaSetId(1)
 
 
 def batch_of(*operations: Operation, urgent: bool = False) -> DiskBatch:
@@ -91,7 +91,7 @@ async def harness_on(
         engine.close()
 
 
-def entry(index: int, value: bytes = b"entry", group: GroupId = GROUP) -> DiskBatch:
+def entry(index: int, value: bytes = b"entry", group: ReplicaSetId = GROUP) -> DiskBatch:
     return put(log_key(group, Index(index)), value, urgent=True)
 
 

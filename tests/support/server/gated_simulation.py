@@ -64,7 +64,7 @@ class GatedNode:
         try:
             caller = await self.caller(user)
             caller.check()
-            self.gate.guard.check(caller, ReadRequest(self.node.ring.partition_of("default", key).group, [key]))
+            self.gate.guard.check(caller, ReadRequest(self.node.ring.partition_of("default", key).id, [key]))
         except KvError:
             return False
         return True

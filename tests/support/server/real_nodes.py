@@ -13,7 +13,7 @@ import pytest
 
 from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.errors import KvError
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.gateway.gateways import Gateways
 from kvstore.local.ports import free_ports
 from kvstore.node.config import ClusterConfig, ListenConfig, MemberConfig, NodeConfig, SelfConfig, StorageConfig
@@ -114,13 +114,13 @@ class InProcessCluster:
 
     # ── what tests ask ──
 
-    def group_of(self, key: bytes, keyspace: str = "default") -> GroupId:
+    def partition_id_of(self, key: bytes, keyspace: str = "default") -> PartitionId:
         ring = self.one.node.ring
         assert ring is not None, "ask when the nodes are ready"
-        return ring.partition_of(keyspace, key).group
+        return ring.partition_of(keyspace, key).id
 
     def leader_of(self, key: bytes) -> str:
-        leader = self.one.node.leader_of(self.group_of(key))
+        leader = self.one.node.leader_of(self.partition_id_of(key))
         assert leader is not None, "ask when the nodes are ready"
         return leader
 
@@ -251,15 +251,15 @@ class RawFramedSession(RawSession):
         self.writer.close()
 
 
-def put(number: int, group: GroupId, key: bytes, value: bytes, sequence: int, **more: Any) -> pb.Call:
+def put(number: int, partition_id: PartitionId, key: bytes, value: bytes, sequence: int, **more: Any) -> pb.Call:
     commands = encode(CommandBatch(77, 0, False, [Command(sequence, Kind.PUT.value, key, value)]))
-    call = pb.Call(id=number, group=group, deadline_ms=more.pop("deadline_ms", DEADLINE_MS))
+    call = pb.Call(id=number, group=partition_id, deadline_ms=more.pop("deadline_ms", DEADLINE_MS))
     call.write.commands = commands
     return call
 
 
-def get(number: int, group: GroupId, *keys: bytes) -> pb.Call:
-    return pb.Call(id=number, group=group, deadline_ms=DEADLINE_MS, read=pb.Read(keys=keys))
+def get(number: int, partition_id: PartitionId, *keys: bytes) -> pb.Call:
+    return pb.Call(id=number, group=partition_id, deadline_ms=DEADLINE_MS, read=pb.Read(keys=keys))
 
 
 def values_of(reply: pb.Reply) -> list[bytes | None]:

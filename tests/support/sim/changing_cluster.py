@@ -72,8 +72,8 @@ class ChangingCluster:
         nodes = [node.id for node in self.sim.ring.nodes.values() if node.is_member]
         assert len(self.sim.ring.voters) == voters_for(len(nodes)) or not self.sim.ring.lineages
         for name in nodes:
-            hosts = {host.group for host in self.sim.machines[name].node.replicas.all()} - {0}
-            own = {each.carrier or each.group for keyspace in self.sim.ring.keyspaces for each in keyspace.partitions}
+            hosts = {host.id for host in self.sim.machines[name].node.replicas.all()} - {0}
+            own = {each.shared_group or each.id for keyspace in self.sim.ring.keyspaces for each in keyspace.partitions}
             groups = own | {group.id for group in self.sim.ring.groups}
             assert hosts == {group for group in groups if name in self.sim.ring.replica_set(group).replicas}
 

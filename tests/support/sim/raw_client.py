@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from kvstore.core.errors import TransactionConflict
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.faults.units import MILLI, Micros
 from kvstore.node.requests.messages import AdminResult, Answer, DataRequest, Failure, ReadLevel, ReadRequest, Request
 from kvstore.sim.cluster import Simulator
@@ -67,7 +67,7 @@ class RawClient:
         self.name, self.home, self.behavior = name, home, client_behavior
         self._cluster = cluster
         self._rng = cluster.streams.stream(f"client {name}")
-        self._leaders: dict[GroupId, NodeId] = {}
+        self._leaders: dict[PartitionId, NodeId] = {}
 
     def call(
         self, request: Request, done: Callable[[RawCall, Answer | None], None], call_ms: int | None = None

@@ -17,6 +17,7 @@ from kvstore.client.options import Acks
 from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import DeadlineExceeded, PreconditionFailed, Unavailable, UnknownKeyspace
 from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.ids import PartitionId
 from kvstore.core.versions import Version
 from kvstore.gateway.redis.keys import Database
 from kvstore.gateway.redis.replies import OK, RedisError, Reply
@@ -170,12 +171,12 @@ async def _reaches_all(database: Database, route: Route, seconds: float) -> bool
     Each log gets a delete whose condition cannot hold. It is answered when all replicas have it, and thus all before.
     """
 
-    async def confirm(group: int, key: bytes) -> None:
-        impossible = Version(route.timeline, route.group_of(key), Stamp(1))
+    async def confirm(partition_id: PartitionId, key: bytes) -> None:
+        impossible = Version(route.timeline, route.partition_id_of(key), Stamp(1))
         try:
             await database.erase(key, if_version=impossible, acks="all", timeout=seconds)
         except PreconditionFailed:
-            del database.written[group]
+            del database.written[partition_id]
 
     pending = [confirm(*each) for each in database.written.items()]
     for error in await asyncio.gather(*pending, return_exceptions=True):

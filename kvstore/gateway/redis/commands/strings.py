@@ -7,6 +7,7 @@ from typing import Any
 from kvstore.core.commands import StoredValue
 from kvstore.core.edits import Append, Assign, Expire, Increment, IncrementFloat, Take, parse_integer
 from kvstore.core.errors import NotANumber, NumberOutOfRange, WrongType
+from kvstore.core.ids import PartitionId
 from kvstore.core.limits import TTL_MS_MAX
 from kvstore.core.typed_values import escape, string_of
 from kvstore.core.versions import Version
@@ -78,7 +79,7 @@ def _start_setex(database: Database, words: list[bytes]) -> Future[Any] | None:
 
 
 def _finish_set(database: Database, words: list[bytes], version: Version) -> Reply:
-    database.written[version.group] = words[1]
+    database.written[PartitionId(version.group)] = words[1]
     return OK
 
 

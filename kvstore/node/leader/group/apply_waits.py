@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from kvstore.core.commands import CommandBatch
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.log_entries import Entry, Run, decode_entry, has_commands
 from kvstore.core.transaction_messages import PrepareRequest, decode_logged
 from kvstore.storage.keys import value_prefix, value_range
@@ -33,7 +33,7 @@ def rows_of_share(data_id: int, share: PrepareRequest) -> Iterator[Keys | Span]:
 class ApplyWaits:
     """The committed entries of one group that are not applied yet."""
 
-    def __init__(self, prefetcher: Prefetcher, data_id_of: Callable[[GroupId], int | None]) -> None:
+    def __init__(self, prefetcher: Prefetcher, data_id_of: Callable[[PartitionId], int | None]) -> None:
         self._prefetcher = prefetcher
         self._data_id_of = data_id_of
         self.entries: list[Entry] = []

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import Entry, shares_of
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.replication.raft.log import Log
@@ -31,17 +31,17 @@ def _next_entries(log: Log, after: Index, upto: Index) -> tuple[Entry, ...]:
 
 
 def next_piece(
-    group: PartitionGroup, after: Index, upto: Index, position_of: Callable[[GroupId, Index], int | None]
-) -> tuple[dict[GroupId, list[LoggedWrites]], Index]:
+    group: PartitionGroup, after: Index, upto: Index, position_of: Callable[[PartitionId, Index], int | None]
+) -> tuple[dict[PartitionId, list[LoggedWrites]], Index]:
     """Return the writes in as many entries between two indexes as one step may archive, and the last of these indexes.
 
     `position_of` returns None for partitions that are to be left out.
     """
 
-    def has_position(index: Index, partition: GroupId) -> bool:
+    def has_position(index: Index, partition: PartitionId) -> bool:
         return position_of(partition, index) is not None
 
-    found: dict[GroupId, list[LoggedWrites]] = {}
+    found: dict[PartitionId, list[LoggedWrites]] = {}
     last = after
     share_count = 0
     for entry in _next_entries(group.raft.log, after, upto):
@@ -50,7 +50,7 @@ def next_piece(
         last = entry.index
         if not entry.payload:
             continue
-        first_stamp, shares = shares_of(entry.payload, group.group, partial(has_position, entry.index))
+        first_stamp, shares = shares_of(entry.payload, group.id, partial(has_position, entry.index))
         share_count += len(shares)
         for share in shares:
             position = position_of(share.partition, entry.index)
@@ -63,7 +63,7 @@ def next_piece(
     return found, last
 
 
-def archive_next_piece(batch: DiskBatch, group: PartitionGroup, partition: GroupId, upto: int) -> bool:
+def archive_next_piece(batch: DiskBatch, group: PartitionGroup, partition: PartitionId, upto: int) -> bool:
     """Add the next writes of a partition to its archive. Return whether it has all up to an applied position."""
     offset = group.offset_of(partition)
     start = group.log_start_of(partition)
@@ -79,7 +79,7 @@ def archive_next_piece(batch: DiskBatch, group: PartitionGroup, partition: Group
     return end >= upto
 
 
-def archived_writes_after(group: PartitionGroup, partition: GroupId, position: int) -> Iterator[LoggedWrites]:
+def archived_writes_after(group: PartitionGroup, partition: PartitionId, position: int) -> Iterator[LoggedWrites]:
     """Yield the writes of a partition between a position and the start of the log. Raises FeedCompacted or NotReady."""
     offset = group.offset_of(partition)
     start = group.log_start_of(partition)

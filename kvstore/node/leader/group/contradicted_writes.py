@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 
 from kvstore.core.commands import Kind
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId, RaftGroupId
 from kvstore.core.log_entries import Entry, has_commands, shares_of
 from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, PrepareRequest, decode_logged
 from kvstore.node.effects import LostKey
@@ -20,10 +20,10 @@ from kvstore.node.leader.state.partition_state import PartitionState
 
 
 def written_keys(
-    group: GroupId, entries: Iterable[Entry], states: Mapping[GroupId, PartitionState]
-) -> dict[GroupId, Iterable[LostKey]]:
+    group: RaftGroupId, entries: Iterable[Entry], states: Mapping[PartitionId, PartitionState]
+) -> dict[PartitionId, Iterable[LostKey]]:
     """Return the keys that the last entries of a log have changed, by partition. Raises Corruption."""
-    found: defaultdict[GroupId, dict[bytes, LostKey]] = defaultdict(dict)
+    found: defaultdict[PartitionId, dict[bytes, LostKey]] = defaultdict(dict)
     for payload in filter(has_commands, (entry.payload for entry in entries)):
         first_stamp, shares = shares_of(payload, group, states.__contains__)
         for share in shares:

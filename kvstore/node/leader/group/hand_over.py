@@ -13,7 +13,7 @@ The node calls `step` in each of its steps while the metadata has a hand-over.
 from collections.abc import Callable
 from typing import Final
 
-from kvstore.core.ids import NEVER, GroupId, Index, Millis, NodeId
+from kvstore.core.ids import NEVER, Index, Millis, NodeId, PartitionId, RaftGroupId
 from kvstore.core.log_entries import Seal
 from kvstore.node.leader.group.archiving import archive_next_piece
 from kvstore.node.leader.group.partition_group import PartitionGroup
@@ -40,7 +40,7 @@ class HandOverMember:
     def __init__(
         self,
         me: NodeId,
-        replica_by_id: Callable[[GroupId], object],
+        replica_by_id: Callable[[RaftGroupId], object],
         flush_scheduler: FlushScheduler,
         report: Callable[[StepOutput, HandOverReport], None],
     ) -> None:
@@ -124,7 +124,7 @@ class HandOverMember:
                 return True  # the rest fits into one piece of a flush
         return self._rounds >= ROUNDS_MAX
 
-    def _archive(self, out: StepOutput, source: PartitionGroup, partition: GroupId, upto: int) -> bool:
+    def _archive(self, out: StepOutput, source: PartitionGroup, partition: PartitionId, upto: int) -> bool:
         """Continue the archive of the partition. Return whether it has the writes up to this position.
 
         The log entries of clients wait for the disk behind each piece, so a pause follows it while there are any.

@@ -8,7 +8,7 @@ state passes its parts through `follow`, which points the last one at this *hist
 from collections.abc import Callable
 from typing import NamedTuple
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId, RaftGroupId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.snapshots.history import GROUP_BYTES_MAX, HISTORY_CURSOR, STATE_PER_HISTORY, HistoryReader, LogSpan
@@ -32,8 +32,8 @@ class HistorySender:
         group: RaftGroup,
         archive: FeedArchive,
         part_bytes: int,
-        spans: Callable[[], dict[GroupId, LogSpan]],
-        oldest_cursors: Callable[[GroupId], dict[GroupId, int]],
+        spans: Callable[[], dict[PartitionId, LogSpan]],
+        oldest_cursors: Callable[[RaftGroupId], dict[PartitionId, int]],
     ) -> None:
         """`spans` returns where the log has each partition's writes, and `oldest_cursors` how far its watches are."""
         self._group = group
@@ -53,14 +53,14 @@ class HistorySender:
             return part
         if history is None or history.mark != part.mark or history.reader.has_begun:
             reader = HistoryReader(
-                group.group,
+                group.id,
                 log,
                 part.mark.index,
                 self._spans(),
                 self._archive,
                 self._part_bytes,
                 state_bytes=STATE_PER_HISTORY * GROUP_BYTES_MAX if state_bytes is None else state_bytes,
-                cursors=self._oldest_cursors(group.group),
+                cursors=self._oldest_cursors(group.id),
             )
             self._readers += 1
             history = self._histories[peer] = _History(part.mark, b"%b%d" % (HISTORY_CURSOR, self._readers), reader)

@@ -19,14 +19,14 @@ from bisect import bisect_left
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
-from kvstore.core.ids import GroupId, Index, KeyspaceId
+from kvstore.core.ids import Index, KeyspaceId, PartitionId
 from kvstore.node.leader.group.archiving import next_piece
 from kvstore.node.leader.group.log_usage import LOG_SHARES_MAX, LogUsage
 from kvstore.node.replicas.log_compaction import LogCompaction, LogLimits
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import NO_DATA
+from kvstore.storage.replica_metadata import NO_DATA
 
 if TYPE_CHECKING:
     from kvstore.node.leader.group.shared_group import SharedGroup
@@ -50,7 +50,7 @@ class SharedLogCompaction(LogCompaction):
         """How much of the log each keyspace fills."""
         self.cut_wanted = Index(0)
         """Where the log is cut as soon as the archive has the entries."""
-        self._with_archive: set[GroupId] = set()
+        self._with_archive: set[PartitionId] = set()
         """Partitions with a retained feed that are known to have an archive."""
 
     def count_usage_after(self, applied: Index) -> None:
@@ -64,7 +64,7 @@ class SharedLogCompaction(LogCompaction):
         self._with_archive.clear()
 
     @property
-    def _retained(self) -> set[GroupId]:
+    def _retained(self) -> set[PartitionId]:
         assert self._group.state is not None, "a log without a state is not cut"
         return self._group.state.partitions.retained
 
@@ -137,10 +137,10 @@ class SharedLogCompaction(LogCompaction):
         """Return a keyspace as this node's copy of the cluster's metadata has it; None if it is unknown there."""
         return self._group.keyspaces.by_id(KeyspaceId(keyspace))
 
-    def _stored_of(self, keyspace: int) -> list[GroupId]:
+    def _stored_of(self, keyspace: int) -> list[PartitionId]:
         """Return the partitions of a keyspace whose rows this group has."""
         known = self._find_keyspace(keyspace)
-        candidates = self._rows if known is None else [each.group for each in known.partitions]
+        candidates = self._rows if known is None else [each.id for each in known.partitions]
         rows = ((each, self._rows.get(each)) for each in candidates)
         return [each for each, row in rows if row and row.data_id != NO_DATA and row.settings.keyspace == keyspace]
 
@@ -153,7 +153,7 @@ class SharedLogCompaction(LogCompaction):
         stored = self._stored_of(keyspace)
         return 0 if self._retained.isdisjoint(stored) else len(stored)
 
-    def _begin_archives(self, batch: DiskBatch, unarchived: set[GroupId]) -> bool:
+    def _begin_archives(self, batch: DiskBatch, unarchived: set[PartitionId]) -> bool:
         """Give an empty archive to the next partitions that have lost theirs. Return whether none is left.
 
         Without it, the cut would end the cursors of a partition that has no writes in the log.
@@ -167,16 +167,16 @@ class SharedLogCompaction(LogCompaction):
         return len(unknown) <= HEADERS_AT_ONCE
 
     def _archive_quiet(
-        self, batch: DiskBatch, after: Index, upto: Index, skipped: set[GroupId]
-    ) -> tuple[Index, set[GroupId]]:
+        self, batch: DiskBatch, after: Index, upto: Index, skipped: set[PartitionId]
+    ) -> tuple[Index, set[PartitionId]]:
         """Archive the first of the entries between two indexes.
 
         Return the index of the last one, and the partitions whose writes were left out: `skipped` or not retained.
         """
         retained = self._retained
-        left_out: set[GroupId] = set()
+        left_out: set[PartitionId] = set()
 
-        def position_of(partition: GroupId, index: Index) -> int | None:
+        def position_of(partition: PartitionId, index: Index) -> int | None:
             row = self._rows.get(partition)
             if row is None or row.data_id == NO_DATA or index < row.adopted_at:
                 return None

@@ -5,13 +5,13 @@ Replicas learn of new metadata at different times, so it takes effect through th
 
 A *hand-over* moves a partition to another group on the same nodes: the source *seals* it, which ends its writes, and
 the target *adopts* its rows. The leader proposes no writes after the seal, and a replica that has applied it serves no
-reads. In the metadata, `group` is the id of a partition and `carrier` that of its group.
+reads.
 """
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import AlterPartition, PartitionChange, SealPartition, UnsealPartition
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.step_output import StepOutput
@@ -32,19 +32,19 @@ class PartitionChanges:
         """Whether the log may lack changes that the metadata requires."""
         self.end = Index(0)
         """The index of this leader's last entry with changes."""
-        self._sealing: GroupId | None = None
+        self._sealing: PartitionId | None = None
         """The partition that this entry seals."""
-        self._to_alter: set[GroupId] | None = None
+        self._to_alter: set[PartitionId] | None = None
         """At a leader: the partitions that may have older settings than the metadata. None: any of them."""
 
-    def accepts_writes(self, partition: GroupId, state: PartitionState | None) -> bool:
+    def accepts_writes(self, partition: PartitionId, state: PartitionState | None) -> bool:
         """Return whether this leader, which has applied its log, may propose writes for a partition with this
         `state_of`.
         """
         return state is not None and (partition != self._sealing or not self._is_unapplied)
 
     @property
-    def being_sealed(self) -> GroupId | None:
+    def being_sealed(self) -> PartitionId | None:
         """The partition whose seal is proposed, and not applied yet."""
         return self._sealing if self._sealing is not None and self._is_unapplied else None
 
@@ -68,11 +68,11 @@ class PartitionChanges:
         self.metadata = metadata
         self.is_outdated = True
 
-    def _altered(self, keyspaces: Iterable[Keyspace]) -> set[GroupId]:
+    def _altered(self, keyspaces: Iterable[Keyspace]) -> set[PartitionId]:
         """Return this group's partitions of those keyspaces whose settings were changed."""
-        # Revision 0 has the settings of the creation. A partition without a carrier is a group of its own.
+        # Revision 0 has the settings of the creation. A partition in no shared group has a group of its own.
         partitions = (each for keyspace in keyspaces if keyspace.revision for each in keyspace.partitions)
-        return {each.group for each in partitions if (each.carrier or each.group) == self._group.group}
+        return {each.id for each in partitions if (each.shared_group or each.id) == self._group.id}
 
     def _missing_settings(self) -> list[PartitionChange]:
         """Return the changes that give the open partitions the settings of the metadata."""
@@ -125,12 +125,12 @@ class PartitionChanges:
         hand_over = self.metadata.hand_over
         cancelled = [each for each, seal in seals.items() if self.metadata.is_over(seal.hand_over) and self._owns(each)]
         changes: list[PartitionChange] = [UnsealPartition(each, seals[each].hand_over) for each in cancelled]
-        if hand_over is not None and hand_over.source == self._group.group and hand_over.stage == Stage.SEALING:
+        if hand_over is not None and hand_over.source == self._group.id and hand_over.stage == Stage.SEALING:
             partition = hand_over.partition
             if partition in cancelled or self._group.state_of(partition) is not None:
                 changes.append(SealPartition(partition, hand_over.number))
         return changes
 
-    def _owns(self, partition: GroupId) -> bool:
+    def _owns(self, partition: PartitionId) -> bool:
         """Return whether the metadata assigns a partition to this group."""
         return True  # otherwise the node would have closed this replica

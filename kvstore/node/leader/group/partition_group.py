@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown
 from kvstore.core.hybrid_clock import HybridClock, Stamp
-from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.ids import Index, Millis, NodeId, PartitionId, RaftGroupId
 from kvstore.core.log_entries import Entry, LogPosition, PartitionChange, Seal
 from kvstore.node.leader.group.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.group.contradicted_writes import all_keys, written_keys
@@ -56,7 +56,7 @@ from kvstore.replication.raft.messages import Message
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive
-from kvstore.storage.group_metadata import GroupMetadata
+from kvstore.storage.replica_metadata import ReplicaMetadata
 
 CLOCK_CHECK_POLL_MS = 20
 
@@ -69,9 +69,9 @@ class GroupContext(NamedTuple):
     clock: HybridClock
     liveness: Liveness
     lease_reads: bool
-    archive_of: Callable[[GroupId], FeedArchive]
+    archive_of: Callable[[RaftGroupId], FeedArchive]
     move_throttle: MoveThrottle
-    oldest_cursors: Callable[[GroupId], dict[GroupId, int]]
+    oldest_cursors: Callable[[RaftGroupId], dict[PartitionId, int]]
     """Returns the oldest position of running watches, for each watched partition of a group."""
 
 
@@ -82,14 +82,14 @@ class PartitionGroup(RaftGroup):
 
     def __init__(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         raft: RaftReplica,
-        group_metadata: GroupMetadata,
+        replica_metadata: ReplicaMetadata,
         context: GroupContext,
         archive: FeedArchive,
         receiver: SnapshotReceiver,
     ) -> None:
-        super().__init__(group, raft, group_metadata, context.snapshots, context.limits, receiver)
+        super().__init__(group, raft, replica_metadata, context.snapshots, context.limits, receiver)
         self.lease_reads = context.lease_reads
         self._liveness = context.liveness
         self.archive = archive
@@ -114,53 +114,53 @@ class PartitionGroup(RaftGroup):
         return self._state
 
     @abstractmethod
-    def state_of(self, partition: GroupId) -> PartitionState | None:
+    def state_of(self, partition: PartitionId) -> PartitionState | None:
         """Return the state of a partition; None while it is not open, or sealed."""
 
-    def with_open_transactions(self) -> list[GroupId]:
+    def with_open_transactions(self) -> list[PartitionId]:
         """Return the partitions that have open transactions and are not sealed."""
         states = {each: self.state_of(each) for each in self._may_have_transactions()}
         return [each for each, state in states.items() if state is not None and state.open]
 
     @abstractmethod
-    def _may_have_transactions(self) -> list[GroupId]:
+    def _may_have_transactions(self) -> list[PartitionId]:
         """Return at least the partitions that have open transactions."""
 
     @abstractmethod
-    def offset_of(self, partition: GroupId) -> int:
+    def offset_of(self, partition: PartitionId) -> int:
         """Return the difference between the positions of a partition and the indexes of this log."""
 
     @abstractmethod
-    def log_start_of(self, partition: GroupId) -> Index:
+    def log_start_of(self, partition: PartitionId) -> Index:
         """Return the index after which this log has all writes of a partition."""
 
-    def log_spans(self) -> dict[GroupId, LogSpan]:
+    def log_spans(self) -> dict[PartitionId, LogSpan]:
         """Return for each partition where the log has its writes."""
         return {each: LogSpan(self.log_start_of(each), self.offset_of(each)) for each in self._stored_partitions()}
 
     @abstractmethod
-    def history_spans(self) -> dict[GroupId, LogSpan]:
+    def history_spans(self) -> dict[PartitionId, LogSpan]:
         """Return the same for the partitions whose recent writes follow a snapshot."""
 
     @abstractmethod
-    def _stored_partitions(self) -> list[GroupId]:
+    def _stored_partitions(self) -> list[PartitionId]:
         """Return the partitions whose rows this group has."""
 
     @property
     def is_healthy(self) -> bool:
         """Whether this replica votes, has a leader, and has a state without known damage."""
-        return self._state is not None and self.raft.leader is not None and not self.group_metadata.is_recovering
+        return self._state is not None and self.raft.leader is not None and not self.replica_metadata.is_recovering
 
     @abstractmethod
-    def data_of(self, partition: GroupId) -> int | None:
+    def data_of(self, partition: PartitionId) -> int | None:
         """Return the data id of a partition's rows; None while its state is not open."""
 
     @abstractmethod
-    def seals(self) -> dict[GroupId, Seal]:
+    def seals(self) -> dict[PartitionId, Seal]:
         """Return the sealed partitions."""
 
     @abstractmethod
-    def flushed_seal(self, partition: GroupId) -> Seal | None:
+    def flushed_seal(self, partition: PartitionId) -> Seal | None:
         """Return the seal of a partition if its rows are complete, so that another group can take them over."""
 
     def discard_outdated_archive(self, batch: DiskBatch) -> None:
@@ -367,7 +367,7 @@ class PartitionGroup(RaftGroup):
         fail.
         """
         if not error.facts.get("is_missing"):
-            out.damaged.append((self.group, str(error)))
+            out.damaged.append((self.id, str(error)))
         if self.is_single_replica:
             return
         self._drop_state()
@@ -384,11 +384,11 @@ class PartitionGroup(RaftGroup):
 
         states = {each: state for each in self._stored_partitions() if (state := self.state_of(each)) is not None}
         if self._state is None:
-            branch = LostBranch(self.group, end, dict.fromkeys(self._stored_partitions(), ()), "none")
+            branch = LostBranch(self.id, end, dict.fromkeys(self._stored_partitions(), ()), "none")
         elif lost is None:
-            branch = LostBranch(self.group, end, {each: all_keys(state) for each, state in states.items()}, "all")
+            branch = LostBranch(self.id, end, {each: all_keys(state) for each, state in states.items()}, "all")
         else:
-            branch = LostBranch(self.group, end, written_keys(self.group, lost, states), "written")
+            branch = LostBranch(self.id, end, written_keys(self.id, lost, states), "written")
         out.lost_branches += (branch,)
 
     def _on_configuration_changed(self, out: StepOutput) -> None:

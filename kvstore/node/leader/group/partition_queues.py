@@ -1,13 +1,13 @@
 """Remembers which partitions of a group have requests waiting, so that no step has to visit all partitions.
 
 The requests themselves stay in each `LeaderPartition`, which adds itself here. The group takes the writing and the
-reading partitions at the end of each step. A partition's id is its attribute `group`.
+reading partitions at the end of each step.
 """
 
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING
 
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.node.step_output import StepOutput
 
 if TYPE_CHECKING:
@@ -20,25 +20,25 @@ class PartitionQueues:
     __slots__ = ("active", "blocked", "reading", "writing")
 
     def __init__(self) -> None:
-        self.writing: dict[GroupId, LeaderPartition] = {}
+        self.writing: dict[PartitionId, LeaderPartition] = {}
         """Partitions with writes for the next log entry."""
-        self.reading: dict[GroupId, LeaderPartition] = {}
+        self.reading: dict[PartitionId, LeaderPartition] = {}
         """Partitions with reads for the end of the step."""
-        self.blocked: dict[GroupId, LeaderPartition] = {}
+        self.blocked: dict[PartitionId, LeaderPartition] = {}
         """Partitions with requests that wait for a lock or for an entry. They try again after each applied entry."""
-        self.active: dict[GroupId, LeaderPartition] = {}
+        self.active: dict[PartitionId, LeaderPartition] = {}
         """Partitions that the heartbeat visits: those with a request since the last one, or that were not idle then."""
 
     def add_writing(self, partition: "LeaderPartition") -> None:
-        self.writing[partition.group] = self.active[partition.group] = partition
+        self.writing[partition.id] = self.active[partition.id] = partition
 
     def add_reading(self, partition: "LeaderPartition") -> None:
-        self.reading[partition.group] = self.active[partition.group] = partition
+        self.reading[partition.id] = self.active[partition.id] = partition
 
     def add_blocked(self, partition: "LeaderPartition") -> None:
-        self.blocked[partition.group] = self.active[partition.group] = partition
+        self.blocked[partition.id] = self.active[partition.id] = partition
 
-    def add_active(self, partitions: Mapping[GroupId, "LeaderPartition"]) -> None:
+    def add_active(self, partitions: Mapping[PartitionId, "LeaderPartition"]) -> None:
         """Let the heartbeat visit partitions that are about to grant locks, so that these can expire."""
         self.active.update(partitions)
 
@@ -54,15 +54,15 @@ class PartitionQueues:
 
     def read_last(self, partition: "LeaderPartition") -> None:
         """Move a partition that still has reads behind the others, so that they take turns."""
-        if partition.group in self.reading:
-            self.reading[partition.group] = self.reading.pop(partition.group)
+        if partition.id in self.reading:
+            self.reading[partition.id] = self.reading.pop(partition.id)
 
     def unblock(self, partition: "LeaderPartition") -> None:
-        self.blocked.pop(partition.group, None)
+        self.blocked.pop(partition.id, None)
 
     def remove(self, partition: "LeaderPartition") -> None:
         for queue in (self.writing, self.reading, self.blocked, self.active):
-            queue.pop(partition.group, None)
+            queue.pop(partition.id, None)
 
     def clear(self) -> None:
         for queue in (self.writing, self.reading, self.blocked, self.active):
@@ -74,5 +74,5 @@ class PartitionQueues:
         for partition in list(self.active.values()):
             can_continue |= partition.on_heartbeat(out, is_open)
             if partition.is_idle:
-                del self.active[partition.group]
+                del self.active[partition.id]
         return can_continue

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from kvstore.core.commands import StampRun
 from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, HybridClock, Stamp, wall_of
-from kvstore.core.ids import GroupId, Index, Instant, Millis, Term
+from kvstore.core.ids import Index, Instant, Millis, PartitionId, Term
 from kvstore.core.log_entries import Entry, LogPosition, PartitionChange
 from kvstore.core.ranges import KeyRange, KeySet
 from kvstore.core.transaction_messages import (
@@ -82,7 +82,7 @@ class ProposedEntry:
         self.answers_early = _LEADER in [write.acks for write in writes]
         """Whether a write is answered as soon as this disk has it."""
         self._keys: dict[int, frozenset[bytes]] = {}
-        self._partition_keys: dict[GroupId, list[bytes]] = {}
+        self._partition_keys: dict[PartitionId, list[bytes]] = {}
 
     def fail(self, out: StepOutput, error: KvError) -> None:
         _fail(out, self.writes, error)
@@ -94,15 +94,15 @@ class ProposedEntry:
         if keys is None:
             return any(write.concerns(partition) for write in self.writes)
         if isinstance(keys, KeyRange):
-            return not keys.isdisjoint(self._keys_in(partition.group))
+            return not keys.isdisjoint(self._keys_in(partition.id))
         return not keys.isdisjoint(self._keys_of(partition.settings.keyspace))
 
-    def _keys_in(self, partition: GroupId) -> list[bytes]:
+    def _keys_in(self, partition: PartitionId) -> list[bytes]:
         """Return the keys that it writes in a partition."""
         if not self._partition_keys:
             for write in self.writes:
                 keys = iter(keys_written(write.batch))
-                for each, count in write.runs or [(write.partition.group, None)]:
+                for each, count in write.runs or [(write.partition.id, None)]:
                     self._partition_keys.setdefault(each, []).extend(islice(keys, count))
         return self._partition_keys.get(partition, [])
 
@@ -320,7 +320,7 @@ class Proposals:
         was applied, or is in an earlier entry: a leader proposes only when it has applied everything that it found in
         its log. A write also waits if the state is damaged, or if it has transactions that an earlier leader prepared.
         """
-        seen: dict[tuple[GroupId, int], int] = {}
+        seen: dict[tuple[PartitionId, int], int] = {}
         """The largest operation number of each client in a partition's entries that are not applied yet."""
         for index, proposed in entries:
             stamp = proposed.first_stamp
@@ -331,14 +331,14 @@ class Proposals:
                     stamp += len(batch)
                     continue
 
-                is_new = batch.first > seen.get((write.partition.group, batch.client), 0)
+                is_new = batch.first > seen.get((write.partition.id, batch.client), 0)
                 is_new = is_new and state is not None and state.takes_at_once(batch)
                 if is_new and write.acks == Acks.LEADER and write.handle:
                     receipt = write.partition.receipt(index)
                     out.reply(write.handle, Written(encode(StampRun(stamp, len(batch))), receipt))
                     proposed.writes[position] = write._replace(handle=0)
 
-                for partition, _ in write.runs or [(write.partition.group, 0)]:
+                for partition, _ in write.runs or [(write.partition.id, 0)]:
                     seen[partition, batch.client] = max(seen.get((partition, batch.client), 0), batch.last)
                 stamp += len(batch)
 

@@ -10,7 +10,7 @@ The group calls `read` for each part that Raft requests; the *cursor* says where
 from collections.abc import Callable
 from typing import Final
 
-from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.ids import Index, Millis, NodeId, PartitionId
 from kvstore.node.leader.group.history_sender import HistorySender
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.snapshots.history import LogSpan
@@ -36,7 +36,7 @@ class RollingSender:
         store: SnapshotStore,
         throttle: MoveThrottle,
         history: HistorySender,
-        spans: Callable[[], dict[GroupId, LogSpan]],
+        spans: Callable[[], dict[PartitionId, LogSpan]],
     ) -> None:
         """`spans` returns where the log has the writes of each partition."""
         self._history = history
@@ -140,7 +140,7 @@ class RollingSender:
         peer = wanted.peer
 
         # Unless the last snapshot can continue, the reason is kept for the progress report.
-        rolling = self._store.rolling.get((group.group, peer))
+        rolling = self._store.rolling.get((group.id, peer))
         if rolling is not None and rolling.has_cursor(wanted.cursor):
             if rolling.due_rows <= DUE_ROWS_MAX:
                 return rolling, wanted.cursor
@@ -150,13 +150,13 @@ class RollingSender:
         elif peer in self._copied_upto and (rolling is None or rolling.copied_bytes):
             self._restarts[peer] = "it did not answer for a minute, or has lost the earlier parts"
 
-        self._store.close(group.group, peer)
+        self._store.close(group.id, peer)
         self._readers += 1
-        rolling = self._store.rolling[group.group, peer] = RollingSnapshot(
+        rolling = self._store.rolling[group.id, peer] = RollingSnapshot(
             self._store.engine,
             self._store.unfinished_writes,
-            group.group,
-            group.group_metadata.data_id,
+            group.id,
+            group.replica_metadata.data_id,
             prefix=b"%b%d.%d" % (ROLLING_CURSOR, self._raft.term, self._readers),
             with_partitions=group.carries_partitions,
             part_bytes=self._store.chunk_bytes,
@@ -167,7 +167,7 @@ class RollingSender:
         """Describe what delays the snapshots, apart from the throttle."""
         reasons = [f"the snapshot for {peer} began again, because {why}" for peer, why in self._restarts.items()]
         for (group, peer), rolling in self._store.rolling.items():
-            if group == self._group.group and rolling.due_rows:
+            if group == self._group.id and rolling.due_rows:
                 reasons.append(f"{rolling.due_rows:,} rows have changed since they were sent to {peer}")
         return reasons
 

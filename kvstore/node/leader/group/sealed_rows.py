@@ -7,19 +7,19 @@ number changes its owner. The target calls `find` when it applies the adoption, 
 
 from collections.abc import Callable
 
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import RaftGroupId
 from kvstore.core.log_entries import AdoptPartition
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.state.carried_partitions import rows_missing
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.step_output import StepOutput
-from kvstore.storage.group_metadata import NO_DATA, put_partition
+from kvstore.storage.replica_metadata import NO_DATA, put_partition
 
 
 class SealedRows:
     """Finds the rows in the source group of a hand-over. `open_group` returns this node's replica of a group."""
 
-    def __init__(self, open_group: Callable[[GroupId], PartitionGroup | None]) -> None:
+    def __init__(self, open_group: Callable[[RaftGroupId], PartitionGroup | None]) -> None:
         self._open_group = open_group
 
     def find(self, adoption: AdoptPartition) -> int:

@@ -6,8 +6,7 @@ its log, so it drops only what its metadata knows to have left.
 
 The base class calls `_missing` whenever `is_outdated` is set, and proposes the result as one entry. A *hand-over* moves
 a partition to another group on the same nodes: the source *seals* it, which ends its writes, and the target *adopts*
-its rows. To *retain* a feed is to keep a partition's past writes for watches and backups. In the metadata, `group` is
-the id of a partition and `carrier` that of its group.
+its rows. To *retain* a feed is to keep a partition's past writes for watches and backups.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -15,7 +14,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from kvstore.core.hybrid_clock import HybridClock, Stamp
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.log_entries import (
     AdoptPartition,
     DropPartitions,
@@ -30,7 +29,7 @@ from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import MetadataView, Stage, partition_settings
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.storage.group_metadata import PartitionRow
+from kvstore.storage.replica_metadata import PartitionRow
 
 if TYPE_CHECKING:
     from kvstore.node.leader.group.shared_group import SharedGroup
@@ -48,16 +47,16 @@ class SharedPartitionChanges(PartitionChanges):
         super().__init__(group)
         self._rows = group.rows
         self._clock = clock
-        self._unsettled: set[GroupId] | None = None
+        self._unsettled: set[PartitionId] | None = None
         """At a leader: the partitions in which the log may differ from the metadata. None: any of them."""
-        self._opening: set[GroupId] = set()
+        self._opening: set[PartitionId] = set()
         """The partitions that this leader's last entry with changes opens."""
         self._to_retain: dict[int, Keyspace] = {}
         """At a leader: the keyspaces that have got their first reader, by id."""
         self.adopt_at: Millis | None = None
         """When the clock of this leader has passed the closed timestamp of the partition that it has to adopt."""
 
-    def accepts_writes(self, partition: GroupId, state: PartitionState | None) -> bool:
+    def accepts_writes(self, partition: PartitionId, state: PartitionState | None) -> bool:
         """A new partition accepts writes as soon as the entry that opens it is proposed, an adopted one when its entry
         is applied: the leader has to check them against its state.
         """
@@ -79,13 +78,13 @@ class SharedPartitionChanges(PartitionChanges):
         self._to_retain[keyspace.id] = keyspace
         self.is_outdated = True
 
-    def on_rows_changed(self, partitions: Iterable[GroupId]) -> None:
+    def on_rows_changed(self, partitions: Iterable[PartitionId]) -> None:
         """Handle that the log has opened, adopted or dropped these partitions."""
         if self._unsettled is not None:
             self._unsettled.update(partitions)
 
-    def _owns(self, partition: GroupId) -> bool:
-        return self.metadata.keyspaces.carrier_of(partition) == self._group.group
+    def _owns(self, partition: PartitionId) -> bool:
+        return self.metadata.keyspaces.shared_group_of(partition) == self._group.id
 
     def follow(self, metadata: MetadataView) -> None:
         if self._unsettled is not None:
@@ -93,9 +92,9 @@ class SharedPartitionChanges(PartitionChanges):
             self._unsettled.update(self._carried(version for change in changes for version in change if version))
         super().follow(metadata)
 
-    def _carried(self, keyspaces: Iterable[Keyspace]) -> set[GroupId]:
+    def _carried(self, keyspaces: Iterable[Keyspace]) -> set[PartitionId]:
         return {
-            each.group for keyspace in keyspaces for each in keyspace.partitions if each.carrier == self._group.group
+            each.id for keyspace in keyspaces for each in keyspace.partitions if each.shared_group == self._group.id
         }
 
     def _missing(self, out: StepOutput) -> list[PartitionChange]:
@@ -110,7 +109,7 @@ class SharedPartitionChanges(PartitionChanges):
         unsettled = self._unsettled = {each for each in self._unsettled if self._owns(each) != (each in self._rows)}
 
         # One that a hand-over brings is adopted, and must not be opened empty.
-        arriving = hand_over.partition if hand_over is not None and hand_over.target == self._group.group else None
+        arriving = hand_over.partition if hand_over is not None and hand_over.target == self._group.id else None
         self._opening = {
             each for each in unsettled if self._owns(each) and each > state.partitions.opened and each != arriving
         }
@@ -118,17 +117,17 @@ class SharedPartitionChanges(PartitionChanges):
         gone = sorted(each for each in unsettled if each in self._rows and self._has_left(each, self._rows[each]))
 
         return [
-            *(OpenPartitions(first, count, self._settings_of(GroupId(first))) for first, count in new),
+            *(OpenPartitions(first, count, self._settings_of(PartitionId(first))) for first, count in new),
             *(DropPartitions(first, count) for first, count in _ranges(gone)),
             *self._missing_retention(state.partitions.retained),
             *super()._missing(out),
             *self._missing_adoption(out, state),
         ]
 
-    def _missing_retention(self, retained: set[GroupId]) -> list[RetainFeeds]:
-        missing: list[GroupId] = []
+    def _missing_retention(self, retained: set[PartitionId]) -> list[RetainFeeds]:
+        missing: list[PartitionId] = []
         for keyspace in list(self._to_retain.values()):
-            numbers = (each.group for each in keyspace.partitions if each.group not in retained)
+            numbers = (each.id for each in keyspace.partitions if each.id not in retained)
             unsealed = (each for each in numbers if self._group.state_of(each) is not None)
             if not (own := list(islice(unsealed, RETAINED_AT_ONCE - len(missing)))):
                 del self._to_retain[keyspace.id]
@@ -137,25 +136,25 @@ class SharedPartitionChanges(PartitionChanges):
                 break
         return [RetainFeeds(first, count) for first, count in _ranges(sorted(missing))]
 
-    def _settings_of(self, partition: GroupId) -> PartitionSettings:
+    def _settings_of(self, partition: PartitionId) -> PartitionSettings:
         place = self.metadata.keyspaces.place_of(partition)
         assert place is not None, "the metadata assigns the partition to this group"
         return partition_settings(place.keyspace)
 
-    def _has_left(self, partition: GroupId, row: PartitionRow) -> bool:
+    def _has_left(self, partition: PartitionId, row: PartitionRow) -> bool:
         """Return whether a partition that the log has is known to be dropped, or to be safe in another group."""
         metadata = self.metadata
         hand_over = self.metadata.hand_over
         # An id from `next_group` on belongs to a partition that is newer than this leader's metadata.
         if self._owns(partition) or row.dropped_at or partition >= metadata.next_group:
             return False
-        is_leaving = hand_over is not None and (hand_over.partition, hand_over.source) == (partition, self._group.group)
+        is_leaving = hand_over is not None and (hand_over.partition, hand_over.source) == (partition, self._group.id)
         return not is_leaving and metadata.is_over(row.hand_over)
 
     def _missing_adoption(self, out: StepOutput, state: SharedState) -> list[AdoptPartition]:
         """Return the adoption that is due. Its stamp must be beyond all that the source has used or closed."""
         hand_over = self.metadata.hand_over
-        if hand_over is None or hand_over.target != self._group.group or hand_over.stage != Stage.ADOPTING:
+        if hand_over is None or hand_over.target != self._group.id or hand_over.stage != Stage.ADOPTING:
             return []
         seal = hand_over.seal
         if seal is None or state.partitions.adopted >= hand_over.number:
@@ -167,20 +166,22 @@ class SharedPartitionChanges(PartitionChanges):
         return [AdoptPartition(hand_over.partition, hand_over.source, hand_over.settings, seal)]
 
 
-def _ranges(numbers: Iterable[GroupId], kind: Callable[[GroupId], object] = bool) -> Iterator[tuple[int, int]]:
+def _ranges(
+    partition_ids: Iterable[PartitionId], kind: Callable[[PartitionId], object] = bool
+) -> Iterator[tuple[int, int]]:
     """Yield the first number and the length of each run of consecutive numbers of the same kind.
 
     >>> list(_ranges([1, 2, 3, 7, 8]))
     [(1, 3), (7, 2)]
     """
     first = count = 0
-    for number in numbers:
-        if count and number == first + count and kind(number) == kind(GroupId(first)):
+    for partition_id in partition_ids:
+        if count and partition_id == first + count and kind(partition_id) == kind(PartitionId(first)):
             count += 1
             continue
         if count:
             yield first, count
-        first = number
+        first = partition_id
         count = 1
     if count:
         yield first, count

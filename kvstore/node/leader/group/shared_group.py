@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.ids import Index, Millis, NodeId, PartitionId, RaftGroupId
 from kvstore.core.log_entries import Entry, GroupEntry, PartitionChange, Seal, Share, encode_entry
 from kvstore.node.leader.group.apply_waits import ApplyWaits
 from kvstore.node.leader.group.log_retention import SharedLogCompaction
@@ -35,9 +35,9 @@ from kvstore.replication.raft.effects import Damaged, SnapshotChunkRequest
 from kvstore.replication.raft.messages import AppendRequest, Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Engine
-from kvstore.storage.group_metadata import GroupMetadata, PartitionRow, put_metadata, put_partition
 from kvstore.storage.keys import log_key
 from kvstore.storage.prefetch import Span
+from kvstore.storage.replica_metadata import PartitionRow, ReplicaMetadata, put_metadata, put_partition
 
 CUT_INTERVAL_MS = 10
 """Pause between two steps that archive entries, while no other events arrive."""
@@ -57,13 +57,13 @@ class SharedGroup(PartitionGroup):
 
     def __init__(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         raft: RaftReplica,
-        group_metadata: GroupMetadata,
+        replica_metadata: ReplicaMetadata,
         context: GroupContext,
         *,
         engine: Engine,
-        rows: dict[GroupId, PartitionRow],
+        rows: dict[PartitionId, PartitionRow],
         sealed_rows: SealedRows,
     ) -> None:
         """`rows` are those of the group's partitions on disk."""
@@ -75,7 +75,7 @@ class SharedGroup(PartitionGroup):
         self._apply_waits = ApplyWaits(engine.prefetcher, self.data_of)
         archive = context.archive_of(group)
         receiver = SharedSnapshotReceiver(group, context.snapshots, rows, archive)
-        super().__init__(group, raft, group_metadata, context, archive, receiver)
+        super().__init__(group, raft, replica_metadata, context, archive, receiver)
         self.changes = SharedPartitionChanges(self, context.clock)
         self._open_state()
         if self._state is not None:
@@ -87,9 +87,9 @@ class SharedGroup(PartitionGroup):
     def _open_state(self) -> None:
         if not self.has_discarded_rows:
             self._state = SharedState(
-                self.group,
+                self.id,
                 self._engine,
-                self.group_metadata.data_id,
+                self.replica_metadata.data_id,
                 self.rows,
                 self._snapshots.states,
                 alone=self.raft.is_only_voter,
@@ -112,7 +112,7 @@ class SharedGroup(PartitionGroup):
         if sum(self.raft.log.sizes(start, upto)) >= LARGE_ENTRY_BYTES * (upto - start):
             self._engine.prefetcher.forget(self)
             return True
-        entries = Span(log_key(self.group, Index(0)), log_key(self.group, upto), bytes_max=CUT_LOAD_BYTES)
+        entries = Span(log_key(self.id, Index(0)), log_key(self.id, upto), bytes_max=CUT_LOAD_BYTES)
         return self._engine.prefetcher.is_loaded(self, [entries], is_background=False)
 
     # ── partitions ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -131,40 +131,40 @@ class SharedGroup(PartitionGroup):
         """Whether the metadata assigns partitions to the group, and its log has not opened any yet."""
         return bool(self.size) and not self.rows and self.changes.metadata.hand_over is None
 
-    def state_of(self, partition: GroupId) -> PartitionState | None:
+    def state_of(self, partition: PartitionId) -> PartitionState | None:
         state = None if self._state is None else self._state.partition(partition)
         return None if state is None or state.seal is not None else state
 
-    def _may_have_transactions(self) -> list[GroupId]:
+    def _may_have_transactions(self) -> list[PartitionId]:
         return [] if self._state is None else self._state.partitions.with_open_transactions()
 
-    def seals(self) -> dict[GroupId, Seal]:
+    def seals(self) -> dict[PartitionId, Seal]:
         return {} if self._state is None else self._state.partitions.seals()
 
-    def flushed_seal(self, partition: GroupId) -> Seal | None:
+    def flushed_seal(self, partition: PartitionId) -> Seal | None:
         return None if self._state is None else self._state.partitions.flushed_seal(partition)
 
-    def has_row(self, partition: GroupId) -> bool:
+    def has_row(self, partition: PartitionId) -> bool:
         return partition in self.rows
 
-    def offset_of(self, partition: GroupId) -> int:
+    def offset_of(self, partition: PartitionId) -> int:
         row = self.rows.get(partition)
         return 0 if row is None else row.offset
 
-    def log_start_of(self, partition: GroupId) -> Index:
+    def log_start_of(self, partition: PartitionId) -> Index:
         return Index(max(self.raft.log_start.index, self.rows[partition].adopted_at - 1))
 
-    def history_spans(self) -> dict[GroupId, LogSpan]:
+    def history_spans(self) -> dict[PartitionId, LogSpan]:
         """Only retained feeds have cursors. If there are any, they get all the room for the history."""
         assert self._state is not None, "a snapshot was just read from it"
         spans = self.log_spans()
         retained = self._state.partitions.retained
         return {each: span for each, span in spans.items() if each in retained} or spans
 
-    def _stored_partitions(self) -> list[GroupId]:
+    def _stored_partitions(self) -> list[PartitionId]:
         return [each for each, row in self.rows.items() if row.data_id]
 
-    def data_of(self, partition: GroupId) -> int | None:
+    def data_of(self, partition: PartitionId) -> int | None:
         row = self.rows.get(partition)
         return None if row is None or self._state is None else row.data_id or None
 
@@ -182,13 +182,13 @@ class SharedGroup(PartitionGroup):
         for write in writes:
             if write.joint is not None:
                 joints += bool(write.handle)  # only the first share of a transaction has a handle
-                shares.append(Share(write.partition.group, stamp, [write.data], joints))
+                shares.append(Share(write.partition.id, stamp, [write.data], joints))
             elif write.runs:
-                shares.append(Share(write.partition.group, stamp, [write.data], 0, write.runs))
-            elif shares and shares[-1].partition == write.partition.group and not shares[-1].runs:
+                shares.append(Share(write.partition.id, stamp, [write.data], 0, write.runs))
+            elif shares and shares[-1].partition == write.partition.id and not shares[-1].runs:
                 shares[-1].batches.append(write.data)
             else:
-                shares.append(Share(write.partition.group, stamp, [write.data]))
+                shares.append(Share(write.partition.id, stamp, [write.data]))
             stamp += write.stamps
 
         return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, shares, list(changes)))
@@ -270,14 +270,14 @@ class SharedGroup(PartitionGroup):
         if not self.rows or self._snapshots.states.has_deletions:
             return False
 
-        self._snapshots.close_all(self.group)
+        self._snapshots.close_all(self.id)
         for partition, row in self.rows.items():
             self._snapshots.states.delete_partition(out.batch, partition, row, self.archive)
         self.rows.clear()
 
-        self._snapshots.states.schedule_deletion(out.batch, self.group_metadata.data_id)
-        self.group_metadata = self.group_metadata.without_data()
-        put_metadata(out.batch, self.group, self.group_metadata)
+        self._snapshots.states.schedule_deletion(out.batch, self.replica_metadata.data_id)
+        self.replica_metadata = self.replica_metadata.without_data()
+        put_metadata(out.batch, self.id, self.replica_metadata)
 
         self._drop_state()
         self.step_replica(out, Damaged())
@@ -288,6 +288,6 @@ class SharedGroup(PartitionGroup):
     def on_damaged_read(self, out: StepOutput, error: Corruption) -> None:
         """Keep the last state of the group, because all its other partitions depend on it. Reads of the row fail."""
         if self.raft.is_only_snapshot_source:
-            out.damaged.append((self.group, str(error)))
+            out.damaged.append((self.id, str(error)))
         else:
             self.on_damage(out, error)

@@ -15,7 +15,7 @@ from msgspec.msgpack import encode
 from kvstore.core.commands import EntryPayload
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId, RaftGroupId, level1_partition
 from kvstore.core.log_entries import GroupEntry, PartitionChange, PartitionSettings, Seal, encode_entry
 from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
@@ -31,7 +31,7 @@ from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.replication.raft.messages import ROLLING_CURSOR
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import GroupMetadata
+from kvstore.storage.replica_metadata import ReplicaMetadata
 
 
 class SinglePartitionGroup(PartitionGroup):
@@ -41,9 +41,9 @@ class SinglePartitionGroup(PartitionGroup):
 
     def __init__(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         raft: RaftReplica,
-        group_metadata: GroupMetadata,
+        replica_metadata: ReplicaMetadata,
         context: GroupContext,
         *,
         engine: Engine,
@@ -51,7 +51,8 @@ class SinglePartitionGroup(PartitionGroup):
     ) -> None:
         archive = context.archive_of(group)
         receiver = SnapshotReceiver(group, context.snapshots, archive)
-        super().__init__(group, raft, group_metadata, context, archive, receiver)
+        super().__init__(group, raft, replica_metadata, context, archive, receiver)
+        self._partition_id = level1_partition(group)
         self._engine = engine
         self._settings = settings
         self.changes = PartitionChanges(self)
@@ -61,39 +62,39 @@ class SinglePartitionGroup(PartitionGroup):
         settings = self._settings
         self._state = SinglePartitionState(
             self._engine,
-            self.group_metadata.data_id,
+            self.replica_metadata.data_id,
             History(settings.history_versions, settings.history_seconds),
             alone=self.raft.is_only_voter,
             value_bytes_max=settings.value_bytes_max,
         )
 
-    def state_of(self, partition: GroupId) -> PartitionState | None:
+    def state_of(self, partition: PartitionId) -> PartitionState | None:
         state = self._state
         return None if state is None or state.seal is not None else state
 
-    def _may_have_transactions(self) -> list[GroupId]:
-        return [self.group]
+    def _may_have_transactions(self) -> list[PartitionId]:
+        return [self._partition_id]
 
-    def offset_of(self, partition: GroupId) -> int:
+    def offset_of(self, partition: PartitionId) -> int:
         return 0
 
-    def log_start_of(self, partition: GroupId) -> Index:
+    def log_start_of(self, partition: PartitionId) -> Index:
         return self.raft.log_start.index
 
-    def history_spans(self) -> dict[GroupId, LogSpan]:
+    def history_spans(self) -> dict[PartitionId, LogSpan]:
         return self.log_spans()
 
-    def _stored_partitions(self) -> list[GroupId]:
-        return [self.group]
+    def _stored_partitions(self) -> list[PartitionId]:
+        return [self._partition_id]
 
-    def data_of(self, partition: GroupId) -> int | None:
-        return None if self._state is None else self.group_metadata.data_id
+    def data_of(self, partition: PartitionId) -> int | None:
+        return None if self._state is None else self.replica_metadata.data_id
 
-    def seals(self) -> dict[GroupId, Seal]:
+    def seals(self) -> dict[PartitionId, Seal]:
         state = self._state
-        return {} if state is None or state.seal is None else {self.group: state.seal}
+        return {} if state is None or state.seal is None else {self._partition_id: state.seal}
 
-    def flushed_seal(self, partition: GroupId) -> Seal | None:
+    def flushed_seal(self, partition: PartitionId) -> Seal | None:
         state = self._state
         return state.seal if state is not None and state.is_frozen else None
 
@@ -106,11 +107,11 @@ class SinglePartitionGroup(PartitionGroup):
         return encode(EntryPayload(first_stamp, [write.data for write in writes], closed_timestamp))
 
     def discard_outdated_archive(self, batch: DiskBatch) -> None:
-        self.archive.discard(batch, self.group, unless_upto=self.raft.log_start.index)
+        self.archive.discard(batch, self._partition_id, unless_upto=self.raft.log_start.index)
 
     def check_archive(self, position: int) -> None:
         start = self.raft.log_start.index
-        if self.archive.upto(self.group) < start:
+        if self.archive.upto(self._partition_id) < start:
             raise FeedCompacted(f"the log begins after entry {start}; the cursor is at {position}")
 
     def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:

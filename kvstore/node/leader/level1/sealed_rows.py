@@ -10,7 +10,7 @@ metadata on disk is older opens the replica again.
 
 from collections.abc import Callable
 
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import RaftGroupId
 from kvstore.core.log_entries import AdoptPartition
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leader.group.partition_group import PartitionGroup
@@ -21,8 +21,8 @@ from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import StepOutput
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import NO_DATA, GroupMetadata, delete_metadata, load_seal, put_metadata
 from kvstore.storage.keys import hard_state_key
+from kvstore.storage.replica_metadata import NO_DATA, ReplicaMetadata, delete_metadata, load_seal, put_metadata
 
 
 class Level1SealedRows(SealedRows):
@@ -32,7 +32,7 @@ class Level1SealedRows(SealedRows):
         self,
         engine: Engine,
         snapshots: SnapshotStore,
-        open_group: Callable[[GroupId], PartitionGroup | None],
+        open_group: Callable[[RaftGroupId], PartitionGroup | None],
         close_group: Callable[[StepOutput, PartitionGroup], None],
     ) -> None:
         """`close_group` closes the replica of a group with a single partition, and calls `add_emptied`."""
@@ -40,7 +40,7 @@ class Level1SealedRows(SealedRows):
         self._engine = engine
         self._snapshots = snapshots
         self._close_group = close_group
-        self.emptied: dict[GroupId, int] = {}
+        self.emptied: dict[RaftGroupId, int] = {}
         """Emptied groups, with the data id of their rows."""
 
     def find(self, adoption: AdoptPartition) -> int:
@@ -61,23 +61,23 @@ class Level1SealedRows(SealedRows):
         self._put(out.batch, adoption.source, NO_DATA)
 
     def add_emptied(
-        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, *, is_complete: bool
+        self, batch: DiskBatch, group: RaftGroupId, replica_metadata: ReplicaMetadata, *, is_complete: bool
     ) -> None:
         """Handle that a group has lost its only partition. Without `is_complete` its rows are deleted, too."""
-        for data_id in (group_metadata.staging, NO_DATA if is_complete else group_metadata.data_id):
+        for data_id in (replica_metadata.staging, NO_DATA if is_complete else replica_metadata.data_id):
             if data_id:
                 self._snapshots.states.schedule_deletion(batch, data_id)
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
-        self._put(batch, group, group_metadata.data_id if is_complete else NO_DATA)
+        self._put(batch, group, replica_metadata.data_id if is_complete else NO_DATA)
 
-    def remove_emptied(self, batch: DiskBatch, group: GroupId) -> None:
+    def remove_emptied(self, batch: DiskBatch, group: RaftGroupId) -> None:
         """Delete what is left of an emptied group. The metadata on disk must not name it any more."""
         data_id = self.emptied.pop(group)
         if data_id:
             self._snapshots.states.schedule_deletion(batch, data_id)
         delete_metadata(batch, group)
 
-    def _put(self, batch: DiskBatch, group: GroupId, data_id: int) -> None:
+    def _put(self, batch: DiskBatch, group: RaftGroupId, data_id: int) -> None:
         self.emptied[group] = data_id
-        put_metadata(batch, group, GroupMetadata(data_id, voter_status=VoterStatus.EMPTIED))
+        put_metadata(batch, group, ReplicaMetadata(data_id, voter_status=VoterStatus.EMPTIED))

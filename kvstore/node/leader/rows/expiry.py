@@ -12,7 +12,7 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Final
 
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import EXPIRY, expiry_key, table_range, value_prefix
 from kvstore.storage.prefetch import UNLIMITED, Span
@@ -97,11 +97,11 @@ class ExpiryQueue:
     """The partitions with values that expire, in the order of a time before which none of theirs does."""
 
     def __init__(self) -> None:
-        self.times: dict[GroupId, Millis] = {}
-        self._heap: list[tuple[Millis, GroupId]] = []
+        self.times: dict[PartitionId, Millis] = {}
+        self._heap: list[tuple[Millis, PartitionId]] = []
         """Also has times that were replaced."""
 
-    def add(self, partition: GroupId, time: Millis) -> None:
+    def add(self, partition: PartitionId, time: Millis) -> None:
         """Record that a value of a partition may expire at this time."""
         if time < self.times.get(partition, NEVER):
             self.times[partition] = time
@@ -109,7 +109,7 @@ class ExpiryQueue:
             if len(self._heap) > 2 * len(self.times):
                 self._heap = sorted((time, partition) for partition, time in self.times.items())
 
-    def pop_due(self, now: Millis) -> list[GroupId]:
+    def pop_due(self, now: Millis) -> list[PartitionId]:
         """Remove and return the partitions whose time has come."""
         due = []
         while self._heap and self._heap[0][0] <= now:
@@ -119,7 +119,7 @@ class ExpiryQueue:
                 due.append(partition)
         return due
 
-    def next_after(self, now: Millis, next_of: Callable[[GroupId], Millis]) -> Millis:
+    def next_after(self, now: Millis, next_of: Callable[[PartitionId], Millis]) -> Millis:
         """Return the first time after `now`, or NEVER. `next_of` returns that of a partition.
 
         Once the first time has passed, the following ones are checked, too, until one still holds: their values may

@@ -1,8 +1,8 @@
 """Takes the requests for one partition in leader mode, and holds them until its Raft group can serve them.
 
-The node's request router calls `write`, and `read` of the base class. Writes are *collected* until the group, called
-the `carrier`, takes them for its next log entry; it also answers them. Requests are *blocked* while transactions have
-locked their keys, and try again after each applied entry.
+The node's request router calls `write`, and `read` of the base class. Writes are *collected* until the Raft group takes
+them for its next log entry; it also answers them. Requests are *blocked* while transactions have locked their keys, and
+try again after each applied entry.
 
 A *handle* identifies a request until it is answered through `out`, the output of the node's present step. A *share* is
 the part of a transaction in one partition. The *anchor* is the partition whose log decides the transaction. A
@@ -28,7 +28,7 @@ from kvstore.core.errors import (
     WrongPartition,
 )
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, stamp_at, wall_of
-from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.ids import Index, Millis, NodeId, PartitionId
 from kvstore.core.ranges import KeySet
 from kvstore.core.staged_names import is_intents
 from kvstore.core.transaction_messages import (
@@ -106,8 +106,8 @@ class LeaderPartition(LeaderPartitionReads):
 
     def __init__(
         self,
-        partition: GroupId,
-        carrier: "PartitionGroup",
+        partition: PartitionId,
+        raft_group: "PartitionGroup",
         *,
         me: NodeId,
         place: Place,
@@ -115,7 +115,7 @@ class LeaderPartition(LeaderPartitionReads):
         forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
         check_room_to_wait: Callable[[], None],
     ) -> None:
-        super().__init__(partition, carrier, me=me, place=place, clock=clock, forward=forward)
+        super().__init__(partition, raft_group, me=me, place=place, clock=clock, forward=forward)
         self._check_room_to_wait = check_room_to_wait
         self.settings = partition_settings(place.keyspace)
         self.history = History(self.settings.history_versions, self.settings.history_seconds)
@@ -146,17 +146,17 @@ class LeaderPartition(LeaderPartitionReads):
             runs = runs_of(self._partition_place.keyspace, batch.keys)
             acks = max(acks, Acks.MAJORITY)
             self._collected_writes.append(QueuedWrite(self, handle, data, batch, len(batch), acks, None, runs))
-            self.carrier.queues.add_writing(self)
+            self.raft_group.queues.add_writing(self)
             return
 
         # No other replica could repair a damaged row, so a batch that depends on one must stay out of the log.
-        state = self.carrier.state_of(self.group)
-        if self.carrier.is_single_replica and state is not None:
+        state = self.raft_group.state_of(self.id)
+        if self.raft_group.is_single_replica and state is not None:
             try:
                 check_rows(state, batch)
             except Corruption as error:
                 self.fail(out, [handle], error)
-                self.carrier.on_damage(out, error)
+                self.raft_group.on_damage(out, error)
                 return
 
         if not isinstance(batch, PLAIN_BATCHES):
@@ -179,7 +179,7 @@ class LeaderPartition(LeaderPartitionReads):
         write = QueuedWrite(self, handle, data, batch, len(batch), acks)
         if not self.admission.must_wait(batch, NO_PREPARED_LOCKS if state is None else state.open.locks):
             self._collected_writes.append(write)
-            self.carrier.queues.add_writing(self)
+            self.raft_group.queues.add_writing(self)
             return
 
         # Transactions have locked keys of the batch. If only some, its client may prefer to send the others apart.
@@ -206,8 +206,8 @@ class LeaderPartition(LeaderPartitionReads):
         writes = self._collected_writes
         self._collected_writes = []
 
-        state = self.carrier.state_of(self.group)
-        if not self.carrier.changes.accepts_writes(self.group, state):
+        state = self.raft_group.state_of(self.id)
+        if not self.raft_group.changes.accepts_writes(self.id, state):
             self.fail(out, [write.handle for write in writes], self.not_leader())
             return []
         if state is not None and state.open.locks and any(isinstance(write.batch, Decision) for write in writes):
@@ -221,7 +221,7 @@ class LeaderPartition(LeaderPartitionReads):
                     check_drop_fence(batch, self.keyspace, 0 if state is None else state.revision)
                     write = write if state is None else _with_writes(write, state, out.now.wall)
                 elif write.runs:
-                    check_spanning_write(self.carrier, batch, write.runs, stamp_at(out.now.wall))
+                    check_spanning_write(self.raft_group, batch, write.runs, stamp_at(out.now.wall))
                 elif state is None:
                     pass  # the entry that opens it is not applied yet
                 elif batch.first <= state.client_table.new_after(batch.client):  # it may be a retry
@@ -237,7 +237,7 @@ class LeaderPartition(LeaderPartitionReads):
 
         Both would get the writes, and a change feed cannot always tell that the second one had no effect.
         """
-        proposed = (each for entry in self.carrier.proposals.entries.values() for each in entry.writes)
+        proposed = (each for entry in self.raft_group.proposals.entries.values() for each in entry.writes)
         decided = {
             (each.batch.client, each.batch.sequence)
             for each in proposed
@@ -257,7 +257,7 @@ class LeaderPartition(LeaderPartitionReads):
         if self._is_dropped:
             return  # it was answered then
         self._blocked_writes.add(write)
-        self.carrier.queues.add_blocked(self)
+        self.raft_group.queues.add_blocked(self)
 
     @property
     def waits_for_all_replicas(self) -> bool:
@@ -289,7 +289,7 @@ class LeaderPartition(LeaderPartitionReads):
         The log answers, because another copy of the request may have committed, or may still arrive.
         """
         query = DecisionQuery(share.client, share.sequence, share.fingerprint)
-        self.write(out, handle, WriteRequest(self.group, encode(query), acks), query)
+        self.write(out, handle, WriteRequest(self.id, encode(query), acks), query)
 
     @property
     def has_locks(self) -> bool:
@@ -312,7 +312,7 @@ class LeaderPartition(LeaderPartitionReads):
 
     def queue_read(self, handle: int, request: AnyRead) -> None:
         self._reads.append((handle, request))
-        self.carrier.queues.add_reading(self)
+        self.raft_group.queues.add_reading(self)
 
     def take_reads(self) -> list[tuple[int, AnyRead]]:
         """Return the queued reads, which the caller serves."""
@@ -322,12 +322,12 @@ class LeaderPartition(LeaderPartitionReads):
 
     def _block_read(self, handle: int, request: AnyRead) -> None:
         self._blocked_reads.append((handle, request))
-        self.carrier.queues.add_blocked(self)
+        self.raft_group.queues.add_blocked(self)
 
     def _wait_for_lock(self, handle: int, lock: LockRequest, request: ReadRequest) -> None:
         self._check_room_to_wait()
         self._lock_queue.add(handle, lock, request.keys, request)
-        self.carrier.queues.add_blocked(self)
+        self.raft_group.queues.add_blocked(self)
 
     @property
     def has_blocked_reads(self) -> bool:
@@ -339,20 +339,20 @@ class LeaderPartition(LeaderPartitionReads):
         """Resume writes and reads whose keys may have been released."""
         if free := self._blocked_writes.take_free():
             self._collected_writes = free + self._collected_writes
-            self.carrier.queues.add_writing(self)
+            self.raft_group.queues.add_writing(self)
         self._blocked_reads += self._lock_queue.grant(self.admission.locks, now)
         if self._blocked_reads:
             self._reads += self._blocked_reads
             self._blocked_reads = []
-            self.carrier.queues.add_reading(self)
+            self.raft_group.queues.add_reading(self)
         if not (self._blocked_writes or self._lock_queue):
-            self.carrier.queues.unblock(self)
+            self.raft_group.queues.unblock(self)
 
     def release(self, out: StepOutput, transaction: TransactionId) -> None:
         """Release the locks of a transaction that was given up."""
         if self.admission.locks.end(transaction, out.now.monotonic):
             self.resume_blocked(out.now.monotonic)
-            self.carrier.joints.resume_blocked()
+            self.raft_group.joints.resume_blocked()
 
     def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
         """At every heartbeat: drop locks and waiting requests whose clients have given up.
@@ -380,7 +380,7 @@ class LeaderPartition(LeaderPartitionReads):
         return self._blocked_writes.is_idle and not (waiting or remembered)
 
     def is_writing(self, keys: KeySet | None, until: int) -> bool:
-        return self.carrier.proposals.is_writing(self, keys, until)
+        return self.raft_group.proposals.is_writing(self, keys, until)
 
     def will_write(self, keys: KeySet) -> bool:
         if self.is_writing(keys, STAMP_MAX):
@@ -398,12 +398,12 @@ class LeaderPartition(LeaderPartitionReads):
         """Return the receipt for the entry at this index (0: a request that is not logged), and the number of
         `replicas` that have it, if the caller knows that.
         """
-        carrier = self.carrier
-        raft = carrier.raft
-        position = index and index + carrier.offset_of(self.group)
+        raft_group = self.raft_group
+        raft = raft_group.raft
+        position = index and index + raft_group.offset_of(self.id)
         count = replicas or raft.replicas_with(index)
         number = self._partition_place.number
-        return Receipt("leader", self.group, number, raft.term, self._me, count, count, position, self._clock.latest)
+        return Receipt("leader", self.id, number, raft.term, self._me, count, count, position, self._clock.latest)
 
     def on_leadership_lost(self, out: StepOutput) -> None:
         """Refuse what waits here, and drop all locks."""
@@ -424,12 +424,12 @@ class LeaderPartition(LeaderPartitionReads):
         """Answer all open requests, because the partition was dropped or has left its group."""
         self._is_dropped = True
         self.fail_waiting(out, error)
-        self.carrier.fail_requests_of(out, self, error)
+        self.raft_group.fail_requests_of(out, self, error)
 
     # ── damage ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_damaged_row(self, out: StepOutput, table: bytes, row: bytes, error: Corruption) -> bool:
         """Handle a damaged row found by a scrub. Return False if it cannot be repaired."""
-        if self.carrier.state is not None:
-            self.carrier.on_damaged_read(out, error)
-        return not self.carrier.is_single_replica
+        if self.raft_group.state is not None:
+            self.raft_group.on_damaged_read(out, error)
+        return not self.raft_group.is_single_replica

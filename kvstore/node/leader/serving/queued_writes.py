@@ -43,7 +43,7 @@ class QueuedWrite(NamedTuple):
 
     def concerns(self, partition: "LeaderPartition") -> bool:
         """Return whether it has commands for a partition."""
-        return any(each == partition.group for each, _ in self.runs) if self.runs else self.partition is partition
+        return any(each == partition.id for each, _ in self.runs) if self.runs else self.partition is partition
 
 
 def refuse(out: StepOutput, writes: list[QueuedWrite]) -> None:

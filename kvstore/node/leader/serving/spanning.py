@@ -28,7 +28,7 @@ from msgspec.structs import replace
 
 from kvstore.core.commands import PutBatch, WriteBatch
 from kvstore.core.errors import Corruption, RequestTooLarge, WrongPartition
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.core.log_entries import Run, parts_of
 from kvstore.core.transaction_messages import LOCK_BATCH_BYTES_MAX, decode_lock_batch
@@ -60,7 +60,7 @@ def refusal_of_locked(are_locked: list[bool]) -> WrongPartition:
     return WrongPartition.of_waiting_keys("transactions have locked keys", are_locked)
 
 
-def _states_of(group: "PartitionGroup", partitions: Iterable[GroupId]) -> dict[GroupId, PartitionState]:
+def _states_of(group: "PartitionGroup", partitions: Iterable[PartitionId]) -> dict[PartitionId, PartitionState]:
     """Return the states of partitions that the group's log has open. Raises WrongPartition."""
     states = {}
     for partition in partitions:
@@ -71,10 +71,10 @@ def _states_of(group: "PartitionGroup", partitions: Iterable[GroupId]) -> dict[G
     return states
 
 
-def partition_ids_of(keyspace: Keyspace, keys: list[bytes]) -> list[GroupId]:
+def partition_ids_of(keyspace: Keyspace, keys: list[bytes]) -> list[PartitionId]:
     """Return the number by which clients address the partition of each key."""
     partitions = keyspace.partitions
-    return [partitions[number].group for number in keyspace.partitions_of(keys)]
+    return [partitions[number].id for number in keyspace.partitions_of(keys)]
 
 
 def runs_of(keyspace: Keyspace, keys: list[bytes]) -> tuple[Run, ...]:
@@ -131,15 +131,15 @@ def read_with_free_locks(out: StepOutput, group: "PartitionGroup", keyspace: Key
 
     Only partitions that are `active` take locks, because the heartbeat expires those.
     """
-    numbers = partition_ids_of(keyspace, request.keys)
+    partition_ids = partition_ids_of(keyspace, request.keys)
     locks = decode_lock_batch(request.lock)
-    states = {each: group.state_of(each) for each in dict.fromkeys(numbers) if each in group.queues.active}
+    states = {each: group.state_of(each) for each in dict.fromkeys(partition_ids) if each in group.queues.active}
 
     size = 0
-    grants: list[tuple[int, Row | None] | None] = [None] * len(numbers)
-    for place, (key, number, lock) in enumerate(zip(request.keys, numbers, locks, strict=True)):
-        state = states.get(number)
-        if state is None or not group.queues.active[number].can_lock_at_once(state, key, lock):
+    grants: list[tuple[int, Row | None] | None] = [None] * len(partition_ids)
+    for place, (key, partition_id, lock) in enumerate(zip(request.keys, partition_ids, locks, strict=True)):
+        state = states.get(partition_id)
+        if state is None or not group.queues.active[partition_id].can_lock_at_once(state, key, lock):
             continue
         try:
             row = state.rows.read(key)
@@ -148,7 +148,7 @@ def read_with_free_locks(out: StepOutput, group: "PartitionGroup", keyspace: Key
 
         is_expired = row is not None and len(row) > EXPIRES and has_expired(row[EXPIRES], out.now.wall)
         if not is_expired:
-            grants[place] = group.queues.active[number].take_free_lock(out, state, key, lock), row
+            grants[place] = group.queues.active[partition_id].take_free_lock(out, state, key, lock), row
 
         size += 0 if row is None else len(row[VALUE])
         if size >= LOCK_BATCH_BYTES_MAX:
@@ -158,13 +158,13 @@ def read_with_free_locks(out: StepOutput, group: "PartitionGroup", keyspace: Key
     return encode(grants)
 
 
-def partitions_of_page(keyspace: Keyspace, request: PageRequest) -> list[GroupId]:
+def partitions_of_page(keyspace: Keyspace, request: PageRequest) -> list[PartitionId]:
     """Return the partitions whose rows a page asks for. The request need not be checked."""
     partitions = keyspace.partitions
     if request.spans:
-        return [each.group for each in partitions]
+        return [each.id for each in partitions]
     numbers = request.beside[:MERGED_PARTITIONS_MAX]
-    return [request.group, *(partitions[number].group for number in numbers if number < len(partitions))]
+    return [request.group, *(partitions[number].id for number in numbers if number < len(partitions))]
 
 
 def merged_page(
@@ -193,11 +193,15 @@ def covers_keyspace(group: "PartitionGroup", keyspace: Keyspace) -> bool:
     One log orders these writes, unless another clock takes part: that of a partition's next group, or that of the
     anchor of a two-phase commit.
     """
-    numbers = [each.group for each in keyspace.partitions[: MERGED_PARTITIONS_MAX + 1]]
-    if len(numbers) > MERGED_PARTITIONS_MAX or group.changes.being_sealed in numbers or group.proposals.is_preparing:
+    partition_ids = [each.id for each in keyspace.partitions[: MERGED_PARTITIONS_MAX + 1]]
+    if (
+        len(partition_ids) > MERGED_PARTITIONS_MAX
+        or group.changes.being_sealed in partition_ids
+        or group.proposals.is_preparing
+    ):
         return False
     with suppress(WrongPartition):
-        return not any(state.open.locks.prepared for state in _states_of(group, numbers).values())
+        return not any(state.open.locks.prepared for state in _states_of(group, partition_ids).values())
     return False
 
 
@@ -220,7 +224,7 @@ class SpanningRead:
 
     def _parts_with_prepared(self) -> list[tuple[PartitionState, ReadRequest]]:
         """Return the states that have prepared transactions, each with a request for its own keys."""
-        keys: dict[GroupId, list[bytes]] = {
+        keys: dict[PartitionId, list[bytes]] = {
             each: [] for each, state in self._states.items() if state.open.locks.prepared
         }
         for partition, key in zip(self._partitions, self._request.keys, strict=True) if keys else ():

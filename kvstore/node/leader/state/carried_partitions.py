@@ -14,7 +14,7 @@ hand-over. A *retained feed* means that the partition's past writes are kept for
 from collections.abc import Callable
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId, RaftGroupId, level1_group
 from kvstore.core.log_entries import AdoptPartition, LogPosition, OpenPartitions, Seal
 from kvstore.node.leader.rows.expiry import ExpiryQueue
 from kvstore.node.leader.rows.history import History
@@ -24,11 +24,11 @@ from kvstore.node.leader.state.put_buffer import PutBuffer
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.state_store import StateStore
 from kvstore.storage.engine import Engine
-from kvstore.storage.group_metadata import NO_DATA, PartitionRow, has_retained_feed, load_seal
 from kvstore.storage.keys import EXPIRY, TRANSACTION, table_range
+from kvstore.storage.replica_metadata import NO_DATA, PartitionRow, has_retained_feed, load_seal
 
 
-def rows_missing(partition: GroupId) -> Corruption:
+def rows_missing(partition: PartitionId) -> Corruption:
     """Return the error for a partition that cannot be adopted. A snapshot repairs that, as it does damage."""
     return Corruption(f"partition {partition} was handed over, and this node lacks its rows", is_missing=True)
 
@@ -38,9 +38,9 @@ class CarriedPartitions:
 
     def __init__(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         engine: Engine,
-        rows: dict[GroupId, PartitionRow],
+        rows: dict[PartitionId, PartitionRow],
         flushed: GroupMeta,
         store: StateStore,
         *,
@@ -60,20 +60,20 @@ class CarriedPartitions:
         """The largest id of a partition that the log has opened or adopted."""
         self.adopted = flushed.adopted
         """The number of the last hand-over to this group."""
-        self.changed_rows: dict[GroupId, PartitionRow] = {}
+        self.changed_rows: dict[PartitionId, PartitionRow] = {}
         """Rows of partitions that were opened, adopted or dropped, and that the caller has to store."""
         self.adoptions: list[tuple[AdoptPartition, PartitionState]] = []
         """Partitions whose rows the caller has to take from their former group, in the same batch."""
 
-        self.states: dict[GroupId, PartitionState] = {}
+        self.states: dict[PartitionId, PartitionState] = {}
         """The states that are in use. They may lack the latest entries."""
-        self.dirty: dict[GroupId, PartitionState] = {}
+        self.dirty: dict[PartitionId, PartitionState] = {}
         """Those with writes that are in no flush yet."""
-        self.retained: set[GroupId] = set()
+        self.retained: set[PartitionId] = set()
         """The partitions whose state `retains_feed`, also if it is not in use."""
         self.expiring = ExpiryQueue()
-        self._sealed: dict[GroupId, PartitionState] = {}
-        self._with_transactions: dict[GroupId, PartitionState] = {}
+        self._sealed: dict[PartitionId, PartitionState] = {}
+        self._with_transactions: dict[PartitionId, PartitionState] = {}
         self._dropped = {partition: row.dropped_at for partition, row in rows.items() if row.dropped_at}
 
         self.uses_fast_paths = True
@@ -82,22 +82,22 @@ class CarriedPartitions:
 
     # ── states ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def is_here(self, partition: GroupId, applied: Index) -> bool:
+    def is_here(self, partition: PartitionId, applied: Index) -> bool:
         """Return whether the group has the partition's rows after this entry."""
         row = self.rows.get(partition)
         return row is not None and row.data_id != NO_DATA and not 0 < row.dropped_at <= applied
 
-    def has_rows(self, partition: GroupId, table: bytes) -> bool:
+    def has_rows(self, partition: PartitionId, table: bytes) -> bool:
         return any(True for _ in self._engine.scan(*table_range(table, self.rows[partition].data_id)))
 
-    def open(self, partition: GroupId, applied: Index) -> PartitionState | None:
+    def open(self, partition: PartitionId, applied: Index) -> PartitionState | None:
         """Open the state of a partition that is not in use; None unless it `is_here`. Raises Corruption."""
         if not self.is_here(partition, applied):
             return None
         state = self.states[partition] = self._load(self.rows[partition])
         return state
 
-    def open_if_unfinished(self, partition: GroupId) -> Index:
+    def open_if_unfinished(self, partition: PartitionId) -> Index:
         """At the start: open a state that has work without requests. Raises Corruption.
 
         Return the last entry of its interrupted flush; 0 if there is none.
@@ -149,7 +149,7 @@ class CarriedPartitions:
         for state in self.states.values():
             state.uses_fast_paths = False
 
-    def register(self, partition: GroupId, state: PartitionState) -> None:
+    def register(self, partition: PartitionId, state: PartitionState) -> None:
         """Remember a state that has values that expire, open transactions or a seal."""
         if state.seal is not None:
             self._sealed[partition] = state
@@ -158,19 +158,19 @@ class CarriedPartitions:
         if state.open:
             self._with_transactions[partition] = state
 
-    def retain_feed(self, partition: GroupId) -> None:
+    def retain_feed(self, partition: PartitionId) -> None:
         """The state must be in use, and the caller has to store it."""
         self.states[partition].retain_feed()
         self.retained.add(partition)
 
-    def close(self, partition: GroupId) -> None:
+    def close(self, partition: PartitionId) -> None:
         self.retained.discard(partition)
         self.buffer.uncheck(partition)
         self.buffer.puts.pop(partition, None)
         for states in (self.states, self.dirty, self.expiring.times, self._with_transactions, self._sealed):
             states.pop(partition, None)
 
-    def with_open_transactions(self) -> list[GroupId]:
+    def with_open_transactions(self) -> list[PartitionId]:
         """Return the partitions that have open transactions."""
         self._with_transactions = {each: state for each, state in self._with_transactions.items() if state.open}
         return list(self._with_transactions)
@@ -178,13 +178,13 @@ class CarriedPartitions:
     # ── entries that open and drop partitions ─────────────────────────────────────────────────────────────────────────
 
     def add(self, change: OpenPartitions) -> None:
-        for partition in map(GroupId, range(max(change.first, self.opened + 1), change.first + change.count)):
+        for partition in map(PartitionId, range(max(change.first, self.opened + 1), change.first + change.count)):
             if partition not in self.rows:
                 row = PartitionRow(self._group, self._store.new_data_id(), change.settings)
                 self.rows[partition] = self.changed_rows[partition] = row
         self.opened = max(self.opened, change.first + change.count - 1)
 
-    def drop(self, index: Index, partition: GroupId) -> None:
+    def drop(self, index: Index, partition: PartitionId) -> None:
         row = self.rows.get(partition)
         if row is not None and row.adopted_at > index:
             return  # after a restart: the partition has come back since
@@ -193,7 +193,7 @@ class CarriedPartitions:
             self._dropped[partition] = index
         self.close(partition)
 
-    def pop_removable(self) -> dict[GroupId, PartitionRow]:
+    def pop_removable(self) -> dict[PartitionId, PartitionRow]:
         """Remove and return the dropped partitions that no restart needs any more."""
         done = [partition for partition, index in self._dropped.items() if index <= self.flushed.applied.index]
         for partition in done:
@@ -202,18 +202,18 @@ class CarriedPartitions:
 
     # ── hand-overs ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def seals(self) -> dict[GroupId, Seal]:
+    def seals(self) -> dict[PartitionId, Seal]:
         """Return the sealed partitions."""
         return {partition: state.seal for partition, state in self._sealed.items() if state.seal is not None}
 
-    def flushed_seal(self, partition: GroupId) -> Seal | None:
+    def flushed_seal(self, partition: PartitionId) -> Seal | None:
         """Return the seal of a partition if no restart applies an entry before it again."""
         state = self._sealed.get(partition)
         if state is None or state.seal is None or not state.is_frozen:
             return None
         return state.seal if self.flushed.applied.index + state.offset >= state.seal.position else None
 
-    def give_away(self, partition: GroupId) -> PartitionRow:
+    def give_away(self, partition: PartitionId) -> PartitionRow:
         """Handle that another group has taken the rows of a partition. Return its row, which the caller stores."""
         self.close(partition)
         row = self.rows[partition] = self.rows[partition].with_data(NO_DATA)
@@ -233,7 +233,8 @@ class CarriedPartitions:
             state.adopt(position, stamp, closed_timestamp)
             self.states[partition] = state
             self.rows[partition] = self.changed_rows[partition] = row
-            if state.retains_feed or change.source == partition:  # a group of its own has not recorded its readers
+            # A group of format level 1 has not recorded its readers.
+            if state.retains_feed or change.source == level1_group(partition):
                 self.retain_feed(partition)
             self.adoptions.append((change, state))
             self.register(partition, state)

@@ -14,7 +14,7 @@ A partition begins its own flush at its turn, or before it is used next. So no s
 from collections import deque
 from itertools import islice
 
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId
 from kvstore.node.leader.rows.meta_rows import GroupMeta
 from kvstore.node.leader.state.fast_paths import apply_buffered
 from kvstore.node.leader.state.partition_state import PartitionState
@@ -39,8 +39,8 @@ class GroupFlush:
         data_id: int,
         before: GroupMeta,
         after: GroupMeta,
-        states: dict[GroupId, PartitionState],
-        puts: dict[GroupId, BufferedPuts],
+        states: dict[PartitionId, PartitionState],
+        puts: dict[PartitionId, BufferedPuts],
         size_bytes: int,
     ) -> None:
         self._data_id = data_id
@@ -56,7 +56,7 @@ class GroupFlush:
         self.is_done = False
         """Whether the last slice was returned."""
 
-    def begin_partition(self, partition: GroupId) -> None:
+    def begin_partition(self, partition: PartitionId) -> None:
         """Give a partition its puts from the group's buffer, advance it to `after`, and freeze its writes."""
         state = self.waiting.pop(partition)
         if partition in self._puts:
@@ -88,7 +88,7 @@ class GroupFlush:
             self.is_done = True
         return max(1, rows)
 
-    def _is_loaded(self, partition: GroupId, state: PartitionState, prefetcher: Prefetcher, rows_max: int) -> bool:
+    def _is_loaded(self, partition: PartitionId, state: PartitionState, prefetcher: Prefetcher, rows_max: int) -> bool:
         if partition in self.waiting:
             self.begin_partition(partition)
         return state.flusher.is_loaded(prefetcher, rows_max)

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import islice
 
-from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.ids import Index, Millis, PartitionId
 from kvstore.node.leader.rows.reclaimer import COLLECTED_BYTES_MIN, COLLECTED_ROWS_MIN
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
 from kvstore.node.leader.state.partition_state import PartitionState
@@ -31,15 +31,15 @@ class GroupReclaimer:
 
     def __init__(self, partitions: CarriedPartitions) -> None:
         self._partitions = partitions
-        self._to_reclaim: deque[GroupId] = deque()
-        self._with_many_outdated: dict[GroupId, None] = {}
+        self._to_reclaim: deque[PartitionId] = deque()
+        self._with_many_outdated: dict[PartitionId, None] = {}
         """Partitions whose last turn has ended at a limit, or had to wait for the disk."""
 
     def reclaim(
         self,
         batch: DiskBatch,
         applied: Index,
-        state_of: Callable[[GroupId], PartitionState | None],
+        state_of: Callable[[PartitionId], PartitionState | None],
         *,
         everything: bool,
         wall: Millis | None,
@@ -99,7 +99,7 @@ class GroupReclaimer:
         self._to_reclaim.extendleft(unfinished)
         return waits_for_time
 
-    def _reclaim_turns(self, count: int) -> Iterator[GroupId]:
+    def _reclaim_turns(self, count: int) -> Iterator[PartitionId]:
         """Yield the next partitions, and then some with many outdated rows. Those not taken keep their turn."""
         further = dict.fromkeys(islice(self._with_many_outdated, RECLAIMED_AT_ONCE))
         for _ in range(min(count, len(self._to_reclaim))):

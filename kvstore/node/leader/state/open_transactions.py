@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from kvstore.core.checksummed import verified_body, with_checksum
+from kvstore.core.ids import PartitionId
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import TRANSACTION, table_range, transaction_key
 from kvstore.txn.locks import Prepared, PreparedLocks, TransactionId
@@ -27,7 +28,7 @@ class Decided(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="d"):
     client: int
     sequence: int
     committed: int
-    participants: list[int]
+    participants: list[PartitionId]
     fingerprint: int = 0
 
     @property

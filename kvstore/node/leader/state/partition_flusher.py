@@ -20,8 +20,8 @@ from kvstore.node.leader.state.open_transactions import OpenTransactions
 from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree
 from kvstore.node.storage.client_table import PARTS_PER_ROW, ClientTable
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import put_retained_feed, put_seal
 from kvstore.storage.prefetch import Prefetcher
+from kvstore.storage.replica_metadata import put_retained_feed, put_seal
 
 LOADED_ROWS = 1_000
 """Rows that are loaded beyond those of the next slice."""

@@ -30,7 +30,7 @@ from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import has_retained_feed, load_seal, put_seal
+from kvstore.storage.replica_metadata import has_retained_feed, load_seal, put_seal
 
 
 class PartitionState:

@@ -20,7 +20,7 @@ from operator import add, itemgetter
 from typing import Any, NamedTuple
 
 from kvstore.core.commands import PutBatch
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import Run
 
 BUFFERED_PUTS_MAX = 512
@@ -61,33 +61,33 @@ class PutBuffer:
     __slots__ = ("_active", "_checked", "_sequence_max", "clients_of", "puts")
 
     def __init__(self) -> None:
-        self.puts: defaultdict[GroupId, BufferedPuts] = defaultdict(list)
-        self._checked: defaultdict[int, set[GroupId]] = defaultdict(set)
+        self.puts: defaultdict[PartitionId, BufferedPuts] = defaultdict(list)
+        self._checked: defaultdict[int, set[PartitionId]] = defaultdict(set)
         """The partitions that were checked for each client."""
-        self.clients_of: defaultdict[GroupId, list[int]] = defaultdict(list)
+        self.clients_of: defaultdict[PartitionId, list[int]] = defaultdict(list)
         """The same, by partition."""
         self._sequence_max: dict[int, int] = {}
         """The largest sequence of each client, in its checked partitions and in the buffer."""
         self._active: set[int] = set()
         """The clients of the puts since `take_all`."""
 
-    def count(self, partition: GroupId) -> int:
+    def count(self, partition: PartitionId) -> int:
         return len(self.puts.get(partition, ())) // 4
 
-    def unchecked(self, client: int, runs: Sequence[Run]) -> list[GroupId]:
+    def unchecked(self, client: int, runs: Sequence[Run]) -> list[PartitionId]:
         """Return the partitions of the runs that have to be checked for this client."""
         checked = self._checked[client]
         if checked.issuperset(map(_PARTITION_OF, runs)):
             return []  # the usual case
         return sorted(set(map(_PARTITION_OF, runs)) - checked)
 
-    def set_checked(self, partition: GroupId, client: int, sequence_max: int) -> None:
+    def set_checked(self, partition: PartitionId, client: int, sequence_max: int) -> None:
         """Record that a partition writes all puts of a client after this sequence."""
         self._checked[client].add(partition)
         self.clients_of[partition].append(client)
         self._sequence_max[client] = max(sequence_max, self._sequence_max.get(client, 0))
 
-    def uncheck(self, partition: GroupId) -> None:
+    def uncheck(self, partition: PartitionId) -> None:
         """Drop the checks of a partition for all clients. Its puts stay."""
         for client in self.clients_of.pop(partition, ()):
             self._checked[client].remove(partition)
@@ -100,7 +100,7 @@ class PutBuffer:
         """Add a new batch, whose partitions are checked."""
         puts = self.puts
         header = (stamp, batch.first, batch.client, index)
-        partitions: Iterable[GroupId] = map(_PARTITION_OF, runs)
+        partitions: Iterable[PartitionId] = map(_PARTITION_OF, runs)
         if len(runs) < len(batch):
             partitions = chain.from_iterable(starmap(repeat, runs))
         for partition, put in zip(partitions, zip(batch.keys, batch.values, repeat(header), count()), strict=True):
@@ -113,7 +113,7 @@ class PutBuffer:
         self._sequence_max[batch.client] = batch.last
         self._active.add(batch.client)
 
-    def take_all(self) -> dict[GroupId, BufferedPuts]:
+    def take_all(self) -> dict[PartitionId, BufferedPuts]:
         """Remove and return all puts. Drop the checks if most of them are for clients that have no puts."""
         active = sum(len(self._checked[client]) for client in self._active)
         self._active.clear()

@@ -18,7 +18,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from kvstore.core.commands import PutBatch, StampRun, WriteBatch
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import (
     AdoptPartition,
     AlterPartition,
@@ -56,7 +56,7 @@ class SharedEntry:
         self._shared = shared
         self._index = index
         self._answers: list[Answers | None] = []
-        self.touched: dict[GroupId, PartitionState] = {}
+        self.touched: dict[PartitionId, PartitionState] = {}
         """The partitions that got more than new puts. The caller has to advance them."""
 
     def apply_change(self, position: LogPosition, entry: GroupEntry, change: PartitionChange) -> None:
@@ -69,7 +69,7 @@ class SharedEntry:
                 partitions.add(change)
 
             case DropPartitions():
-                for partition in map(GroupId, range(change.first, change.first + change.count)):
+                for partition in map(PartitionId, range(change.first, change.first + change.count)):
                     partitions.drop(position.index, partition)
 
             case SealPartition() | UnsealPartition():
@@ -85,7 +85,7 @@ class SharedEntry:
                     self.touched[change.partition] = partitions.dirty[change.partition] = state
 
             case RetainFeeds():
-                for partition in map(GroupId, range(change.first, change.first + change.count)):
+                for partition in map(PartitionId, range(change.first, change.first + change.count)):
                     state = shared.to_change(partition)
                     if state is not None and state.seal is None and not state.has_applied(position.index):
                         partitions.retain_feed(partition)
@@ -165,7 +165,7 @@ class SharedEntry:
             answers[start:end] = found  # type: ignore[assignment]
         return answers
 
-    def _apply_batches(self, partition: GroupId, stamp: int, batches: list[LogBatch]) -> list[Answers | None]:
+    def _apply_batches(self, partition: PartitionId, stamp: int, batches: list[LogBatch]) -> list[Answers | None]:
         state = self._shared.to_change(partition)
         if state is None or state.has_applied(self._index):
             return [None] * len(batches)
@@ -210,7 +210,7 @@ class SharedEntry:
             state.rows.sort_new_keys()
             self._on_changed(partition, state, rows_before, bytes_before)
 
-    def _on_changed(self, partition: GroupId, state: PartitionState, rows_before: int, bytes_before: int) -> None:
+    def _on_changed(self, partition: PartitionId, state: PartitionState, rows_before: int, bytes_before: int) -> None:
         """Count what a partition has applied since its memory table had this size."""
         table = state.rows.dirty
         self._shared.dirty_rows += len(table.keys) - rows_before
@@ -228,9 +228,9 @@ class SharedEntry:
 
 
 def _apply_joint(
-    shares: list[tuple[GroupId, PrepareRequest, int]],
-    states: Mapping[GroupId, PartitionState | None],
-    behind: Container[GroupId],
+    shares: list[tuple[PartitionId, PrepareRequest, int]],
+    states: Mapping[PartitionId, PartitionState | None],
+    behind: Container[PartitionId],
 ) -> list[Answers | None]:
     """Apply the shares of any transaction, each with its stamp. Partitions that are not `behind` have the entry."""
     parts = []

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from kvstore.core.commands import PutBatch
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
-from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.ids import Index, Millis, PartitionId, RaftGroupId
 from kvstore.core.log_entries import AdoptPartition, Entry, LogPosition, Run, decode_entry, has_commands
 from kvstore.core.transaction_messages import LogBatch
 from kvstore.node.leader.rows.expiry import NEVER
@@ -33,7 +33,7 @@ from kvstore.node.leader.state.shared_entry import SharedEntry
 from kvstore.node.storage.answers import Answers
 from kvstore.node.storage.state_store import StateStore
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import PartitionRow
+from kvstore.storage.replica_metadata import PartitionRow
 
 SPARSE_PARTITIONS_MIN = 256
 SPARSE_ROWS_MAX = 32
@@ -53,10 +53,10 @@ class SharedState:
 
     def __init__(
         self,
-        group: GroupId,
+        group: RaftGroupId,
         engine: Engine,
         data_id: int,
-        rows: dict[GroupId, PartitionRow],
+        rows: dict[PartitionId, PartitionRow],
         store: StateStore,
         *,
         alone: bool,
@@ -99,7 +99,7 @@ class SharedState:
 
     # ── partitions ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def partition(self, partition: GroupId) -> PartitionState | None:
+    def partition(self, partition: PartitionId) -> PartitionState | None:
         """Return the state of a partition as of the group's applied entry; None if it is not open, or is damaged.
 
         After a restart it may be ahead of the group.
@@ -120,14 +120,14 @@ class SharedState:
             state.advance(self.applied, self.stamp, self.closed_timestamp)
         return state
 
-    def to_change(self, partition: GroupId) -> PartitionState | None:
+    def to_change(self, partition: PartitionId) -> PartitionState | None:
         """Return the same for an entry, which must not skip a damaged partition. Raises Corruption."""
         self._buffer.uncheck(partition)  # the entry may invalidate what `can_buffer` has found
         if partition not in self._states:
             self.partitions.open(partition, self.applied.index)
         return self.partition(partition)
 
-    def to_append(self, partition: GroupId) -> PartitionState | None:
+    def to_append(self, partition: PartitionId) -> PartitionState | None:
         """Return the same if it is in use, without advancing it."""
         if partition in self._buffer.clients_of:
             self._buffer.uncheck(partition)
@@ -135,7 +135,7 @@ class SharedState:
             self._catch_up(partition)
         return self._states.get(partition)
 
-    def _catch_up(self, partition: GroupId) -> None:
+    def _catch_up(self, partition: PartitionId) -> None:
         """Begin the flush of a partition if it is waiting, and then give it its buffered puts."""
         if self._flush is not None and partition in self._flush.waiting:
             self._flush.begin_partition(partition)
@@ -146,7 +146,7 @@ class SharedState:
     def set_alone(self, alone: bool) -> None:
         self.partitions.set_alone(alone)
 
-    def unflushed_rows(self, partition: GroupId) -> int:
+    def unflushed_rows(self, partition: PartitionId) -> int:
         """Return the number of a partition's writes that are in no flush yet."""
         state = self._states.get(partition)
         flush = self._flush
@@ -161,7 +161,7 @@ class SharedState:
         """Return when the next value of any partition may expire, by the log's time; `NEVER` if none does."""
         return self.partitions.expiring.next_after(self.log_time, self._next_expiry_of)
 
-    def _next_expiry_of(self, partition: GroupId) -> Millis:
+    def _next_expiry_of(self, partition: PartitionId) -> Millis:
         state = self.partition(partition)
         return NEVER if state is None else state.rows.next_expiry()
 

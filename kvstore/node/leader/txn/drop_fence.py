@@ -26,4 +26,4 @@ def check_drop_fence(batch: TransactionBatch, keyspace: Keyspace, applied_revisi
 
 
 def _has_other_keyspaces(share: PrepareRequest, keyspace: Keyspace) -> bool:
-    return not all(keyspace.first_partition <= each <= keyspace.partitions[-1].group for each in share.participants)
+    return not all(keyspace.first_partition <= each <= keyspace.partitions[-1].id for each in share.participants)

@@ -15,7 +15,7 @@ from typing import Self
 
 from kvstore.core.commands import Result, Status, encode
 from kvstore.core.errors import KvError, TransactionConflict
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import Index, PartitionId
 from kvstore.core.transaction_messages import Shares
 from kvstore.node.leader.group.apply_budget import Turn, beyond_budget, range_rows
 from kvstore.node.leader.serving.admission import KEY_IS_LOCKED
@@ -27,7 +27,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.answers import DECIDED, STAMP, STATUS, Answer, Answers
 from kvstore.txn.locks import TransactionId
 
-Partitions = Mapping[GroupId, LeaderPartition]
+Partitions = Mapping[PartitionId, LeaderPartition]
 _WRITTEN = Status.WRITTEN.value
 _ABORTED = Status.ABORTED.value
 _MAJORITY = Acks.MAJORITY
@@ -45,7 +45,7 @@ class JointCommit:
         self._by_number = partitions
         self._transactions = admitted
         self._may_wait = may_wait
-        self.partitions = [partitions[number] for number in dict.fromkeys(chain.from_iterable(admitted))]
+        self.partitions = [partitions[partition_id] for partition_id in dict.fromkeys(chain.from_iterable(admitted))]
         all_shares = [share for shares in admitted for share in shares.values()]
         self._encoded = list(map(encode, all_shares))
         self.size_bytes = sum(map(len, self._encoded))
@@ -92,9 +92,11 @@ class JointCommit:
         handle = self.handle
         encoded = iter(self._encoded)
         return [
-            QueuedWrite(partitions[number], 0 if place else handle, next(encoded), share, len(share), _MAJORITY, self)
+            QueuedWrite(
+                partitions[partition_id], 0 if place else handle, next(encoded), share, len(share), _MAJORITY, self
+            )
             for shares in self._transactions
-            for place, (number, share) in enumerate(shares.items())
+            for place, (partition_id, share) in enumerate(shares.items())
         ]
 
     def must_wait(self) -> bool:
@@ -104,11 +106,13 @@ class JointCommit:
     def is_locked_by_others(self) -> bool:
         """Return whether a running transaction has locked a key that it writes, since it was admitted alone."""
         shares = self._transactions[0] if self._may_wait else {}
-        return any(self._by_number[number].admission.is_locked_by_others(share) for number, share in shares.items())
+        return any(
+            self._by_number[partition_id].admission.is_locked_by_others(share) for partition_id, share in shares.items()
+        )
 
     def refuse_as_locked(self, out: StepOutput) -> None:
         """Refuse its one transaction as `_admit` would now."""
-        self._addressed.abort(out, self.handle, self._transactions[0][self._addressed.group])
+        self._addressed.abort(out, self.handle, self._transactions[0][self._addressed.id])
         _release(out, self._transactions[0], self._by_number)
 
     def on_applied(self, out: StepOutput, index: Index, results: Answers | None) -> bool:
@@ -137,11 +141,11 @@ class JointCommit:
         """Release the locks of a transaction that was decided, and return its result."""
         result = None
         is_first = True
-        for (number, share), answer in zip(shares.items(), answers, strict=True):
+        for (partition_id, share), answer in zip(shares.items(), answers, strict=True):
             if answer is None:
                 return None
 
-            admission = self._by_number[number].admission
+            admission = self._by_number[partition_id].admission
             if is_first or admission.locks.owners:
                 admission.on_validated(share, [answer], out.now.monotonic, is_counted=is_first)
 
@@ -165,15 +169,16 @@ def _admit(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
 
     Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
     """
-    for number, share in shares.items():
-        partitions[number].admit_transaction(out, share)  # first: the log would abort a commit that it has forgotten
-        if partitions[number].admission.is_locked_by_others(share):
+    for partition_id, share in shares.items():
+        # first: the log would abort a commit that it has forgotten
+        partitions[partition_id].admit_transaction(out, share)
+        if partitions[partition_id].admission.is_locked_by_others(share):
             raise TransactionConflict(KEY_IS_LOCKED)
 
 
 def _release(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
-    for number, share in shares.items():
-        partitions[number].release(out, TransactionId(share.client, share.sequence))
+    for partition_id, share in shares.items():
+        partitions[partition_id].release(out, TransactionId(share.client, share.sequence))
 
 
 def _try_to_admit(out: StepOutput, shares: Shares, partitions: Partitions) -> bool:
@@ -182,11 +187,11 @@ def _try_to_admit(out: StepOutput, shares: Shares, partitions: Partitions) -> bo
         return False
 
     try:
-        for number, share in shares.items():
-            state = partitions[number].state
+        for partition_id, share in shares.items():
+            state = partitions[partition_id].state
             if state is None:
                 return False
-            if partitions[number].carrier.is_single_replica:
+            if partitions[partition_id].raft_group.is_single_replica:
                 check_rows(state, share)
         _admit(out, shares, partitions)
     except KvError:
@@ -195,7 +200,7 @@ def _try_to_admit(out: StepOutput, shares: Shares, partitions: Partitions) -> bo
 
 
 def _must_wait(shares: Shares, partitions: Partitions) -> bool:
-    return any(partitions[number].must_wait(share) for number, share in shares.items())
+    return any(partitions[partition_id].must_wait(share) for partition_id, share in shares.items())
 
 
 class JointCommitQueue:
@@ -226,7 +231,7 @@ class JointCommitQueue:
         writes: list[QueuedWrite] = []
         size = 0
         for joint in collected:
-            if not all(each.carrier.changes.accepts_writes(each.group, each.state) for each in joint.partitions):
+            if not all(each.raft_group.changes.accepts_writes(each.id, each.state) for each in joint.partitions):
                 refuse(out, joint.writes()[:1])
                 continue
             if joint.handle in late:

@@ -6,7 +6,7 @@ transaction. The other *participants* first prepare their shares, and later get 
 the output of the node's present step.
 
 The leader of the anchor's group coordinates (`txn/coordinator.py`). It sends its requests to the participants' logs
-like a client, but from inside this node. They reach the leader of their group, here or on another node, and are
+like a client, but from inside this node. They reach the leader of their partition, here or on another node, and are
 repeated if they fail with a retryable error.
 
 Coordinators are in memory, and are lost with their node. So at every heartbeat each leader checks its logs for
@@ -22,8 +22,7 @@ aborted. A drop therefore waits for their earlier decisions (`server/admin/drop_
 
 If a keyspace's quota refuses a share, the whole transaction is *weighed*. If it adds no more to that keyspace than it
 removes, the share is sent again with an exemption. A *fingerprint* is a hash of a transaction's content, which tells a
-retry from another transaction with the same id. *Group 0* has the cluster's metadata, and the *ring* is this node's
-copy of it.
+retry from another transaction with the same id. The *ring* is this node's copy of the cluster's metadata.
 """
 
 from collections import OrderedDict
@@ -46,7 +45,7 @@ from kvstore.core.errors import (
     reason_of,
 )
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionForgotten, DecisionQuery, PrepareRequest
 from kvstore.node.leader.serving.partition import LeaderPartition
@@ -75,7 +74,7 @@ OnAnswer = Callable[[StepOutput, Answer], None]
 OnAnswers = Callable[[StepOutput, Sequence[Answer]], None]
 OnVerdict = Callable[[StepOutput, KvError | None], None]
 """Gets the error that refuses a write, or None if it passes the quota."""
-WeighCommit = Callable[[StepOutput, Mapping[int, PrepareRequest], StorageFull, OnVerdict], None]
+WeighCommit = Callable[[StepOutput, Mapping[PartitionId, PrepareRequest], StorageFull, OnVerdict], None]
 """See `QuotaExemptions.weigh_commit`."""
 
 
@@ -93,7 +92,7 @@ class RunningTransaction(NamedTuple):
 
 
 class InternalRequest(NamedTuple):
-    """A request of this node to a group's log, and what to do with the answer."""
+    """A request of this node to a partition's log, and what to do with the answer."""
 
     request: WriteRequest | AlterKeyspaceRequest
     on_result: Callable[[StepOutput, Result, Receipt], None]
@@ -129,10 +128,10 @@ class TransactionCoordinators:
         self._requests: dict[int, OnAnswer] = {}
         self._retries: list[Retry] = []
         self._answers: list[tuple[OnAnswer, Answer]] = []
-        self._forgettable: dict[GroupId, list[tuple[int, int]]] = {}
+        self._forgettable: dict[PartitionId, list[tuple[int, int]]] = {}
         self._queried: set[TransactionId] = set()
         """Transactions prepared here for which the anchor is being queried."""
-        self._first_seen: dict[tuple[GroupId, TransactionId], Millis] = {}
+        self._first_seen: dict[tuple[PartitionId, TransactionId], Millis] = {}
         """When this node first saw each open transaction of the partitions that it leads."""
         self.recovered = 0
         """Transactions that a lost coordinator had left open, and that were finished here."""
@@ -151,7 +150,7 @@ class TransactionCoordinators:
     ) -> None:
         """Run a transaction, and answer when it is decided. Raises InvalidRequest, NotReady or OutcomeUnknown."""
         with before_any_change:
-            coordinator = Coordinator.of(anchor.group, commit)
+            coordinator = Coordinator.of(anchor.id, commit)
 
         known = self._running.get(coordinator.id) or self._queued.get(coordinator.id)
         if known is not None and fingerprints_differ(known.coordinator.fingerprint, coordinator.fingerprint):
@@ -223,14 +222,16 @@ class TransactionCoordinators:
 
         for partition, batch in requests:
 
-            def on_result(out: StepOutput, result: Result, receipt: Receipt, partition: int = partition) -> None:
+            def on_result(
+                out: StepOutput, result: Result, receipt: Receipt, partition: PartitionId = partition
+            ) -> None:
                 running = self._running.get(coordinator.id)
                 if running is not None and not coordinator.is_decided:
                     self._running[coordinator.id] = running._replace(receipt=receipt)
                 self._send_requests(out, coordinator, coordinator.on_answer(partition, result, phase))
                 self._check_progress(out, coordinator.id)
 
-            def failed(out: StepOutput, error: KvError, partition: int = partition) -> None:
+            def failed(out: StepOutput, error: KvError, partition: PartitionId = partition) -> None:
                 if isinstance(error, UnknownKeyspace) and phase is Phase.NOTIFYING:  # no participant is left
                     coordinator.on_answer(partition, Result(Status.WRITTEN.value, 0), phase)
                     self._check_progress(out, coordinator.id)
@@ -238,7 +239,7 @@ class TransactionCoordinators:
                     self._on_failure(out, coordinator, error, phase)
 
             until = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
-            write = WriteRequest(GroupId(partition), batch, acks)
+            write = WriteRequest(partition, batch, acks)
             self._send(out, InternalRequest(write, on_result, failed, until, weigh=weigh))
 
     def _on_failure(self, out: StepOutput, coordinator: Coordinator, error: KvError, request_phase: Phase) -> None:
@@ -272,16 +273,16 @@ class TransactionCoordinators:
             del self._running[transaction]
             self._stop_counting(transaction)
             if coordinator.committed:
-                self._forget_later(out, GroupId(coordinator.anchor), transaction)
+                self._forget_later(out, coordinator.anchor, transaction)
 
-    def _forget_later(self, out: StepOutput, anchor: GroupId, transaction: TransactionId) -> None:
+    def _forget_later(self, out: StepOutput, anchor: PartitionId, transaction: TransactionId) -> None:
         """Let the anchor delete the decision, together with others."""
         waiting = self._forgettable.setdefault(anchor, [])
         waiting.append(transaction)
         if len(waiting) >= FORGOTTEN_PER_ENTRY:
             self._send_forgotten(out, anchor)
 
-    def _send_forgotten(self, out: StepOutput, anchor: GroupId) -> None:
+    def _send_forgotten(self, out: StepOutput, anchor: PartitionId) -> None:
         forgotten = DecisionForgotten(list(self._forgettable.pop(anchor)))
         until = out.now.monotonic  # if it fails, participants get the decision again, and this is repeated
         request = WriteRequest(anchor, encode(forgotten), Acks.MAJORITY)
@@ -404,11 +405,9 @@ class TransactionCoordinators:
         for partition in leaders:
             assert partition.state is not None, "only partitions with a state have open transactions"
             for transaction in (*partition.state.open.locks.prepared, *partition.state.open.decided):
-                self._first_seen[partition.group, transaction] = seen.get(
-                    (partition.group, transaction), out.now.monotonic
-                )
+                self._first_seen[partition.id, transaction] = seen.get((partition.id, transaction), out.now.monotonic)
 
-    def _is_overdue(self, out: StepOutput, partition: GroupId, transaction: TransactionId, stamp: int) -> bool:
+    def _is_overdue(self, out: StepOutput, partition: PartitionId, transaction: TransactionId, stamp: int) -> bool:
         """Return whether a transaction is overdue: by its stamp, which may be ahead of this clock, or since it was
         first seen.
         """
@@ -421,21 +420,19 @@ class TransactionCoordinators:
 
         # As a participant, it asks the anchor for a decision that has not arrived.
         for prepared in list(partition.state.open.locks.prepared.values()):
-            if prepared.id not in self._queried and self._is_overdue(out, partition.group, prepared.id, prepared.stamp):
-                self._query_anchor(out, partition.group, prepared)
+            if prepared.id not in self._queried and self._is_overdue(out, partition.id, prepared.id, prepared.stamp):
+                self._query_anchor(out, partition.id, prepared)
 
         # As the anchor, it sends a decision again whose coordinator has not finished.
         for decided in list(partition.state.open.decided.values()):
-            if decided.id not in self._running and self._is_overdue(
-                out, partition.group, decided.id, decided.committed
-            ):
+            if decided.id not in self._running and self._is_overdue(out, partition.id, decided.id, decided.committed):
                 coordinator = Coordinator.resume(
-                    decided.id, partition.group, decided.committed, decided.participants, decided.fingerprint
+                    decided.id, partition.id, decided.committed, decided.participants, decided.fingerprint
                 )
                 self._running[decided.id] = RunningTransaction(coordinator, 0, until, partition.receipt())
                 self._send_requests(out, coordinator, coordinator.notify(decided.committed))
 
-    def _query_anchor(self, out: StepOutput, partition: GroupId, prepared: Prepared) -> None:
+    def _query_anchor(self, out: StepOutput, partition: PartitionId, prepared: Prepared) -> None:
         """Query the anchor for the decision, and write it to this partition's log.
 
         A majority is enough, also where `acks` is `all`: the keys must not stay locked while a replica is down.
@@ -464,9 +461,7 @@ class TransactionCoordinators:
             else:
                 failed(out, error)
 
-        query = WriteRequest(
-            GroupId(prepared.anchor), encode(DecisionQuery(*transaction, prepared.fingerprint)), Acks.MAJORITY
-        )
+        query = WriteRequest(prepared.anchor, encode(DecisionQuery(*transaction, prepared.fingerprint)), Acks.MAJORITY)
         self._send(out, InternalRequest(query, on_result, on_error, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
 
 

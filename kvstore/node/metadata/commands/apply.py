@@ -188,8 +188,8 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
             return reduce(_after_change, parts, with_plan(state, change))
         case Recover():
             state = recovered(cancelled_split(state, "the cluster was recovered from a disaster"), change)
-            for group, replicas in change.replicas.items():
-                state = with_replicas(state, group, replicas)
+            for replica_set_id, replicas in change.replicas.items():
+                state = with_replicas(state, replica_set_id, replicas)
             return state
 
         # Offline leaders.

@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.errors import Unavailable
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import PartitionId, RaftGroupId, level1_group
 from kvstore.core.log_entries import Seal
 from kvstore.node.metadata.commands.keyspaces import replace_keyspace, resized_groups
 from kvstore.node.metadata.state import Metadata
@@ -29,8 +29,8 @@ from kvstore.placement.spreading import SpreadTrial
 class BeginHandOver(msgspec.Struct, frozen=True, tag="hand over"):
     """Begin to hand a partition over to a group on the same nodes. No other hand-over is in progress."""
 
-    partition: GroupId
-    target: GroupId
+    partition: PartitionId
+    target: RaftGroupId
 
 
 class AdvanceHandOver(msgspec.Struct, frozen=True, tag="advance"):
@@ -57,7 +57,7 @@ def with_hand_over(state: Metadata, change: BeginHandOver) -> Metadata:
     partition = change.partition
     place = state.ring().place_of(change.partition)
     assert place is not None and state.hand_over is None, "a change is planned from the state that it changes"
-    source = place.partition.carrier or partition
+    source = place.partition.shared_group or level1_group(partition)
     if source == change.target:
         return state
     for group in (source, change.target):
@@ -82,7 +82,7 @@ def with_next_stage(state: Metadata, change: AdvanceHandOver) -> Metadata:
     return _with_partition_in(state, present.partition, present.target)
 
 
-def _with_partition_in(state: Metadata, partition: GroupId, target: GroupId) -> Metadata:
+def _with_partition_in(state: Metadata, partition: PartitionId, target: RaftGroupId) -> Metadata:
     """Return the state in which another group carries a partition. Its preferred leader is that of the group."""
     place = state.keyspaces.place_of(partition)
     assert place is not None, "dropping the keyspace cancels the hand-over"

@@ -3,9 +3,8 @@
 Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
-A partition either has replicas of its own, or belongs to a *shared group*: a Raft group that replicates many partitions
-in one log, and is called their *carrier*. Partitions and groups take their ids from one counter, `next_group`. The
-*revision* of a keyspace counts the changes of its settings, so that two concurrent changes cannot overwrite each other.
+Partitions and groups take their ids from one counter, `next_group`. The *revision* of a keyspace counts the changes of
+its settings, so that two concurrent changes cannot overwrite each other.
 """
 
 from collections import Counter
@@ -16,14 +15,14 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import KeyspaceExists, Unavailable, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.core.ids import KeyspaceId, NodeId, PartitionId, RaftGroupId
 from kvstore.core.text_format import quoted
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.alteration import altered, check_alteration
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import HomeCluster
-from kvstore.placement.ring_plan import CarrierGroup
+from kvstore.placement.ring_plan import SharedGroupInfo
 
 
 class CreateKeyspace(msgspec.Struct, frozen=True, tag="create"):
@@ -45,7 +44,7 @@ class CreateInGroups(msgspec.Struct, frozen=True, tag="create in groups"):
     """Create a keyspace in leader mode, in groups that carry many partitions."""
 
     settings: Settings
-    shares: tuple[tuple[GroupId, int], ...]
+    shares: tuple[tuple[RaftGroupId, int], ...]
     """The groups, and how many partitions each one gets."""
     new_groups: tuple[tuple[NodeId, ...], ...] = ()
     """The nodes of groups to create. They get the numbers after those of the partitions."""
@@ -69,7 +68,7 @@ class DropKeyspace(msgspec.Struct, frozen=True, tag="drop"):
 def with_keyspace(state: Metadata, change: CreateKeyspace) -> Metadata:
     if _is_known(state, change):
         return state
-    partitions = (Partition(GroupId(number), nodes) for number, nodes in enumerate(change.plan, state.next_group))
+    partitions = (Partition(PartitionId(number), nodes) for number, nodes in enumerate(change.plan, state.next_group))
     return _add_keyspace(state, change.settings, tuple(partitions), change.home)
 
 
@@ -79,8 +78,10 @@ def with_carried_keyspace(state: Metadata, change: CreateInGroups) -> Metadata:
     first = state.next_group  # the partitions get their numbers before the new groups
     grown = with_groups(replace(state, next_group=first + change.settings.partitions), change.new_groups)
     nodes = {group.id: group.replicas for group in grown.groups}
-    carriers = [group for group, count in change.shares for _ in range(count)]
-    partitions = (Partition(GroupId(number), nodes[group], group) for number, group in enumerate(carriers, first))
+    raft_groups = [group for group, count in change.shares for _ in range(count)]
+    partitions = (
+        Partition(PartitionId(number), nodes[group], group) for number, group in enumerate(raft_groups, first)
+    )
     return _add_keyspace(grown, change.settings, tuple(partitions), None)
 
 
@@ -100,13 +101,13 @@ def _add_keyspace(
     return replace(
         replace_keyspace(state, keyspace),
         groups=resized_groups(state, partitions, ()),
-        next_group=max(state.next_group, partitions[-1].group + 1),
+        next_group=max(state.next_group, partitions[-1].id + 1),
         next_keyspace=state.next_keyspace + 1,
     )
 
 
-def new_groups(first: int, plan: tuple[tuple[NodeId, ...], ...]) -> list[CarrierGroup]:
-    return [CarrierGroup(GroupId(number), nodes) for number, nodes in enumerate(plan, first)]
+def new_groups(first: int, plan: tuple[tuple[NodeId, ...], ...]) -> list[SharedGroupInfo]:
+    return [SharedGroupInfo(RaftGroupId(number), nodes) for number, nodes in enumerate(plan, first)]
 
 
 def with_groups(state: Metadata, plan: tuple[tuple[NodeId, ...], ...]) -> Metadata:
@@ -116,10 +117,10 @@ def with_groups(state: Metadata, plan: tuple[tuple[NodeId, ...], ...]) -> Metada
 
 def resized_groups(
     state: Metadata, added: Iterable[Partition], removed: Iterable[Partition]
-) -> tuple[CarrierGroup, ...]:
+) -> tuple[SharedGroupInfo, ...]:
     """Return the shared groups with their sizes after a change of partitions."""
-    more = Counter(partition.carrier for partition in added)
-    more.subtract(partition.carrier for partition in removed)
+    more = Counter(partition.shared_group for partition in added)
+    more.subtract(partition.shared_group for partition in removed)
     return tuple(replace(group, size=group.size + more[group.id]) for group in state.groups)
 
 
@@ -161,15 +162,19 @@ def without_keyspace(state: Metadata, change: DropKeyspace) -> Metadata:
 
     rest = state.keyspaces.without(keyspace)
     groups = resized_groups(state, (), keyspace.partitions)
-    numbers = {partition.group for partition in keyspace.partitions}
+    partition_ids = {partition.id for partition in keyspace.partitions}
     return replace(
         state,
         epoch=state.epoch + 1,
         keyspaces=rest,
         groups=groups,
         hand_over=hand_over,
-        changes=tuple(each for each in state.changes if each.group not in numbers),
-        lineages={group: each for group, each in state.lineages.items() if group not in numbers},
+        changes=tuple(each for each in state.changes if each.replica_set_id not in partition_ids),
+        lineages={
+            replica_set_id: each
+            for replica_set_id, each in state.lineages.items()
+            if replica_set_id not in partition_ids
+        },
         plan=state.plan.without_keyspace(keyspace.name),
     )
 

@@ -3,16 +3,15 @@
 Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
-The *plan* holds what operators have staged and committed, such as that a node leaves. A *shared group* is a Raft group
-that replicates many partitions; its `size` is their number. A *trial* is an attempt to spread a busy keyspace over
-several such groups.
+The *plan* holds what operators have staged and committed, such as that a node leaves. The `size` of a shared group is
+the number of its partitions. A *trial* is an attempt to spread a busy keyspace over several such groups.
 """
 
 import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.ids import GroupId, KeyspaceId
+from kvstore.core.ids import KeyspaceId, RaftGroupId
 from kvstore.node.metadata.plan_state import PlanState
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.alteration import altered
@@ -35,7 +34,7 @@ class SetPlan(msgspec.Struct, frozen=True, tag="plan"):
 class DropGroup(msgspec.Struct, frozen=True, tag="drop group"):
     """Remove a shared group that carries no partition."""
 
-    group: GroupId
+    group: RaftGroupId
 
 
 def with_plan(state: Metadata, command: SetPlan) -> Metadata:
@@ -48,7 +47,7 @@ def with_plan(state: Metadata, command: SetPlan) -> Metadata:
     return replace(state, epoch=state.epoch + 1, plan=command.plan, keyspaces=table, trial=trial)
 
 
-def without_group(state: Metadata, group: GroupId) -> Metadata:
+def without_group(state: Metadata, group: RaftGroupId) -> Metadata:
     """Return the state without an empty shared group. Raises InvalidRequest if the group is in use."""
     hand_over = state.hand_over
     is_empty = any(each.id == group and not each.size for each in state.groups)
@@ -60,13 +59,15 @@ def without_group(state: Metadata, group: GroupId) -> Metadata:
         state,
         epoch=state.epoch + 1,
         groups=tuple(each for each in state.groups if each.id != group),
-        changes=tuple(each for each in state.changes if each.group != group),
-        lineages={number: each for number, each in state.lineages.items() if number != group},
+        changes=tuple(each for each in state.changes if each.replica_set_id != group),
+        lineages={replica_set_id: each for replica_set_id, each in state.lineages.items() if replica_set_id != group},
     )
 
 
-def lost_empty_groups(state: Metadata) -> list[GroupId]:
+def lost_empty_groups(state: Metadata) -> list[RaftGroupId]:
     """Return the empty shared groups whose change cannot end, because the majority of their replicas is dead."""
     dead = {node.id for node in state.nodes if not node.is_member}
-    lost = {each.group for each in state.changes if 2 * len(dead.intersection(each.before)) >= len(each.before)}
+    lost = {
+        each.replica_set_id for each in state.changes if 2 * len(dead.intersection(each.before)) >= len(each.before)
+    }
     return [group.id for group in state.groups if group.id in lost and not group.size]

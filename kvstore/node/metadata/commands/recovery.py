@@ -1,9 +1,9 @@
-"""The metadata command that lets groups continue after they have lost their quorum for good.
+"""The metadata command that lets replica sets continue after they have lost their quorum for good.
 
 `kvstore cluster recover` leads to it (`members/disaster_recovery.py`), and every node applies it through
-`apply_change`. It replaces the replicas of these groups at once, without the steps of an ordinary change.
+`apply_change`. It replaces the members of these replica sets at once, without the steps of an ordinary change.
 
-The *lineage* of a group records which change brought each replica; a node discards a replica on its disk that has
+The *lineage* of a replica set records which change brought each replica; a node discards a replica on its disk that has
 another number. A new *timeline* tells clients that acknowledged writes may be lost. The hand-over of a partition
 between two groups survives only if it was decided (ADOPTING) and its target still has data.
 """
@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId, TimelineId
+from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId, TimelineId
 from kvstore.node.metadata.plan_state import Activity
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.hand_over import Stage
@@ -25,12 +25,12 @@ NUMBERS_SKIPPED: Final = 1 << 16
 
 
 class Recover(msgspec.Struct, frozen=True, tag="recover"):
-    """Declare nodes dead, and let groups continue with other replicas at once. That counts as one change."""
+    """Declare nodes dead, and let replica sets continue with other replicas at once. That counts as one change."""
 
     lost_nodes: tuple[NodeId, ...]
-    replicas: dict[GroupId, tuple[NodeId, ...]]
-    emptied: tuple[GroupId, ...]
-    """The groups whose replica is a new one."""
+    replicas: dict[ReplicaSetId, tuple[NodeId, ...]]
+    emptied: tuple[ReplicaSetId, ...]
+    """The replica sets whose replica is a new one."""
     timeline: TimelineId
 
 
@@ -42,13 +42,13 @@ def recovered(state: Metadata, command: Recover) -> Metadata:
     gap = NUMBERS_SKIPPED if METADATA_GROUP in command.replicas else 0
     number = state.next_change + gap
 
-    # The replicas of an emptied group count as added by this recovery, so their nodes discard the old ones.
+    # The replicas of an emptied replica set count as added by this recovery, so their nodes discard the old ones.
     lineages = dict(state.lineages)
-    for group, nodes in command.replicas.items():
-        before = ring.replica_set(group)
+    for replica_set_id, nodes in command.replicas.items():
+        before = ring.replica_set(replica_set_id)
         assert before is not None, "a recovery is planned from the state that it changes"
-        joined = {node: number if group in command.emptied else before.joined_by(node) or 0 for node in nodes}
-        lineages[group] = Lineage(number, {node: change for node, change in joined.items() if change})
+        joined = {node: number if replica_set_id in command.emptied else before.joined_by(node) or 0 for node in nodes}
+        lineages[replica_set_id] = Lineage(number, {node: change for node, change in joined.items() if change})
 
     hand_over = state.hand_over
     if hand_over is not None and (hand_over.stage != Stage.ADOPTING or hand_over.target in command.emptied):
@@ -70,7 +70,7 @@ def recovered(state: Metadata, command: Recover) -> Metadata:
         next_hand_over=state.next_hand_over + gap,
         next_split=state.next_split + gap,
         next_change=number + 1,
-        changes=tuple(change for change in state.changes if change.group not in command.replicas),
+        changes=tuple(change for change in state.changes if change.replica_set_id not in command.replicas),
         lineages=lineages,
         hand_over=hand_over,
         trial=None,

@@ -5,15 +5,15 @@ version) is higher if anything has changed.
 
 A *change* moves the replicas of a Raft group, or of a partition in another mode, from the nodes `before` to the nodes
 `after`. It runs in numbered steps that depend on the mode (`placement/replica_change.py`). From the first step that
-`is_switched`, requests are routed to the new nodes. When a change ends, the *lineage* of the group records which change
-brought each replica, so that a node can tell it from an earlier replica on its disk.
+`is_switched`, requests are routed to the new nodes. When a change ends, the *lineage* of the replica set records which
+change brought each replica, so that a node can tell it from an earlier replica on its disk.
 """
 
 import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, Unavailable
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.leaderless.change_checks import check_quorums_overlap, must_cancel
 from kvstore.node.metadata.state import Metadata
@@ -22,9 +22,9 @@ from kvstore.placement.replica_change import KIND_OF_MODE, RAFT_ABANDONED, Kind,
 
 
 class BeginChange(msgspec.Struct, frozen=True, tag="change"):
-    """Begin to change the replicas of a group."""
+    """Begin to change the members of a replica set."""
 
-    group: GroupId
+    replica_set_id: ReplicaSetId = msgspec.field(name="group")
     after: tuple[NodeId, ...]
 
 
@@ -46,17 +46,17 @@ class CancelChange(msgspec.Struct, frozen=True, tag="cancel change"):
 def with_change(state: Metadata, begin: BeginChange) -> Metadata:
     """Return the state in which a change has begun. Raises InvalidRequest or Unavailable."""
     ring = state.ring()
-    group = begin.group
+    replica_set_id = begin.replica_set_id
     after = begin.after
-    present = ring.replica_set(group)
-    place = ring.place_of(group)
+    present = ring.replica_set(replica_set_id)
+    place = ring.place_of(replica_set_id)
     hand_over = state.hand_over
 
     if present is None:
-        raise InvalidRequest(f"there is no group {group}")
+        raise InvalidRequest(f"there is no group {replica_set_id}")
     if present.change is not None:
         raise Unavailable(f"another change is in progress ({present.change}): try again")
-    if hand_over is not None and group in (hand_over.source, hand_over.target):
+    if hand_over is not None and replica_set_id in (hand_over.source, hand_over.target):
         raise Unavailable(f"a hand-over is in progress ({hand_over}): try again")
 
     # A node that has a replica may keep it, even if it could not get a new one.
@@ -75,7 +75,7 @@ def with_change(state: Metadata, begin: BeginChange) -> Metadata:
         settings = place.keyspace.settings
         check_quorums_overlap(settings, max(len(present.replicas), settings.replicas), len(after))
 
-    change = ReplicaChange(state.next_change, group, kind, present.replicas, after)
+    change = ReplicaChange(state.next_change, replica_set_id, kind, present.replicas, after)
     return replace(state, epoch=state.epoch + 1, changes=(*state.changes, change), next_change=change.number + 1)
 
 
@@ -94,7 +94,7 @@ def with_next_step(state: Metadata, advance: AdvanceChange) -> Metadata:
             state,
             epoch=state.epoch + 1,
             changes=tuple(each for each in state.changes if each.number != change.number),
-            lineages=state.lineages | {change.group: lineage_after(state.lineages, change)},
+            lineages=state.lineages | {change.replica_set_id: lineage_after(state.lineages, change)},
         )
     else:
         change = replace(change, step=change.step + 1, values=change.values | advance.values)
@@ -102,7 +102,7 @@ def with_next_step(state: Metadata, advance: AdvanceChange) -> Metadata:
         is_switched = change.present_step.is_switched
 
     # The ring names the new replicas from the step that switches.
-    return with_replicas(state, change.group, change.after) if is_switched and not was_switched else state
+    return with_replicas(state, change.replica_set_id, change.after) if is_switched and not was_switched else state
 
 
 def with_cancellation(state: Metadata, number: int) -> Metadata:
@@ -111,7 +111,7 @@ def with_cancellation(state: Metadata, number: int) -> Metadata:
     if change is None or not (change.present_step.can_cancel or must_cancel(change, state.nodes)):
         return state
     if change.present_step.is_switched:
-        state = with_replicas(state, change.group, change.before)
+        state = with_replicas(state, change.replica_set_id, change.before)
     return _replace_change(state, replace(change, step=change.cancelled_step))
 
 
@@ -120,21 +120,23 @@ def _replace_change(state: Metadata, change: ReplicaChange) -> Metadata:
     return replace(state, epoch=state.epoch + 1, changes=changes)
 
 
-def with_replicas(state: Metadata, group: GroupId, replicas: tuple[NodeId, ...]) -> Metadata:
-    """Return the state in which the ring names other replicas for a group, and for the partitions that it carries."""
-    if group == METADATA_GROUP:
+def with_replicas(state: Metadata, replica_set_id: ReplicaSetId, replicas: tuple[NodeId, ...]) -> Metadata:
+    """Return the state in which the ring names other replicas for a replica set and its partitions."""
+    if replica_set_id == METADATA_GROUP:
         return replace(state, voters=replicas)
 
     # A shared group has no place, and may carry partitions of every keyspace.
-    place = state.keyspaces.place_of(group)
+    place = state.keyspaces.place_of(replica_set_id)
     table = state.keyspaces
     for keyspace in state.keyspaces if place is None else (place.keyspace,):
         partitions = tuple(
-            Partition(each.group, replicas, each.carrier) if (each.carrier or each.group) == group else each
+            Partition(each.id, replicas, each.shared_group)
+            if (each.shared_group or each.id) == replica_set_id
+            else each
             for each in keyspace.partitions
         )
         if partitions != keyspace.partitions:
             table = table.with_keyspace(replace(keyspace, partitions=partitions))
 
-    groups = (replace(each, replicas=replicas) if each.id == group else each for each in state.groups)
+    groups = (replace(each, replicas=replicas) if each.id == replica_set_id else each for each in state.groups)
     return replace(state, keyspaces=table, groups=tuple(groups))

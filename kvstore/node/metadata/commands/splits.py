@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.errors import Unavailable, UnknownKeyspace
-from kvstore.core.ids import GroupId, KeyspaceId
+from kvstore.core.ids import KeyspaceId, PartitionId
 from kvstore.core.text_format import format_names
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import Ancestor, Keyspace, Partition
@@ -74,8 +74,8 @@ def keyspace_of(state: Metadata, split: Split) -> Keyspace:
 
 def is_moving(state: Metadata, keyspace: Keyspace) -> bool:
     """Return whether replicas of a keyspace move to other nodes, or their number is being changed."""
-    groups = {partition.group for partition in keyspace.partitions}
-    return keyspace.id in state.plan.resizes or any(change.group in groups for change in state.changes)
+    partition_ids = {partition.id for partition in keyspace.partitions}
+    return keyspace.id in state.plan.resizes or any(change.replica_set_id in partition_ids for change in state.changes)
 
 
 def check_not_splitting(state: Metadata, keyspace: Keyspace) -> None:
@@ -141,14 +141,16 @@ def _ended(state: Metadata, ending: EndedSplit) -> Metadata:
 def _switched(state: Metadata, split: Split, pause_ms: int) -> Metadata:
     """Replace the keyspace by its successor. The children have no lineages, because none of them has moved yet."""
     keyspace = keyspace_of(state, split)
-    parents = {partition.group for partition in keyspace.partitions}
+    parents = {partition.id for partition in keyspace.partitions}
     can_spread = sum(node.may_hold_replicas for node in state.nodes) > keyspace.settings.replicas
     return replace(
         _ended(state, EndedSplit(split, keyspace.name, pause_ms=pause_ms)),
         keyspaces=state.keyspaces.without(keyspace).with_keyspace(_successor(state, keyspace, split)),
         next_keyspace=state.next_keyspace + 1,
         next_group=state.next_group + split.partitions,
-        lineages={group: each for group, each in state.lineages.items() if group not in parents},
+        lineages={
+            replica_set_id: each for replica_set_id, each in state.lineages.items() if replica_set_id not in parents
+        },
         plan=replace(state.plan, has_new_partitions=state.plan.has_new_partitions or can_spread),
     )
 
@@ -160,7 +162,7 @@ def _successor(state: Metadata, keyspace: Keyspace, split: Split) -> Keyspace:
     rows = [row for row in keyspace.rows() for _ in range(children_each)]
 
     ring = state.ring()
-    replica_sets = [ring.replica_set(partition.group) for partition in keyspace.partitions]
+    replica_sets = [ring.replica_set(partition.id) for partition in keyspace.partitions]
     has_moved = any(each is not None and all(map(each.joined_by, each.replicas)) for each in replica_sets)
     ancestor = Ancestor(
         keyspace.id, keyspace.first_partition, len(keyspace.partitions), split.number, split.attempt, has_moved
@@ -170,6 +172,6 @@ def _successor(state: Metadata, keyspace: Keyspace, split: Split) -> Keyspace:
         keyspace,
         id=KeyspaceId(state.next_keyspace),
         settings=replace(keyspace.settings, partitions=split.partitions, hash_tags=split.hash_tags),
-        partitions=tuple(Partition(GroupId(number), row) for number, row in enumerate(rows, state.next_group)),
+        partitions=tuple(Partition(PartitionId(number), row) for number, row in enumerate(rows, state.next_group)),
         ancestors=(*keyspace.ancestors, ancestor),
     )

@@ -172,7 +172,7 @@ def _finished(partition: Partition, reports: Reports) -> dict[NodeId, ParentRepo
         for node in partition.replicas
         if node in reports
         for parent in reports[node].parents
-        if parent.parent == partition.group and parent.is_done
+        if parent.parent == partition.id and parent.is_done
     }
 
 
@@ -198,7 +198,7 @@ def _unfinished_replicas(keyspace: Keyspace, stage: SplitStage, reports: Reports
 
 
 def _work_on(partition: Partition, stage: SplitStage, report: SplitReport) -> str:
-    if any(parent.parent == partition.group and parent.waits_for_watch for parent in report.parents):
+    if any(parent.parent == partition.id and parent.waits_for_watch for parent in report.parents):
         return "lets a watch catch up with"
     return _WORK[stage]
 

@@ -60,11 +60,11 @@ def test_a_node_that_counts_as_wiped_may_recover_on_an_intact_disk():
 @pytest.mark.detects("checks-pass-damaged-rows")
 def test_a_coordinator_with_a_damaged_row_may_return_that_of_other_replicas():
     run = Checked("leaderless")
-    machine, read = run.machines[0], ReadRequest(run.group, [b"k"])
+    machine, read = run.machines[0], ReadRequest(run.partition_id, [b"k"])
     run.call(machine, run.write(1))
     run.cluster.run_for(SECOND)
     answer = run.call(machine, read)
-    state = machine.node.replicas.leaderless_partition(run.group).state
+    state = machine.node.replicas.leaderless_partition(run.partition_id).state
     with pytest.raises(Corruption):
         for _ in range(100):
             machine.flip_bit(b"v")
@@ -81,7 +81,11 @@ def test_a_delete_was_on_the_disks_that_have_collected_its_tombstone():
     answer = run.call(run.machines[0], delete)
 
     def with_record():
-        return [each for each in run.machines if each.node.replicas.leaderless_partition(run.group).state.record(b"k")]
+        return [
+            each
+            for each in run.machines
+            if each.node.replicas.leaderless_partition(run.partition_id).state.record(b"k")
+        ]
 
     assert run.cluster.run_for(60 * SECOND, lambda: len(with_record()) == 1)
     (late,) = with_record()

@@ -2,9 +2,9 @@
 
 import pytest
 
-from chaos.simulation.checks.oracle import GroupOracle, Violation
+from chaos.simulation.checks.oracle import LogOracle, Violation
 from kvstore.core.commands import Command, CommandBatch, Condition, EntryPayload, Kind, Status, encode
-from kvstore.core.ids import GroupId, Index, Term
+from kvstore.core.ids import Index, PartitionId, Term
 from kvstore.core.log_entries import Entry
 
 KEY = b"k"
@@ -24,7 +24,7 @@ class Log:
     """Feeds an oracle, entry by entry."""
 
     def __init__(self) -> None:
-        self.oracle = GroupOracle(GroupId(1))
+        self.oracle = LogOracle(PartitionId(1))
         self.stamp = 100
 
     def take(self, *commands: Command, atomic: bool = False, client: int = 1, term: int = 1) -> list[tuple[int, int]]:
@@ -75,7 +75,7 @@ def test_an_atomic_batch_happens_whole_or_not_at_all() -> None:
 
 
 def test_two_nodes_must_apply_the_same() -> None:
-    oracle = GroupOracle(GroupId(1))
+    oracle = LogOracle(PartitionId(1))
     oracle.add_entry("n1", Entry(Term(1), Index(1), b""), 1)
     oracle.add_entry("n2", Entry(Term(1), Index(1), b""), 3)
     with pytest.raises(Violation, match="state-machine safety"):
@@ -84,7 +84,7 @@ def test_two_nodes_must_apply_the_same() -> None:
 
 def test_entries_must_be_applied_in_order() -> None:
     with pytest.raises(Violation, match="log matching"):
-        GroupOracle(GroupId(1)).add_entry("n1", Entry(Term(1), Index(2), b""), 1)
+        LogOracle(PartitionId(1)).add_entry("n1", Entry(Term(1), Index(2), b""), 1)
 
 
 def test_stamps_rise() -> None:

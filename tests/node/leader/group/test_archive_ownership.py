@@ -10,7 +10,7 @@ from kvstore.node.effects import FrameArrived
 from kvstore.node.requests.messages import CreateKeyspaceRequest, DropKeyspaceRequest, HandOverRequest, TransferRequest
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Settings
-from tests.support.node.hand_overs import KEY, KEYS, carriers, changes, metadata, run_until_stage, write
+from tests.support.node.hand_overs import KEY, KEYS, changes, metadata, raft_groups, run_until_stage, write
 from tests.support.node.three_nodes import SteppedCluster
 
 ENTRIES_MAX = 16
@@ -28,8 +28,8 @@ class Cluster(SteppedCluster):
         self.answer("n1", DropKeyspaceRequest("default"))
         self.answer("n1", CreateKeyspaceRequest(Settings("default", replicas=5)))
         self.run(3_000)
-        self.partition, self.first_leader = self.group_of(KEY), self.leader_of(KEY)
-        self.staying = next(key for key in KEYS if self.group_of(key) != self.partition)
+        self.partition, self.first_leader = self.partition_id_of(KEY), self.leader_of(KEY)
+        self.staying = next(key for key in KEYS if self.partition_id_of(key) != self.partition)
         changes(self, b"")
         write(self, self.put(KEY, b"before"))
         self.request("n1", HandOverRequest(self.partition, min(set(self.names) - {self.first_leader})))
@@ -123,7 +123,7 @@ def test_the_first_group_replaces_the_archive_when_the_partition_returns(cluster
     run_until_stage(cluster, Stage.ADOPTING)
     cluster.crash(LATE)
     cluster.run_without()
-    assert carriers(cluster) == {cluster.source}
+    assert raft_groups(cluster) == {cluster.source}
     cursor = cluster.write_last()
     cluster.start(LATE)
     cluster.run_without((LATE, cluster.target))

@@ -34,7 +34,7 @@ class Trial:
         return self.cluster._machine(name)
 
     def group(self, name):
-        return self.machine(name).node.replicas.partition(self.partition).carrier
+        return self.machine(name).node.replicas.partition(self.partition).raft_group
 
     def write(self, space, count):
         """Write an entry for each of these keys, and wait for their flush."""
@@ -56,7 +56,7 @@ class Trial:
 
     def damage(self, index, name=None):
         machine = self.machine(name or self.leader)
-        key, engine, batch = log_key(self.group(self.leader).group, index), machine.disk.engine, DiskBatch()
+        key, engine, batch = log_key(self.group(self.leader).id, index), machine.disk.engine, DiskBatch()
         batch.put(key, engine.get(key)[:-1] + b"?")
         engine.commit(batch)
         machine.has_bit_rot = True
@@ -147,7 +147,7 @@ def test_the_history_for_a_snapshot_has_no_gap(trial, monkeypatch, meanwhile):
     trial.write(trial.quiet, 100)
     spans, upto = {trial.partition: group.log_spans()[trial.partition]}, group.raft.last.index
     reader = snapshot_history.HistoryReader(
-        group.group, group.raft.log, upto, spans, group.archive, 1 << 20, state_bytes=1 << 30, cursors={}
+        group.id, group.raft.log, upto, spans, group.archive, 1 << 20, state_bytes=1 << 30, cursors={}
     )
     received, (part, is_last) = snapshot_history.ReceivedHistory(), reader.part(0)
     received.add(part)

@@ -5,7 +5,6 @@ from itertools import pairwise
 import pytest
 
 from kvstore.core.commands import Command, Kind, batch_of, decode_results, encode
-from kvstore.core.ids import GroupId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.leader.group import archiving
 from kvstore.node.leader.group.shared_group import SharedGroup
@@ -24,16 +23,16 @@ from kvstore.node.requests.messages import (
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import ARCHIVE, STATE_TABLES, archive_key
 from kvstore.storage.keys import LOG as LOG_TABLE
+from kvstore.storage.replica_metadata import load_all_metadata, load_partitions
 from tests.support.node.hand_overs import (
     KEY,
     KEYS,
-    carriers,
     changes,
     founded,
     metadata,
+    raft_groups,
     read,
     run_until_stage,
     steps,
@@ -61,14 +60,14 @@ def begin(cluster):
         cluster.raise_level()
         return
     other = next(name for name in cluster.names if name != cluster.leader_of(KEY))
-    cluster.request("n1", HandOverRequest(cluster.group_of(KEY), other))
+    cluster.request("n1", HandOverRequest(cluster.partition_id_of(KEY), other))
 
 
 def hand_over(cluster):
-    before = carriers(cluster)
+    before = raft_groups(cluster)
     begin(cluster)
     cluster.run(4_000)
-    assert metadata(cluster).hand_over is None and len(carriers(cluster)) == 1 and carriers(cluster) != before
+    assert metadata(cluster).hand_over is None and len(raft_groups(cluster)) == 1 and raft_groups(cluster) != before
 
 
 def assert_no_leftovers(cluster):
@@ -76,11 +75,9 @@ def assert_no_leftovers(cluster):
     assert not cluster.failures
     for name, engine in cluster.engines.items():
         groups = dict(load_all_metadata(engine))
-        assert set(groups) == {host.group for host in cluster.nodes[name].replicas.all()}
+        assert set(groups) == {host.id for host in cluster.nodes[name].replicas.all()}
         rows = sorted(load_partitions(engine), key=lambda each: each[0])
-        assert [number for number, _ in rows] == [
-            p.group for each in metadata(cluster).keyspaces for p in each.partitions
-        ]
+        assert [number for number, _ in rows] == [p.id for each in metadata(cluster).keyspaces for p in each.partitions]
         used = {place.data_id for place in groups.values()} | {row.data_id for _, row in rows}
         for tables, known in ((STATE_TABLES, used), ([LOG_TABLE], set(groups)), ([ARCHIVE], set(dict(rows)))):
             keys = [key for table in tables for key, _ in engine.scan(table, table + b"\xff")]
@@ -89,7 +86,7 @@ def assert_no_leftovers(cluster):
 
 @pytest.mark.detects("adopted-rows-leave-the-source", "seal-on-disk", "adopt-what-is-flushed")
 def test_the_rows_stay_where_they_are(cluster):
-    partition = cluster.group_of(KEY)
+    partition = cluster.partition_id_of(KEY)
     data = [node.replicas.partition(partition).data_id for node in cluster.nodes.values()]
     hand_over(cluster)
     assert [node.replicas.partition(partition).data_id for node in cluster.nodes.values()] == data
@@ -127,7 +124,7 @@ def test_a_cursor_continues_across_hand_overs_and_restarts(cluster):
 
 @pytest.mark.detects("no-reads-after-the-seal")
 def test_a_sealed_partition_serves_nothing_and_a_cancelled_hand_over_opens_it_again(cluster):
-    before, leader = carriers(cluster), cluster.leader_of(KEY)
+    before, leader = raft_groups(cluster), cluster.leader_of(KEY)
     begin(cluster)
     run_until_stage(cluster, Stage.SEALING)
     metadata_leader = cluster.nodes[leader].leader_of(0)
@@ -136,13 +133,13 @@ def test_a_sealed_partition_serves_nothing_and_a_cancelled_hand_over_opens_it_ag
     cluster.run(100)
     for request in (
         cluster.put(KEY, b"refused"),
-        ReadRequest(cluster.group_of(KEY), [KEY]),
-        FeedRequest(cluster.group_of(KEY)),
+        ReadRequest(cluster.partition_id_of(KEY), [KEY]),
+        FeedRequest(cluster.partition_id_of(KEY)),
     ):
         refused = cluster.answer(leader, request)
         assert isinstance(refused, Failure) and (refused.code, refused.definite) == ("NoLeader", True)
     cluster.run(2_000)
-    assert metadata(cluster).hand_over is None and carriers(cluster) == before
+    assert metadata(cluster).hand_over is None and raft_groups(cluster) == before
     assert read(cluster, leader) == b"before"
     assert isinstance(cluster.answer(leader, cluster.put(KEY, b"open")), Written)
 
@@ -150,7 +147,7 @@ def test_a_sealed_partition_serves_nothing_and_a_cancelled_hand_over_opens_it_ag
 @pytest.mark.detects("unseal-only-what-is-cancelled")
 def test_a_new_leader_of_the_source_keeps_the_seal(cluster):
     """Replicas may have reported it already."""
-    leader, partition = cluster.leader_of(KEY), cluster.group_of(KEY)
+    leader, partition = cluster.leader_of(KEY), cluster.partition_id_of(KEY)
     begin(cluster)
     run_until_stage(cluster, Stage.SEALING)
     for node in cluster.nodes.values():
@@ -177,7 +174,9 @@ def test_restarts_at_any_step_lose_nothing(cluster, crashed, after_steps):
         cluster.crash(name)
     for name in crashed:
         cluster.start(name)
-    assert write(cluster, ReadRequest(cluster.group_of(KEY), [KEY])).receipt.index >= cluster.written.receipt.index
+    assert (
+        write(cluster, ReadRequest(cluster.partition_id_of(KEY), [KEY])).receipt.index >= cluster.written.receipt.index
+    )
     cluster.run(2_000)
     assert [read(cluster, name) for name in cluster.names] == [b"before"] * 3
     assert metadata(cluster).hand_over is None and not cluster.failures
@@ -215,7 +214,7 @@ def test_a_hand_over_needs_all_replicas():
     cluster = founded()
     cluster.crash("n3")
     cluster.run(3_000)
-    refused = cluster.answer("n1", HandOverRequest(cluster.group_of(KEY), "n2"))
+    refused = cluster.answer("n1", HandOverRequest(cluster.partition_id_of(KEY), "n2"))
     assert isinstance(refused, Failure) and "n3 is down" in refused.message
 
 
@@ -227,7 +226,7 @@ def test_a_raised_cluster_moves_each_keyspace_into_one_group():
     cluster.raise_level()
     cluster.run(5_000)
     for name, node in cluster.nodes.items():
-        assert [type(host) for host in node.replicas.all() if host.group] == [SharedGroup] * 3
+        assert [type(host) for host in node.replicas.all() if host.id] == [SharedGroup] * 3
         assert [read(cluster, name, key) for key in KEYS] == KEYS
     assert sorted(group.size for group in metadata(cluster).groups) == [0, 2, 8]
     assert_no_leftovers(cluster)
@@ -241,9 +240,9 @@ def test_a_busy_keyspace_does_not_end_the_watches_of_a_quiet_one():
             == AdminResult()
         )
     cluster.run(500)
-    quiet = GroupId(cluster.group_of(KEY, "quiet"))
+    quiet = cluster.partition_id_of(KEY, "quiet")
     group = cluster.nodes[cluster.leader_of(KEY)].replicas.raft_group(quiet)
-    assert {group.group} == carriers(cluster)
+    assert {group.id} == raft_groups(cluster)
 
     def put_quiet(sequence):
         command = Command(sequence, Kind.PUT.value, KEY, b"%d" % sequence)
@@ -284,7 +283,7 @@ def test_a_log_that_is_cut_in_pieces_loses_no_write_of_a_quiet_keyspace(monkeypa
     for sequence in range(1, 400):
         keyspace = "busy" if sequence % 43 else "quiet"
         command = Command(sequence, Kind.PUT.value, KEY, b"%d" % sequence)
-        write(cluster, WriteRequest(cluster.group_of(KEY, keyspace), encode(batch_of(5, 0, [command]))))
+        write(cluster, WriteRequest(cluster.partition_id_of(KEY, keyspace), encode(batch_of(5, 0, [command]))))
         if sequence % 3 == 0 or sequence % 100 < 30:  # flushes of different lengths
             cluster.run(10)
     cluster.run(1_000)
@@ -293,12 +292,12 @@ def test_a_log_that_is_cut_in_pieces_loses_no_write_of_a_quiet_keyspace(monkeypa
 
 def test_the_archive_of_a_cancelled_migration_hides_no_gap():
     cluster = founded(single_groups=True)
-    key = min(KEYS, key=cluster.group_of)  # of the partition that migrates first
+    key = min(KEYS, key=cluster.partition_id_of)  # of the partition that migrates first
     _, cursor = changes(cluster, b"", key)
     write(cluster, cluster.put(key, b"archived"))
     cluster.raise_level()
     run_until_stage(cluster, Stage.SEALING)
-    assert metadata(cluster).hand_over.partition == cluster.group_of(key)
+    assert metadata(cluster).hand_over.partition == cluster.partition_id_of(key)
     cluster.crash(
         next(name for name in cluster.names if name not in (cluster.leader_of(key), cluster.nodes["n1"].leader_of(0)))
     )
@@ -306,7 +305,7 @@ def test_the_archive_of_a_cancelled_migration_hides_no_gap():
     for _ in range(40):
         write(cluster, cluster.put(key, b"cut from the log"))
     cluster.run(1_000)
-    gone = cluster.answer(cluster.leader_of(key), FeedRequest(cluster.group_of(key), cursor))
+    gone = cluster.answer(cluster.leader_of(key), FeedRequest(cluster.partition_id_of(key), cursor))
     assert isinstance(gone, Failure) and gone.code == "FeedCompacted"
 
 
@@ -316,7 +315,7 @@ def test_prepared_replicas_keep_flushing_while_they_wait_for_a_slow_one():
     cluster.run(3_000)
     *fast, slow = cluster.nodes.values()
     slow._hand_over_member.step = lambda *args, **options: None
-    before = carriers(cluster)
+    before = raft_groups(cluster)
     begin(cluster)
     cluster.run(500)
     for number in range(100):
@@ -324,11 +323,11 @@ def test_prepared_replicas_keep_flushing_while_they_wait_for_a_slow_one():
     cluster.run(10_000)
     assert metadata(cluster).hand_over.stage == Stage.PREPARING
     for node in fast:
-        state = node.replicas.raft_group(cluster.group_of(KEY)).state
+        state = node.replicas.raft_group(cluster.partition_id_of(KEY)).state
         assert state.dirty_rows <= node.flush_scheduler.piece_rows and not state.is_flushing
     del slow._hand_over_member.step
     cluster.run(2_000)
-    assert metadata(cluster).hand_over is None and carriers(cluster) != before
+    assert metadata(cluster).hand_over is None and raft_groups(cluster) != before
 
 
 @pytest.mark.parametrize(
@@ -350,11 +349,11 @@ def test_the_archive_pauses_for_writers_for_some_time(monkeypatch, has_writers, 
 
     monkeypatch.setattr(archiving, "ENTRIES_AT_ONCE", 1)
     monkeypatch.setattr("kvstore.node.leader.group.hand_over.archive_next_piece", timed)
-    before = carriers(cluster)
+    before = raft_groups(cluster)
     begin(cluster)
     for _ in steps(cluster):
         cluster.now += 1  # so a piece takes a few milliseconds
-        if carriers(cluster).isdisjoint(before):
+        if raft_groups(cluster).isdisjoint(before):
             break
     gaps = sorted(later - earlier for earlier, later in pairwise(times))
     assert len(gaps) >= 20 and (gaps[len(gaps) // 2] >= 4) == pauses, gaps
@@ -365,7 +364,9 @@ def test_the_archive_skips_the_entries_after_the_last_write_of_its_partition(mon
     cluster.run(3_000)
     _, position = changes(cluster, b"")
     write(cluster, cluster.put(KEY, b"mine"))
-    other = next(key for key in (b"%d" % i for i in range(9)) if cluster.group_of(key) != cluster.group_of(KEY))
+    other = next(
+        key for key in (b"%d" % i for i in range(9)) if cluster.partition_id_of(key) != cluster.partition_id_of(KEY)
+    )
     for _ in range(50):
         write(cluster, cluster.put(other, b"other"))
     cluster.run(500)
@@ -388,19 +389,19 @@ def test_the_archive_has_one_piece_at_a_time_on_its_way_to_the_disk(monkeypatch)
     for _ in range(10):
         cluster.now += 10
         leader.step(cluster.instant(), [])  # its effects do not reach the disk
-    assert leader.replicas.raft_group(cluster.group_of(KEY)).archive.upto(cluster.group_of(KEY)) <= 2
+    assert leader.replicas.raft_group(cluster.partition_id_of(KEY)).archive.upto(cluster.partition_id_of(KEY)) <= 2
 
 
 def test_a_damaged_header_of_the_archive_does_not_hold_a_hand_over_up():
     cluster = founded()
     write(cluster, cluster.put(KEY, b"v"))
     damage = DiskBatch()
-    damage.put(archive_key(cluster.group_of(KEY)), b"damaged")
+    damage.put(archive_key(cluster.partition_id_of(KEY)), b"damaged")
     cluster.engines["n2"].commit(damage)
-    before = carriers(cluster)
+    before = raft_groups(cluster)
     begin(cluster)
     cluster.run(2_000)
-    assert metadata(cluster).hand_over is None and carriers(cluster) != before
+    assert metadata(cluster).hand_over is None and raft_groups(cluster) != before
 
 
 def test_an_old_keyspace_with_one_replica_migrates_to_groups_that_were_empty():
@@ -410,7 +411,7 @@ def test_an_old_keyspace_with_one_replica_migrates_to_groups_that_were_empty():
     cluster.raise_level()
     first = metadata(cluster).next_group
     cluster.run(20_000)
-    assert all(each.carrier for each in metadata(cluster).keyspaces.get("small").partitions)
+    assert all(each.shared_group for each in metadata(cluster).keyspaces.get("small").partitions)
     assert metadata(cluster).next_group - first <= 2 * len(cluster.nodes)
 
 
@@ -420,8 +421,10 @@ def test_a_cut_of_the_source_keeps_the_archive_that_the_target_got_with_a_snapsh
     assert isinstance(cluster.answer("n1", DropKeyspaceRequest("default")), AdminResult)
     assert cluster.answer("n1", CreateKeyspaceRequest(Settings("default", replicas=5))) == AdminResult()
     cluster.run(3_000)
-    partition, source = cluster.group_of(KEY), carriers(cluster)
-    staying = next(key for key in KEYS if cluster.group_of(key) != partition and carriers(cluster, key) == source)
+    partition, source = cluster.partition_id_of(KEY), raft_groups(cluster)
+    staying = next(
+        key for key in KEYS if cluster.partition_id_of(key) != partition and raft_groups(cluster, key) == source
+    )
     changes(cluster, b"")
     write(cluster, cluster.put(KEY, b"before"))
     begin(cluster)

@@ -31,7 +31,7 @@ def slow_move(*, single_groups=False):
     cluster = founded(6 if single_groups else 4, single_groups=single_groups, values=50, move_bytes_per_s=10_000)
     cluster.raise_level()
     cluster.run(500)
-    assert (raft_of(cluster).group == cluster.group_of(KEY)) == single_groups
+    assert (raft_of(cluster).group == cluster.partition_id_of(KEY)) == single_groups
     new = others(cluster)[0]
     begin(cluster, [*replicas(cluster), new])
     run_until(cluster, lambda: rolling_of(cluster))
@@ -50,7 +50,7 @@ def test_the_log_of_a_group_that_has_adopted_a_partition_is_not_sent_beside_its_
     cluster.raise_level()
     cluster.run(1_000)
     (new,) = others(cluster)
-    assert raft_of(cluster).group != cluster.group_of(KEY) and raft_of(cluster).log_start.index == 0
+    assert raft_of(cluster).group != cluster.partition_id_of(KEY) and raft_of(cluster).log_start.index == 0
     begin(cluster, [*replicas(cluster), new])
     run_until(cluster, lambda: rolling_of(cluster))
     assert raft_of(cluster, new).last == raft_of(cluster, new).log_start
@@ -62,7 +62,9 @@ def test_the_log_of_a_group_that_has_adopted_a_partition_is_not_sent_beside_its_
 def test_the_history_reaches_back_to_the_cursor_of_a_running_watch():
     cluster = founded(6, values=0)
     _, cursor = changes(cluster, b"")
-    cluster.request(cluster.leader_of(KEY), FeedRequest(cluster.group_of(KEY), cursor, b"none", wait_ms=60_000), 60_000)
+    cluster.request(
+        cluster.leader_of(KEY), FeedRequest(cluster.partition_id_of(KEY), cursor, b"none", wait_ms=60_000), 60_000
+    )
     values = [bytes([number]) * 1_000 for number in range(40)]
     for value in values:
         write(cluster, cluster.put(KEY, value))

@@ -15,8 +15,8 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.nodes import MembershipState
 from kvstore.replication.raft import election
 from kvstore.replication.raft.messages import VoteRequest
-from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import VALUE
+from kvstore.storage.replica_metadata import load_all_metadata, load_partitions
 from tests.support.node.hand_overs import KEY, changes, metadata, read, write
 from tests.support.node.raft_moves import (
     begin,
@@ -53,7 +53,7 @@ def test_a_group_moves_to_other_nodes_with_values_and_outcomes(single_groups):
     cluster.raise_level()
     cluster.run(500)
     before, after, group = replicas(cluster), others(cluster), raft_of(cluster).group
-    assert (group == cluster.group_of(KEY)) == single_groups
+    assert (group == cluster.partition_id_of(KEY)) == single_groups
     move(cluster, after)
     assert [read(cluster, name) for name in after] == [b"first"] * 3
     write(cluster, cluster.put(KEY, b"second"))
@@ -70,11 +70,13 @@ def test_a_group_grows_from_one_replica_and_shrinks_to_another_one():
     cluster = founded(3, 1)
     first, last = replicas(cluster), others(cluster)[-1]
     move(cluster, first + others(cluster))
-    assert not any(node.replicas.raft_group(cluster.group_of(KEY)).is_single_replica for node in cluster.nodes.values())
+    assert not any(
+        node.replicas.raft_group(cluster.partition_id_of(KEY)).is_single_replica for node in cluster.nodes.values()
+    )
     written = write(cluster, replace(cluster.put(KEY, b"on three"), acks=Acks.ALL))
     assert all(raft_of(cluster, name).persisted >= written.receipt.index for name in cluster.names)
     move(cluster, [last])
-    assert cluster.nodes[last].replicas.raft_group(cluster.group_of(KEY)).is_single_replica
+    assert cluster.nodes[last].replicas.raft_group(cluster.partition_id_of(KEY)).is_single_replica
     restart_all(cluster)
     assert write(cluster, cluster.put(b"alone", b"")).receipt.node == last
     assert read(cluster, last) == b"on three"
@@ -116,7 +118,7 @@ def test_a_change_waits_for_its_learner_and_can_be_cancelled():
 def test_a_change_is_cancelled_when_its_new_node_is_declared_dead(mode, step):
     cluster = founded(values=0, mode=mode)
     before, (new,) = replicas(cluster), others(cluster)
-    cluster.request("n1", ChangeReplicasRequest(cluster.group_of(KEY), (*before[1:], new)))
+    cluster.request("n1", ChangeReplicasRequest(cluster.partition_id_of(KEY), (*before[1:], new)))
     run_until(cluster, lambda: [each for each in metadata(cluster).changes if each.step == step])
     cluster.crash(new)
     cluster.run(1_500)
@@ -229,7 +231,7 @@ def test_the_history_that_moves_is_limited_and_has_no_gap(monkeypatch):
     cluster.run(1_000)
     move(cluster, others(cluster))
     assert [value[0] for value in changes(cluster, cursors[2])[0]] == [2, 3, 4]
-    refused = cluster.answer(cluster.leader_of(KEY), FeedRequest(cluster.group_of(KEY), cursors[1]))
+    refused = cluster.answer(cluster.leader_of(KEY), FeedRequest(cluster.partition_id_of(KEY), cursors[1]))
     assert isinstance(refused, Failure) and refused.code == "FeedCompacted"
 
 
@@ -247,10 +249,10 @@ def test_a_new_replica_neither_votes_nor_serves_reads_before_it_has_recovered():
     cluster = founded()
     (new,) = others(cluster)
     begin(cluster, [*replicas(cluster), new])
-    run_until(cluster, lambda: cluster.nodes[new].replicas.raft_group(cluster.group_of(KEY)))
+    run_until(cluster, lambda: cluster.nodes[new].replicas.raft_group(cluster.partition_id_of(KEY)))
     assert not election.may_vote_for(raft_of(cluster, new), VoteRequest(9, LogPosition(9, 99)))
     run_until(cluster, lambda: raft_of(cluster, new).leader)
-    found = cluster.answer(new, ReadRequest(cluster.group_of(KEY), [KEY], ReadLevel.FOLLOWER))
+    found = cluster.answer(new, ReadRequest(cluster.partition_id_of(KEY), [KEY], ReadLevel.FOLLOWER))
     assert found.receipt.node != new
 
 

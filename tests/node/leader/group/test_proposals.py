@@ -15,13 +15,13 @@ from tests.support.node.three_nodes import SteppedCluster
 def test_copies_of_a_write_that_follows_another(settings, acks, copies):
     cluster = SteppedCluster(raft=RaftConfig(**settings))
     cluster.run(3_000)
-    leader, group, began = cluster.leader_of(b"k"), cluster.group_of(b"k"), cluster.now
+    leader, partition_id, began = cluster.leader_of(b"k"), cluster.partition_id_of(b"k"), cluster.now
     for sequence in (1, 2):
         request = cluster.batch([Command(sequence, Kind.PUT, b"k", b"v")], acks)
         assert isinstance(cluster.answer(leader, request), Written)
 
     def logs_with_the_write():
-        ends = [node.replicas.raft_group(group).raft.last for node in cluster.nodes.values()]
+        ends = [node.replicas.raft_group(partition_id).raft.last for node in cluster.nodes.values()]
         return ends.count(max(ends))
 
     assert (logs_with_the_write(), cluster.now) == (copies, began)

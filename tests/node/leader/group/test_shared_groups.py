@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from kvstore.core.change_feed import decode_changes
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.core.log_entries import decode_entry
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.leader.group.shared_group import SharedGroup
@@ -28,8 +28,8 @@ from kvstore.node.requests.messages import (
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import load_partitions
 from kvstore.storage.keys import DELETING, STATE_TABLES, meta_key, value_prefix
+from kvstore.storage.replica_metadata import load_partitions
 from tests.support.node.three_nodes import SteppedCluster
 
 KEYS = [b"key:%d" % i for i in range(40)]
@@ -49,10 +49,10 @@ def cluster() -> SteppedCluster:
 def group_of(cluster: SteppedCluster, key: bytes = KEYS[0], keyspace: str = "default") -> SharedGroup:
     """The group that carries the key's partition, on the leader."""
     partition = cluster.nodes[cluster.leader_of(key, keyspace)].replicas.partition(
-        GroupId(cluster.group_of(key, keyspace))
+        cluster.partition_id_of(key, keyspace)
     )
-    assert partition is not None and isinstance(partition.carrier, SharedGroup)
-    return partition.carrier
+    assert partition is not None and isinstance(partition.raft_group, SharedGroup)
+    return partition.raft_group
 
 
 def put_all(cluster: SteppedCluster, value: bytes) -> None:
@@ -61,7 +61,7 @@ def put_all(cluster: SteppedCluster, value: bytes) -> None:
 
 
 def read(cluster: SteppedCluster, name: NodeId, key: bytes) -> bytes | None:
-    answer = cluster.answer(name, ReadRequest(GroupId(cluster.group_of(key)), [key], ReadLevel.FOLLOWER))
+    answer = cluster.answer(name, ReadRequest(cluster.partition_id_of(key), [key], ReadLevel.FOLLOWER))
     assert isinstance(answer, Found), answer
     (version,) = msgspec.msgpack.decode(answer.versions)
     return version[1] if version else None
@@ -87,34 +87,37 @@ def test_one_entry_has_what_all_partitions_get_in_a_step(cluster: SteppedCluster
 
 
 def test_a_new_keyspace_needs_no_election_and_no_group(cluster: SteppedCluster) -> None:
-    before = [sorted(host.group for host in node.replicas.all()) for node in cluster.nodes.values()]
+    before = [sorted(host.id for host in node.replicas.all()) for node in cluster.nodes.values()]
     assert create(cluster, "more", 64) == AdminResult()
     cluster.run(250)
     ring = cluster.nodes[cluster.names[2]].ring
     assert ring is not None
-    groups = [partition.group for partition in ring.keyspace("more").partitions]
-    assert all(node.leader_of(group) for node in cluster.nodes.values() for group in groups)
-    assert [sorted(host.group for host in node.replicas.all()) for node in cluster.nodes.values()] == before
+    partition_ids = [partition.id for partition in ring.keyspace("more").partitions]
+    assert all(node.leader_of(partition_id) for node in cluster.nodes.values() for partition_id in partition_ids)
+    assert [sorted(host.id for host in node.replicas.all()) for node in cluster.nodes.values()] == before
     assert group_of(cluster, KEYS[0], "more") is not group_of(cluster), "each node leads some keyspaces"
 
 
 def test_writes_to_a_partition_follow_the_entry_that_opens_it(cluster: SteppedCluster) -> None:
     """A leader accepts them as soon as it knows the partition."""
-    put, group = cluster.put(KEYS[0], b"early"), GroupId(cluster.nodes[cluster.names[0]].replicas.metadata.next_group)
+    put, partition_id = (
+        cluster.put(KEYS[0], b"early"),
+        PartitionId(cluster.nodes[cluster.names[0]].replicas.metadata.next_group),
+    )
     create(cluster, "more", 1)
     for _ in range(100):
-        partitions = {name: node.replicas.partition(group) for name, node in cluster.nodes.items()}
+        partitions = {name: node.replicas.partition(partition_id) for name, node in cluster.nodes.items()}
         leaders = [name for name, each in partitions.items() if each is not None and each.raft.is_leader]  # type: ignore[union-attr]
         if leaders:
             break
         cluster.run(10)
-    assert isinstance(cluster.answer(leaders[0], type(put)(group, put.commands)), Written)
+    assert isinstance(cluster.answer(leaders[0], type(put)(partition_id, put.commands)), Written)
 
 
 def test_a_dropped_keyspace_leaves_no_rows_and_no_entry_for_it(cluster: SteppedCluster) -> None:
     create(cluster, "brief", 2)
     cluster.run(300)
-    partition = GroupId(cluster.group_of(KEYS[0], "brief"))
+    partition = cluster.partition_id_of(KEYS[0], "brief")
     put = cluster.put(KEYS[0], b"v")
     written = cluster.answer(cluster.leader_of(KEYS[0], "brief"), type(put)(partition, put.commands))
     assert isinstance(written, Written)
@@ -160,7 +163,9 @@ def test_a_snapshot_ends_though_the_engine_closes_its_views_and_clients_write(cl
     cluster.run(2_000)
     for _ in range(3):
         put_all(cluster, b"old" * 10)
-    same_partition = (key for n in count() if cluster.group_of(key := b"large%d" % n) == cluster.group_of(KEYS[0]))
+    same_partition = (
+        key for n in count() if cluster.partition_id_of(key := b"large%d" % n) == cluster.partition_id_of(KEYS[0])
+    )
     for key in islice(same_partition, 10):  # it takes longer than any view lasts
         cluster.answer(leader, cluster.put(key, bytes(1_000)))
     cluster.run(1_000)
@@ -194,7 +199,7 @@ def test_a_snapshot_ends_though_the_engine_closes_its_views_and_clients_write(cl
     assert len(views) > 2 and sum(not chunk.cursor for chunk in chunks) == 1 and not held
     assert [read(cluster, away, key) for key in KEYS] == [last] * len(KEYS)
     assert (
-        cluster.nodes[away].replicas.raft_group(cluster.group_of(KEYS[0])).state.applied
+        cluster.nodes[away].replicas.raft_group(cluster.partition_id_of(KEYS[0])).state.applied
         == group_of(cluster).state.applied
     )
 
@@ -208,10 +213,12 @@ def flip_bit(cluster: SteppedCluster, name: NodeId, key: bytes) -> None:
 def test_a_damaged_row_on_every_node_does_not_stop_the_group(cluster: SteppedCluster) -> None:
     put_all(cluster, b"v")
     cluster.run(1_000)
-    *damaged, sound = list({cluster.group_of(key): key for key in KEYS}.values())[:4]
+    *damaged, sound = list({cluster.partition_id_of(key): key for key in KEYS}.values())[:4]
     for name, key in zip(cluster.names, damaged, strict=True):
         flip_bit(
-            cluster, name, value_prefix(cluster.nodes[name].replicas.partition(cluster.group_of(key)).data_id) + key
+            cluster,
+            name,
+            value_prefix(cluster.nodes[name].replicas.partition(cluster.partition_id_of(key)).data_id) + key,
         )
     for name in cluster.names:
         cluster.request(name, ScrubRequest(name))
@@ -225,7 +232,7 @@ def test_a_damaged_meta_row_of_an_idle_partition_is_repaired(cluster: SteppedClu
     put_all(cluster, b"v")
     cluster.run(1_000)
     name = next(name for name in cluster.names if name != cluster.leader_of(KEYS[0]))
-    row = meta_key(cluster.nodes[name].replicas.partition(cluster.group_of(KEYS[0])).data_id)
+    row = meta_key(cluster.nodes[name].replicas.partition(cluster.partition_id_of(KEYS[0])).data_id)
     cluster.crash(name)
     if found_by == "the start":
         flip_bit(cluster, name, row)
@@ -257,8 +264,8 @@ def test_everything_is_there_after_a_restart_of_all_nodes(cluster: SteppedCluste
 
 
 def test_a_cursor_of_an_idle_partition_outlives_the_log_of_its_group(cluster: SteppedCluster) -> None:
-    idle, busy = KEYS[0], next(key for key in KEYS if cluster.group_of(key) != cluster.group_of(KEYS[0]))
-    leader, partition = cluster.leader_of(idle), GroupId(cluster.group_of(idle))
+    idle, busy = KEYS[0], next(key for key in KEYS if cluster.partition_id_of(key) != cluster.partition_id_of(KEYS[0]))
+    leader, partition = cluster.leader_of(idle), cluster.partition_id_of(idle)
     assert isinstance(cluster.answer(leader, cluster.put(idle, b"first")), Written)
     begun = cluster.answer(leader, FeedRequest(partition, b"", b""))
     assert isinstance(begun, FeedFound)
@@ -289,7 +296,7 @@ def test_every_node_stores_a_part_of_a_keyspace(nodes: int, replicas: int, group
     assert cluster.answer(cluster.names[0], CreateKeyspaceRequest(Settings("wide", replicas=replicas))) == AdminResult()
     metadata = cluster.nodes[cluster.names[0]].replicas.metadata
     partitions = metadata.ring().keyspace("wide").partitions
-    assert len({each.carrier for each in partitions}) == groups
+    assert len({each.shared_group for each in partitions}) == groups
     load = Counter(node for partition in partitions for node in partition.replicas)
     assert set(load) == set(cluster.names)
     for first, second in zip(cluster.names, cluster.names[3:], strict=False):  # of one zone
@@ -299,7 +306,7 @@ def test_every_node_stores_a_part_of_a_keyspace(nodes: int, replicas: int, group
 def test_the_rows_of_an_abandoned_snapshot_are_deleted(cluster: SteppedCluster) -> None:
     leader = cluster.leader_of(KEYS[0])
     away = next(name for name in cluster.names if name != leader)
-    group = group_of(cluster).group
+    group = group_of(cluster).id
     cluster.crash(away)
     cluster.run(2_000)
     for _ in range(3):
@@ -319,10 +326,10 @@ def test_the_rows_of_an_abandoned_snapshot_are_deleted(cluster: SteppedCluster) 
     cluster._send, before = only_a_few_chunks, data_ids()
     cluster.start(away)
     cluster.run(2_000)
-    assert data_ids() - before and cluster.nodes[away].replicas.get(group).group_metadata.staging
+    assert data_ids() - before and cluster.nodes[away].replicas.get(group).replica_metadata.staging
     cluster.crash(leader)
     cluster.run(8_000)
-    assert data_ids() <= before and not cluster.nodes[away].replicas.get(group).group_metadata.staging
+    assert data_ids() <= before and not cluster.nodes[away].replicas.get(group).replica_metadata.staging
 
 
 def test_the_leader_reports_a_voter_that_gets_a_snapshot(cluster: SteppedCluster) -> None:
@@ -340,7 +347,7 @@ def test_the_leader_reports_a_voter_that_gets_a_snapshot(cluster: SteppedCluster
     )
     cluster.start(away)
     cluster.run(2_000)
-    expected = f"{away} is far behind in group {group_of(cluster).group}, and gets a snapshot"
+    expected = f"{away} is far behind in group {group_of(cluster).id}, and gets a snapshot"
     assert expected in cluster.nodes[leader].health.problems()
     cluster._send = send
     cluster.run(5_000)

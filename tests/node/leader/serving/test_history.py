@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from kvstore.core.commands import Command, Kind, StoredVersion
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId
 from kvstore.node.leader.serving import read_results
 from kvstore.node.requests.messages import (
     AdminResult,
@@ -28,7 +28,7 @@ def cluster() -> SteppedCluster:
 
 
 def history(cluster: SteppedCluster, name: str, **requested: int) -> tuple[list[StoredVersion], bool]:
-    answer = cluster.answer(NodeId(name), HistoryRequest(GroupId(cluster.group_of(KEY)), KEY, **requested))
+    answer = cluster.answer(NodeId(name), HistoryRequest(cluster.partition_id_of(KEY), KEY, **requested))
     assert isinstance(answer, PageFound), answer
     return msgspec.msgpack.decode(answer.rows, type=list[StoredVersion]), answer.more
 
@@ -79,5 +79,5 @@ def test_other_modes_are_refused_with_an_alternative(cluster: SteppedCluster, mo
         cluster.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("carts", mode=mode, partitions=1))) == AdminResult()
     )
     cluster.run(1_000)
-    answer = cluster.answer(NodeId("n1"), HistoryRequest(GroupId(cluster.group_of(KEY, "carts")), KEY))
+    answer = cluster.answer(NodeId("n1"), HistoryRequest(cluster.partition_id_of(KEY, "carts"), KEY))
     assert isinstance(answer, Failure) and answer.code == "WrongMode" and "siblings" in answer.message

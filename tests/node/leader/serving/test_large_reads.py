@@ -23,7 +23,7 @@ def cluster_with_a_large_value(**raft):
 def test_a_read_of_too_many_values_stops_at_the_limit(monkeypatch, spans):
     cluster, keys, read = cluster_with_a_large_value(), [], PartitionRows.read
     monkeypatch.setattr(PartitionRows, "read", lambda self, key: keys.append(key) or read(self, key))
-    answer = cluster.answer(cluster.leader_of(KEY), ReadRequest(cluster.group_of(KEY), [KEY] * 500, spans=spans))
+    answer = cluster.answer(cluster.leader_of(KEY), ReadRequest(cluster.partition_id_of(KEY), [KEY] * 500, spans=spans))
     assert isinstance(answer, Failure) and answer.code == "RequestTooLarge"
     assert len(keys) == 17 and answer.error().facts["value_bytes"] == MIB
 
@@ -33,9 +33,9 @@ def test_a_read_of_too_many_values_stops_at_the_limit(monkeypatch, spans):
 @pytest.mark.parametrize("kind", ["page", "LINEARIZABLE", "LEADER", "FOLLOWER"])
 def test_many_large_reads_are_spread_over_steps_that_follow_at_once(monkeypatch, lease_reads, kind):
     cluster = cluster_with_a_large_value(lease_reads=lease_reads)
-    leader, group = cluster.leader_of(KEY), cluster.group_of(KEY)
+    leader, partition_id = cluster.leader_of(KEY), cluster.partition_id_of(KEY)
     node, answered = cluster.nodes[leader], []
-    request = PageRequest(group, b"") if kind == "page" else ReadRequest(group, [KEY], ReadLevel[kind])
+    request = PageRequest(partition_id, b"") if kind == "page" else ReadRequest(partition_id, [KEY], ReadLevel[kind])
     events = [ClientRequest(1_000 + number, request, cluster.now + 5_000) for number in range(100)]
     execute, wake_at = cluster._execute_effects, []
 
@@ -62,9 +62,9 @@ def submit(cluster, request, handles, deadline_ms=5_000):
 
 def test_a_partition_with_many_queued_reads_does_not_starve_the_others():
     cluster = cluster_with_a_large_value()
-    busy, node = cluster.group_of(KEY), cluster.nodes[cluster.leader_of(KEY)]
-    other = next(group for group in map(cluster.group_of, (b"%d" % each for each in range(9))) if group != busy)
-    assert node.replicas.partition(other).carrier is node.replicas.partition(busy).carrier
+    busy, node = cluster.partition_id_of(KEY), cluster.nodes[cluster.leader_of(KEY)]
+    other = next(group for group in map(cluster.partition_id_of, (b"%d" % each for each in range(9))) if group != busy)
+    assert node.replicas.partition(other).raft_group is node.replicas.partition(busy).raft_group
     submit(cluster, PageRequest(busy, b""), range(1_000, 1_200))
     submit(cluster, PageRequest(other, b""), [2_000])
     cluster.step(node.me, [])
@@ -73,20 +73,20 @@ def test_a_partition_with_many_queued_reads_does_not_starve_the_others():
 
 def test_queued_reads_are_dropped_at_their_deadline():
     cluster = cluster_with_a_large_value()
-    submit(cluster, PageRequest(cluster.group_of(KEY), b""), range(1_000, 4_000), deadline_ms=10)
+    submit(cluster, PageRequest(cluster.partition_id_of(KEY), b""), range(1_000, 4_000), deadline_ms=10)
     cluster.run(220)
     assert cluster.answers[3_999].code == "DeadlineExceeded"
-    assert cluster.nodes[cluster.leader_of(KEY)].replicas.partition(cluster.group_of(KEY)).is_idle
+    assert cluster.nodes[cluster.leader_of(KEY)].replicas.partition(cluster.partition_id_of(KEY)).is_idle
 
 
 @pytest.mark.parametrize("spans", [False, True])
 def test_the_newer_versions_that_a_snapshot_read_passes_count_as_effort(spans):
     cluster = cluster_with_a_large_value()
-    leader, group = cluster.leader_of(KEY), cluster.group_of(KEY)
+    leader, partition_id = cluster.leader_of(KEY), cluster.partition_id_of(KEY)
     as_of = cluster.answer(leader, cluster.put(KEY, b"small")).receipt.stamp
     for _ in range(4):
         cluster.answer(leader, cluster.put(KEY, bytes(MIB)))
-    submit(cluster, ReadRequest(group, [KEY], ReadLevel.SNAPSHOT, as_of=as_of, spans=spans), range(1_000, 1_100))
+    submit(cluster, ReadRequest(partition_id, [KEY], ReadLevel.SNAPSHOT, as_of=as_of, spans=spans), range(1_000, 1_100))
     assert 0 < sum(isinstance(cluster.answers.get(handle), Found) for handle in range(1_000, 1_100)) <= 10
 
 
@@ -94,6 +94,6 @@ def test_the_newer_versions_that_a_snapshot_read_passes_count_as_effort(spans):
 def test_queued_reads_of_weak_levels_need_no_majority(level):
     cluster = cluster_with_a_large_value(lease_reads=False)
     cluster.cut.add(cluster.leader_of(KEY))
-    submit(cluster, ReadRequest(cluster.group_of(KEY), [KEY], level), range(1_000, 1_100))
+    submit(cluster, ReadRequest(cluster.partition_id_of(KEY), [KEY], level), range(1_000, 1_100))
     cluster.run(100)
     assert all(isinstance(cluster.answers.get(handle), Found) for handle in range(1_000, 1_100))

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, Status, batch_of, decode_results, encode
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId
 from kvstore.core.transaction_messages import PrepareRequest
 from kvstore.node.config import RaftConfig
 from kvstore.node.effects import NODE_LEVEL, Forward, FrameArrived
@@ -38,7 +38,7 @@ def put(
 ) -> WriteRequest:
     commands = [Command(sequence, Kind.PUT.value, KEY, b"%d" % sequence) for sequence in sequences]
     data = encode(batch_of(client, 0, commands))
-    return WriteRequest(GroupId(cluster.group_of(KEY, keyspace)), data, acks)
+    return WriteRequest(cluster.partition_id_of(KEY, keyspace), data, acks)
 
 
 def results(answer: Answer) -> list[tuple[int, int]]:
@@ -97,7 +97,8 @@ def test_a_leader_that_is_catching_up_treats_no_operation_as_new(cluster: Steppe
     while new is None:
         cluster.run(10)
         new = next(
-            (name for name in others if cluster.nodes[name].replicas.get(cluster.group_of(KEY)).raft.is_leader), None
+            (name for name in others if cluster.nodes[name].replicas.get(cluster.partition_id_of(KEY)).raft.is_leader),
+            None,
         )  # type: ignore[arg-type, union-attr]
     retried = cluster.answer(new, put(cluster, [500], Acks.LEADER))
     assert results(cluster.answer(new, put(cluster, [500], Acks.MAJORITY))) == results(retried)
@@ -114,9 +115,9 @@ def test_a_condition_waits_for_the_commit_whatever_the_keyspace_sets(cluster: St
     assert results(cluster.answer(leader, put(cluster, [500], acks, keyspace="quick")))[0][0] == Status.WRITTEN
     taken = Command(501, Kind.PUT.value, KEY, b"other", Condition.ABSENT.value)
     gone = Command(502, Kind.DELETE.value, KEY, b"", Condition.STAMP.value, 7)
-    group = GroupId(cluster.group_of(KEY, "quick"))
+    partition_id = cluster.partition_id_of(KEY, "quick")
     for command in (taken, gone):
-        request = WriteRequest(group, encode(CommandBatch(77, 0, False, [command])), acks)
+        request = WriteRequest(partition_id, encode(CommandBatch(77, 0, False, [command])), acks)
         assert results(cluster.answer(leader, request))[0][0] == Status.FAILED_CONDITION
 
 
@@ -137,10 +138,10 @@ def test_the_level_of_the_keyspace_is_the_default(cluster: SteppedCluster) -> No
 
 def test_no_early_answer_if_a_transaction_of_an_earlier_leader_may_delay_the_write(cluster: SteppedCluster) -> None:
     """The new leader has not applied yet that it is prepared when the write comes."""
-    old, group = cluster.leader_of(KEY), GroupId(cluster.group_of(KEY))
+    old, partition_id = cluster.leader_of(KEY), cluster.partition_id_of(KEY)
     others = [name for name in cluster.names if name != old]
-    share = PrepareRequest(9, 0, 1, 0, [], [], [Command(0, Kind.PUT.value, KEY, b"held")], anchor=group + 1)
-    forward = Forward(1 << 40, 5_000, WriteRequest(group, encode(share)))
+    share = PrepareRequest(9, 0, 1, 0, [], [], [Command(0, Kind.PUT.value, KEY, b"held")], anchor=partition_id + 1)
+    forward = Forward(1 << 40, 5_000, WriteRequest(partition_id, encode(share)))
     cluster.step(old, [FrameArrived(others[0], cluster.incarnations[others[0]], [(NODE_LEVEL, forward)])])
     cluster.settle()
     cluster.crash(old)
@@ -153,11 +154,13 @@ def test_no_early_answer_if_a_transaction_of_an_earlier_leader_may_delay_the_wri
                 to, event = cluster.inbox.popleft()
                 if to in cluster.nodes:
                     cluster.step(to, [event])
-                new = next((name for name in others if cluster.nodes[name].replicas.get(group).raft.is_leader), None)  # type: ignore[union-attr]
+                new = next(
+                    (name for name in others if cluster.nodes[name].replicas.get(partition_id).raft.is_leader), None
+                )  # type: ignore[union-attr]
     written = cluster.request(new, put(cluster, [500], Acks.LEADER), deadline_ms=20_000)
     cluster.run(5_000)
     assert results(cluster.answers[written])[0][0] == Status.WRITTEN
-    found = cluster.answer(new, ReadRequest(group, [KEY]))
+    found = cluster.answer(new, ReadRequest(partition_id, [KEY]))
     assert isinstance(found, Found) and b"500" in found.versions
 
 
@@ -165,7 +168,7 @@ def test_no_early_answer_if_a_transaction_of_an_earlier_leader_may_delay_the_wri
 def test_a_read_that_waited_for_its_confirmation_states_its_age() -> None:
     cluster = SteppedCluster(raft=RaftConfig(lease_reads=False))
     cluster.run(FOUNDED_MS)
-    request = ReadRequest(GroupId(cluster.group_of(KEY)), [KEY], ReadLevel.FOLLOWER, max_staleness_ms=1_000)
+    request = ReadRequest(cluster.partition_id_of(KEY), [KEY], ReadLevel.FOLLOWER, max_staleness_ms=1_000)
     handle = cluster.request(cluster.leader_of(KEY), request)
     cluster.now += 60
     cluster.settle()

@@ -45,7 +45,9 @@ __all__ = ["cluster"]  # fixtures
 
 
 def read_all(cluster, name=None, **fields):
-    return cluster.answer(name or cluster.leader, ReadRequest(cluster.group_of(KEYS[0]), KEYS, spans=True, **fields))
+    return cluster.answer(
+        name or cluster.leader, ReadRequest(cluster.partition_id_of(KEYS[0]), KEYS, spans=True, **fields)
+    )
 
 
 def values(answer):
@@ -54,7 +56,7 @@ def values(answer):
 
 
 def each_value(cluster, name):
-    requests = [ReadRequest(cluster.group_of(key), [key], ReadLevel.FOLLOWER) for key in KEYS]
+    requests = [ReadRequest(cluster.partition_id_of(key), [key], ReadLevel.FOLLOWER) for key in KEYS]
     return [values(cluster.answer(name, request))[0] for request in requests]
 
 
@@ -110,8 +112,8 @@ def test_writes_of_one_key_keep_their_order_within_an_entry(cluster):
 
 @pytest.mark.parametrize("entries_after", [0, 60], ids=["from the log", "from the archive"])
 def test_a_watch_gets_the_writes_of_its_partition(cluster, entries_after):
-    group = cluster.group_of(cluster.other_key)
-    position = cluster.answer(cluster.leader, FeedRequest(group)).position
+    partition_id = cluster.partition_id_of(cluster.other_key)
+    position = cluster.answer(cluster.leader, FeedRequest(partition_id)).position
     cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v")))
     for name in ("a", "b", "busy"):  # the third one shares the group of the first keyspace
         assert (
@@ -120,18 +122,18 @@ def test_a_watch_gets_the_writes_of_its_partition(cluster, entries_after):
         )
     for _ in range(entries_after):
         batch = encode(batch_of(77, 0, puts(cluster, b"x", [b"k"])))
-        cluster.answer(cluster.leader, WriteRequest(cluster.group_of(b"k", "busy"), batch))
+        cluster.answer(cluster.leader, WriteRequest(cluster.partition_id_of(b"k", "busy"), batch))
         cluster.run(50)
-    partition = cluster.nodes[cluster.leader].replicas.partition(group)
-    assert (partition.carrier.archive.upto(group) > 0) == bool(entries_after)
-    found = cluster.answer(cluster.leader, FeedRequest(group, position))
+    partition = cluster.nodes[cluster.leader].replicas.partition(partition_id)
+    assert (partition.raft_group.archive.upto(partition_id) > 0) == bool(entries_after)
+    found = cluster.answer(cluster.leader, FeedRequest(partition_id, position))
     keys = [change.key for _, changes in decode_changes(found.feed) for change in changes]
-    assert keys == [key for key in KEYS if cluster.group_of(key) == group]
+    assert keys == [key for key in KEYS if cluster.partition_id_of(key) == partition_id]
 
 
 def test_one_step_archives_a_limited_number_of_runs(cluster, monkeypatch):
     monkeypatch.setattr(archiving, "SHARES_AT_ONCE", 30)
-    group, next_piece, pieces = cluster.group_of(cluster.other_key), log_retention.next_piece, []
+    partition_id, next_piece, pieces = cluster.partition_id_of(cluster.other_key), log_retention.next_piece, []
 
     def counted(*arguments):
         found, last = next_piece(*arguments)
@@ -139,25 +141,25 @@ def test_one_step_archives_a_limited_number_of_runs(cluster, monkeypatch):
         return found, last
 
     monkeypatch.setattr(log_retention, "next_piece", counted)
-    position = cluster.answer(cluster.leader, FeedRequest(group)).position
+    position = cluster.answer(cluster.leader, FeedRequest(partition_id)).position
     for _ in range(3):
         cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v")))
     for name in ("a", "b", "busy"):  # the third one shares the group of the first keyspace
         cluster.answer("n1", CreateKeyspaceRequest(Settings(name, partitions=8 if name != "busy" else 1)))
     for _ in range(60):
         batch = encode(batch_of(77, 0, puts(cluster, b"x", [b"k"])))
-        cluster.answer(cluster.leader, WriteRequest(cluster.group_of(b"k", "busy"), batch))
+        cluster.answer(cluster.leader, WriteRequest(cluster.partition_id_of(b"k", "busy"), batch))
     cluster.run(2_000)
     assert 30 <= max(pieces) < 30 + len(KEYS)
-    found = cluster.answer(cluster.leader, FeedRequest(group, position))
+    found = cluster.answer(cluster.leader, FeedRequest(partition_id, position))
     keys = [change.key for _, changes in decode_changes(found.feed) for change in changes]
-    assert keys == 3 * [key for key in KEYS if cluster.group_of(key) == group]
+    assert keys == 3 * [key for key in KEYS if cluster.partition_id_of(key) == partition_id]
 
 
 @pytest.mark.detects("spanning-writes-are-checked")
 def test_a_partition_in_another_group_refuses_the_whole_request(cluster):
     other = next(name for name in cluster.names if name != cluster.leader)
-    cluster.request("n1", HandOverRequest(cluster.group_of(cluster.other_key), other))
+    cluster.request("n1", HandOverRequest(cluster.partition_id_of(cluster.other_key), other))
     cluster.run(3_000)
     assert_refused(cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v"))))
     assert_refused(read_all(cluster))
@@ -176,7 +178,7 @@ def test_a_lock_refuses_only_writes_of_its_key(cluster):
     lock = encode(LockRequest(9, 1, 0, True, 5_000))
     assert isinstance(
         cluster.answer(
-            cluster.leader, ReadRequest(cluster.group_of(cluster.other_key), [cluster.other_key], lock=lock)
+            cluster.leader, ReadRequest(cluster.partition_id_of(cluster.other_key), [cluster.other_key], lock=lock)
         ),
         Found,
     )
@@ -209,7 +211,7 @@ def test_a_snapshot_waits_for_a_write_in_progress_to_another_partition(cluster):
     read_all(cluster, level=ReadLevel.SNAPSHOT)
     cluster.request(cluster.leader, spanning(cluster, puts(cluster, b"v")))
     handle = cluster.request(
-        cluster.leader, ReadRequest(cluster.group_of(cluster.other_key), [cluster.other_key], ReadLevel.SNAPSHOT)
+        cluster.leader, ReadRequest(cluster.partition_id_of(cluster.other_key), [cluster.other_key], ReadLevel.SNAPSHOT)
     )
     assert handle not in cluster.answers
     cluster.settle()
@@ -217,7 +219,7 @@ def test_a_snapshot_waits_for_a_write_in_progress_to_another_partition(cluster):
 
 
 def covers_keyspace(cluster, **fields):
-    request = ReadRequest(cluster.group_of(KEYS[0]), KEYS[:1], ReadLevel.SNAPSHOT, **fields)
+    request = ReadRequest(cluster.partition_id_of(KEYS[0]), KEYS[:1], ReadLevel.SNAPSHOT, **fields)
     return cluster.answer(cluster.leader, request).receipt.covers_keyspace
 
 
@@ -239,8 +241,11 @@ def test_a_snapshot_does_not_cover_a_keyspace_with_a_two_phase_commit(cluster):
 
 
 def test_a_snapshot_does_not_cover_a_keyspace_from_the_proposal_of_a_seal_on(cluster, monkeypatch):
-    group, found = cluster.nodes[cluster.leader].replicas.partition(cluster.group_of(KEYS[0])).carrier, []
-    keyspace, step = cluster.nodes[cluster.leader].replicas.place_of(cluster.group_of(KEYS[0])).keyspace, cluster.step
+    group, found = cluster.nodes[cluster.leader].replicas.partition(cluster.partition_id_of(KEYS[0])).raft_group, []
+    keyspace, step = (
+        cluster.nodes[cluster.leader].replicas.place_of(cluster.partition_id_of(KEYS[0])).keyspace,
+        cluster.step,
+    )
 
     def observed_step(*arguments):
         step(*arguments)
@@ -249,7 +254,7 @@ def test_a_snapshot_does_not_cover_a_keyspace_from_the_proposal_of_a_seal_on(clu
 
     monkeypatch.setattr(cluster, "step", observed_step)
     other = next(name for name in cluster.names if name != cluster.leader)
-    cluster.request("n1", HandOverRequest(cluster.group_of(cluster.other_key), other))
+    cluster.request("n1", HandOverRequest(cluster.partition_id_of(cluster.other_key), other))
     cluster.run(3_000)
     assert found and not any(found) and not covers_keyspace(cluster)
 
@@ -273,10 +278,10 @@ def test_expired_values_of_other_keys_cost_a_read_no_further_lookup(cluster, mon
 
 
 def test_other_kinds_of_requests_cannot_span(cluster):
-    group, atomic = cluster.group_of(KEYS[0]), encode(batch_of(77, 0, puts(cluster, b"v"), atomic=True))
+    partition_id, atomic = cluster.partition_id_of(KEYS[0]), encode(batch_of(77, 0, puts(cluster, b"v"), atomic=True))
     for request in (
-        WriteRequest(group, atomic, spans=True),
-        ReadRequest(group, KEYS, ReadLevel.FOLLOWER, spans=True),
+        WriteRequest(partition_id, atomic, spans=True),
+        ReadRequest(partition_id, KEYS, ReadLevel.FOLLOWER, spans=True),
     ):
         assert cluster.answer(cluster.leader, request).code == "InvalidRequest"
 
@@ -290,10 +295,10 @@ def test_a_few_writes_in_each_of_many_partitions_wait_longer_for_their_flush(par
         == AdminResult()
     )
     cluster.run(1_000)
-    keys, anchor = [b"%04d" % i for i in range(1_000)], cluster.group_of(b"0", "wide")
+    keys, anchor = [b"%04d" % i for i in range(1_000)], cluster.partition_id_of(b"0", "wide")
     batch = encode(batch_of(77, 0, puts(cluster, b"v", keys)))
     assert isinstance(cluster.answer("n1", WriteRequest(anchor, batch, spans=True)), Written)
-    state = cluster.nodes["n1"].replicas.partition(anchor).carrier.state
+    state = cluster.nodes["n1"].replicas.partition(anchor).raft_group.state
     assert (state.dirty_rows, state.dirty_bytes) == (1_000, 1_000 * (5 + ROW_OVERHEAD_BYTES))
     cluster.run(1_000)
     assert state.dirty_rows == 1_000 * waits
@@ -304,8 +309,8 @@ def test_a_few_writes_in_each_of_many_partitions_wait_longer_for_their_flush(par
 @pytest.mark.detects("no-writes-after-the-seal")
 def test_a_partition_that_is_being_sealed_refuses_writes(cluster):
     other = next(name for name in cluster.names if name != cluster.leader)
-    cluster.request("n1", HandOverRequest(cluster.group_of(cluster.other_key), other))
-    group = cluster.nodes[cluster.leader].replicas.partition(cluster.group_of(KEYS[0])).carrier
+    cluster.request("n1", HandOverRequest(cluster.partition_id_of(cluster.other_key), other))
+    group = cluster.nodes[cluster.leader].replicas.partition(cluster.partition_id_of(KEYS[0])).raft_group
     for _ in steps(cluster):
         if group.changes._sealing is not None:
             break
@@ -325,7 +330,7 @@ def test_a_new_snapshot_depends_on_prepared_transactions_of_other_keys(cluster):
     prepare(cluster, cluster.other_key)
     cluster.run(20)
     keys = [key for key in KEYS if key != cluster.other_key]
-    request = ReadRequest(cluster.group_of(KEYS[0]), keys, spans=True)
+    request = ReadRequest(cluster.partition_id_of(KEYS[0]), keys, spans=True)
     assert isinstance(cluster.answer(cluster.leader, request), Found)
     assert_refused(cluster.answer(cluster.leader, msgspec.structs.replace(request, level=ReadLevel.SNAPSHOT)))
 
@@ -352,13 +357,13 @@ def test_a_retry_with_acks_leader_waits_for_the_spanning_write_before_it(cluster
 
 def commit_batch(cluster, *transactions, acks=0):
     return cluster.answer(
-        cluster.leader, WriteRequest(cluster.group_of(KEYS[0]), encode(CommitBatch(transactions)), acks)
+        cluster.leader, WriteRequest(cluster.partition_id_of(KEYS[0]), encode(CommitBatch(transactions)), acks)
     )
 
 
 def shares_for(cluster, sequence, *keys, snapshot=0, **fields):
     return {
-        cluster.group_of(key): PrepareRequest(
+        cluster.partition_id_of(key): PrepareRequest(
             77, 0, sequence, snapshot, [], [], [Command(0, Kind.PUT, key, b"tx")], **fields
         )
         for key in keys
@@ -397,7 +402,7 @@ def test_an_invalid_batch_of_commits_is_refused_whole(cluster):
         ("InvalidRequest", shares_for(cluster, 2, one, participants=[9])),
         ("InvalidRequest", shares_for(cluster, 2, one, prepared_at=9)),
         ("EmptyKey", shares_for(cluster, 2, b"")),
-        ("WrongPartition", {cluster.group_of(other): good[cluster.group_of(one)]}),
+        ("WrongPartition", {cluster.partition_id_of(other): good[cluster.partition_id_of(one)]}),
     ]:
         assert commit_batch(cluster, good, bad).code == code, bad
     assert commit_batch(cluster).code == "InvalidRequest"
@@ -411,7 +416,7 @@ def test_the_log_has_the_writes_of_a_repeated_decision_once(cluster, in_one_step
     prepare(cluster, key)
     cluster.run(20)
     node = cluster.nodes[cluster.leader]
-    raft, decision = node.replicas.raft_group(cluster.group_of(key)).raft, Decision(9, 1, node.clock.latest)
+    raft, decision = node.replicas.raft_group(cluster.partition_id_of(key)).raft, Decision(9, 1, node.clock.latest)
     before = raft.last.index
     from_node(cluster, decision, key)
     if not in_one_step:
@@ -428,7 +433,7 @@ def test_the_log_has_the_writes_of_a_repeated_decision_once(cluster, in_one_step
 
 def merged_keys(cluster, start=b"", name=None):
     """Return the keys of a page of all partitions; None if the leader has not merged one."""
-    request = PageRequest(cluster.group_of(KEYS[0]), start, spans=True)
+    request = PageRequest(cluster.partition_id_of(KEYS[0]), start, spans=True)
     page = cluster.answer(name or cluster.leader, request)
     return [row[0] for row in msgspec.msgpack.decode(page.rows)] if page.spans else None
 
@@ -450,27 +455,29 @@ def test_a_page_of_all_partitions_has_no_value_that_has_expired_by_the_clock(clu
 
 
 def page_beside(cluster, beside, name=None, **fields):
-    return cluster.answer(name or cluster.leader, PageRequest(cluster.group_of(KEYS[0]), b"", beside=beside, **fields))
+    return cluster.answer(
+        name or cluster.leader, PageRequest(cluster.partition_id_of(KEYS[0]), b"", beside=beside, **fields)
+    )
 
 
 def test_a_page_has_the_partitions_that_it_names_or_only_its_own(cluster):
     cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v")))
-    own, other = cluster.group_of(KEYS[0]), cluster.group_of(cluster.other_key)
+    own, other = cluster.partition_id_of(KEYS[0]), cluster.partition_id_of(cluster.other_key)
     beside = (cluster.nodes["n1"].replicas.place_of(other).number,)
 
     def found(page):
         return page.spans, [row[0] for row in msgspec.msgpack.decode(page.rows)]
 
-    both = sorted(key for key in KEYS if cluster.group_of(key) in (own, other))
+    both = sorted(key for key in KEYS if cluster.partition_id_of(key) in (own, other))
     assert [found(page_beside(cluster, beside, name)) for name in cluster.names] == [(True, both)] * 3
 
     prepare(cluster, cluster.other_key)
     cluster.run(20)
-    assert found(page_beside(cluster, beside)) == (False, [key for key in both if cluster.group_of(key) == own])
+    assert found(page_beside(cluster, beside)) == (False, [key for key in both if cluster.partition_id_of(key) == own])
 
 
 def test_a_page_names_each_partition_of_its_keyspace_at_most_once(cluster):
-    own = cluster.nodes["n1"].replicas.place_of(cluster.group_of(KEYS[0])).number
+    own = cluster.nodes["n1"].replicas.place_of(cluster.partition_id_of(KEYS[0])).number
     other = own ^ 1
     for beside in ((own,), (other, other), (1_000,)):
         assert page_beside(cluster, beside).code == "InvalidRequest"

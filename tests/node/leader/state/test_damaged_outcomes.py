@@ -33,8 +33,8 @@ def test_the_write_succeeds_and_the_leader_is_repaired(write):
             cluster.stop(name)
             cluster.start(name)
         cluster.sleep(30)
-        group, nodes = db.where(b"key:1").group, [machine.node for machine in cluster._cluster.machines.values()]
-        (leader,) = (node for node in nodes if node.replicas.partition(group).raft.is_leader)
+        partition_id, nodes = db.where(b"key:1").group, [machine.node for machine in cluster._cluster.machines.values()]
+        (leader,) = (node for node in nodes if node.replicas.partition(partition_id).raft.is_leader)
         batch = DiskBatch()
         for key, row in leader.engine.scan(OUTCOME_RUNS, OUTCOME_RUNS + b"\xff"):
             batch.put(key, row[:-1] + bytes([row[-1] ^ 1]))
@@ -44,5 +44,5 @@ def test_the_write_succeeds_and_the_leader_is_repaired(write):
         cluster.sleep(5)
         assert all(machine.is_up for machine in cluster._cluster.machines.values())
         assert any("outcomes" in line for line in leader.damage)
-        assert leader.replicas.partition(group).state.rows.read(b"key:1")[1] == b"new"
+        assert leader.replicas.partition(partition_id).state.rows.read(b"key:1")[1] == b"new"
         assert len(db.history(b"key:1")) == 2

@@ -20,7 +20,7 @@ from kvstore.core.commands import (
     encode,
 )
 from kvstore.core.hybrid_clock import COUNTER_BITS
-from kvstore.core.ids import GroupId, Index, Term
+from kvstore.core.ids import Index, PartitionId, Term
 from kvstore.core.log_entries import (
     DropPartitions,
     Entry,
@@ -45,8 +45,8 @@ from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.node.storage.flush_scheduler import PIECE_ROWS_MAX
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import load_partitions
 from kvstore.storage.keys import HISTORY, STATE_TABLES, table_range
+from kvstore.storage.replica_metadata import load_partitions
 from tests.support.node.partition_model import PartitionModel, whole
 from tests.support.node.shared_replica import DATA, KEYS, SECOND, Replica
 from tests.support.seeds import heavy_after
@@ -97,7 +97,7 @@ class Log:
         if known and rng.random() < 0.2:
             batch, runs = rng.choice(known)
         else:
-            runs = tuple((GroupId(each), rng.choice((1, 1, 1, 2))) for each in rng.choices(list(self.models), k=3))
+            runs = tuple((PartitionId(each), rng.choice((1, 1, 1, 2))) for each in rng.choices(list(self.models), k=3))
             keys = rng.choices(KEYS, k=sum(count for _, count in runs))
             first = max(1, self.sequence + 1 - rng.choice((0, 0, 0, 4)))
             self.sequence += len(keys)
@@ -207,7 +207,7 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
         assert {partition for partition, row in state.partitions.rows.items() if not row.dropped_at} == set(log.models)
         for number in [each for each in log.models if rng.random() < 0.3]:  # a use ends the buffering of its puts
             model = log.models[number]
-            partition = state.partition(GroupId(number))
+            partition = state.partition(PartitionId(number))
             assert partition is not None and partition.rows.log_time == model.time
             assert [partition.rows.read(key) for key in KEYS] == [model.read(key) for key in KEYS]
         if rng.random() < 0.15:
@@ -219,7 +219,7 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
     assert (replica.state.dirty_rows, replica.state.dirty_bytes, replica.state.flushing_bytes) == (0, 0, 0)
     replica.open()
     for number, model in log.models.items():
-        partition = replica.state.partition(GroupId(number))
+        partition = replica.state.partition(PartitionId(number))
         assert partition is not None and [partition.rows.read(key) for key in KEYS] == [model.read(key) for key in KEYS]
     _check_rows(replica)
 
@@ -237,7 +237,7 @@ def test_a_crash_changes_nothing_if_the_log_has_retries_of_forgotten_operations(
         for entry in log.entries[replica.state.applied.index :]:
             pairs = zip(replica.apply(entry), answers[entry.index - 1], strict=True)
             assert all(reported in (None, expected) for reported, expected in pairs)
-        for number in map(GroupId, log.models):
+        for number in map(PartitionId, log.models):
             ours, theirs = replica.state.partition(number), steady.state.partition(number)
             assert [ours.rows.read(key) for key in KEYS] == [theirs.rows.read(key) for key in KEYS]
         if rng.random() < 0.3:
@@ -308,12 +308,12 @@ def _apply(replica: Replica, *shares: Share, changes: Sequence[PartitionChange] 
 
 
 def _puts(first: int) -> tuple[PutBatch, tuple[Run, ...]]:
-    return PutBatch(7, 0, first, [b"a", b"b"], [b"%d" % first] * 2), ((GroupId(1), 1), (GroupId(2), 1))
+    return PutBatch(7, 0, first, [b"a", b"b"], [b"%d" % first] * 2), ((PartitionId(1), 1), (PartitionId(2), 1))
 
 
 def _share_of_puts(first: int) -> Share:
     batch, runs = _puts(first)
-    return Share(GroupId(1), 0, [encode(batch)], 0, runs)
+    return Share(PartitionId(1), 0, [encode(batch)], 0, runs)
 
 
 def test_scattered_puts_reach_a_partition_at_its_next_use_or_when_they_are_many(
@@ -324,10 +324,10 @@ def test_scattered_puts_reach_a_partition_at_its_next_use_or_when_they_are_many(
     shared, in_table = replica.state, []
     for first in range(1, 10, 2):
         _apply(replica, _share_of_puts(first))
-        in_table.append(len(shared.partitions.states[GroupId(1)].rows.dirty))
-    assert in_table == [0, 0, 0, 3, 3] and shared.unflushed_rows(GroupId(1)) == 5
+        in_table.append(len(shared.partitions.states[PartitionId(1)].rows.dirty))
+    assert in_table == [0, 0, 0, 3, 3] and shared.unflushed_rows(PartitionId(1)) == 5
     _apply(replica)
-    state = shared.partition(GroupId(1))
+    state = shared.partition(PartitionId(1))
     assert (state.rows.read(b"a"), state.last_change) == ((6 * SECOND, b"9"), 6)
 
 
@@ -335,7 +335,7 @@ def test_nothing_stays_in_memory_for_clients_that_have_left() -> None:
     replica = _two_partitions()
     for client in range(100, 110):
         batch, runs = _puts(1)
-        _apply(replica, Share(GroupId(1), 0, [encode(replace(batch, client=client))], 0, runs))
+        _apply(replica, Share(PartitionId(1), 0, [encode(replace(batch, client=client))], 0, runs))
     replica.flush()
     _apply(replica, _share_of_puts(1))
     replica.flush()
@@ -343,8 +343,8 @@ def test_nothing_stays_in_memory_for_clients_that_have_left() -> None:
     assert [list(state.client_table._windows) for state in partitions.states.values()] == [[7], [7]]
     assert not partitions.buffer.clients_of
     batch, runs = _puts(1)
-    first = replica.state.partition(GroupId(1)).outcome(100, 1)
-    (retried,) = _apply(replica, Share(GroupId(1), 0, [encode(replace(batch, client=100))], 0, runs))
+    first = replica.state.partition(PartitionId(1)).outcome(100, 1)
+    (retried,) = _apply(replica, Share(PartitionId(1), 0, [encode(replace(batch, client=100))], 0, runs))
     assert retried[0] == whole(first) and replica.state.dirty_rows == 0
 
 
@@ -356,7 +356,7 @@ def _many_partitions(count: int) -> Replica:
 
 def _put_of(partition: int, sequence: int, key: bytes = b"k", ttl_ms: int = 0) -> Share:
     command = Command(sequence, Kind.PUT, key, b"v", ttl_ms=ttl_ms)
-    return Share(GroupId(partition), 0, [encode(batch_of(7, 0, [command]))])
+    return Share(PartitionId(partition), 0, [encode(batch_of(7, 0, [command]))])
 
 
 def test_an_expiry_does_not_visit_the_partitions_whose_values_expire_later(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -394,7 +394,7 @@ def test_a_full_disk_frees_the_history_of_many_partitions_a_few_at_a_time(monkey
     monkeypatch.setattr(group_reclaimer, "RECLAIMED_AT_ONCE_IF_FULL", 4)
     replica, keys = _many_partitions(20), [b"%d" % each for each in range(5 * COLLECTED_ROWS_MIN)]
     for first in (1, 1 + len(keys)):
-        _apply(replica, Share(GroupId(1), 0, [encode(PutBatch(8, 0, first, keys, keys))]))
+        _apply(replica, Share(PartitionId(1), 0, [encode(PutBatch(8, 0, first, keys, keys))]))
         _apply(replica, *(_put_of(each, first) for each in range(2, 21)))
     replica.flush()
     left = []
@@ -404,7 +404,7 @@ def test_a_full_disk_frees_the_history_of_many_partitions_a_few_at_a_time(monkey
         batch = DiskBatch()
         replica.state.reclaim(batch, everything=True)
         replica.engine.commit(batch)
-        left.append([each for each in range(1, 21) if replica.state.partitions.has_rows(GroupId(each), HISTORY)])
+        left.append([each for each in range(1, 21) if replica.state.partitions.has_rows(PartitionId(each), HISTORY)])
     assert left[0] == [1, *range(5, 21)]
     assert 1 not in left[4] and not left[-1]
 
@@ -414,18 +414,18 @@ def test_a_partition_keeps_its_turn_on_a_full_disk_while_it_frees_deleted_values
     replica, keys = _many_partitions(20), [b"%d" % each for each in range(4 * COLLECTED_ROWS_MIN)]
     deletes = [Command(number, Kind.DELETE, key) for number, key in enumerate(keys, 1)]
     for batch in (PutBatch(8, 0, 1, keys, [bytes(1_000)] * len(keys)), batch_of(9, 0, deletes)):
-        _apply(replica, Share(GroupId(1), 0, [encode(batch)]))
+        _apply(replica, Share(PartitionId(1), 0, [encode(batch)]))
         replica.flush()
     for _ in range(4):
         batch = DiskBatch()
         replica.state.reclaim(batch, everything=True)
         replica.engine.commit(batch)
-    history = table_range(HISTORY, replica.state.partition(GroupId(1)).data_id)
+    history = table_range(HISTORY, replica.state.partition(PartitionId(1)).data_id)
     assert max(len(record) for _, record in replica.engine.scan(*history)) < 100
 
 
 def test_puts_are_not_buffered_for_a_partition_that_is_sealed_or_dropped() -> None:
-    for change in (SealPartition(GroupId(2), 1), DropPartitions(2, 1)):
+    for change in (SealPartition(PartitionId(2), 1), DropPartitions(2, 1)):
         replica = _two_partitions()
         _apply(replica, _share_of_puts(1))
         assert replica.state.can_buffer(*_puts(3))
@@ -437,9 +437,9 @@ def test_puts_are_not_buffered_for_a_partition_whose_flush_has_to_be_redone() ->
     replica = _two_partitions()
     _apply(replica, _share_of_puts(1))
     replica.flush()
-    many = Share(GroupId(1), 0, [encode(PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3))])
+    many = Share(PartitionId(1), 0, [encode(PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3))])
     _apply(replica, many)
-    while not load_meta(replica.engine, replica.state.partition(GroupId(1)).data_id).redo_until:
+    while not load_meta(replica.engine, replica.state.partition(PartitionId(1)).data_id).redo_until:
         replica.continue_flush(1)
     replica.open()
     assert not replica.state.can_buffer(*_puts(3))
@@ -454,8 +454,8 @@ def test_scattered_puts_that_a_transaction_delayed_are_not_written_after_a_crash
     others = PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3)
     entries = [
         [_share_of_puts(1)],
-        [Share(GroupId(1), 0, [encode(prepare)]), _share_of_puts(3)],
-        [Share(GroupId(1), 0, [encode(Decision(9, 1, 0)), encode(others)])],
+        [Share(PartitionId(1), 0, [encode(prepare)]), _share_of_puts(3)],
+        [Share(PartitionId(1), 0, [encode(Decision(9, 1, 0)), encode(others)])],
     ]
     replica = _two_partitions()
     _apply(replica, *entries[0])
@@ -467,7 +467,7 @@ def test_scattered_puts_that_a_transaction_delayed_are_not_written_after_a_crash
     replica.open()
     for shares in entries[replica.state.applied.index - 1 :]:
         _apply(replica, *shares)
-    assert replica.state.partition(GroupId(1)).rows.read(b"a") == (2 * SECOND, b"1")
+    assert replica.state.partition(PartitionId(1)).rows.read(b"a") == (2 * SECOND, b"1")
 
 
 def test_an_entry_is_refused_by_releases_that_do_not_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -492,10 +492,10 @@ def test_validation_does_not_depend_on_how_a_replica_applied_earlier_puts_of_the
     replica, opening = Replica(), OpenPartitions(1, 1, PartitionSettings(1, 0, 0, 1 << 20))
     replica.apply(Entry(Term(1), Index(1), encode_entry(GroupEntry(SECOND, SECOND, 0, [], [opening]))))
     if is_opened:  # by a read
-        replica.state.partition(GroupId(1))
+        replica.state.partition(PartitionId(1))
     put = encode(batch_of(7, 0, [Command(1, Kind.PUT, b"a", b"1")]))
     commit = encode(PrepareRequest(7, 0, 2, SECOND, [], [], [Command(0, Kind.PUT, b"b", b"2")]))
-    shares = [Share(GroupId(1), 2 * SECOND, [put]), Share(GroupId(1), 2 * SECOND + 1, [commit], joint)]
+    shares = [Share(PartitionId(1), 2 * SECOND, [put]), Share(PartitionId(1), 2 * SECOND + 1, [commit], joint)]
     answers = replica.apply(Entry(Term(1), Index(2), encode_entry(GroupEntry(2 * SECOND, 2 * SECOND + 2, 0, shares))))
     assert [status for ((status, *_),) in answers] == [Status.WRITTEN] * 2
 
@@ -504,7 +504,7 @@ def _random_writes(rng: Random, state: SharedState, sequence: int, stamp: int) -
     """Return conditional puts that span two partitions, or transactions in them; and the stamp after them."""
 
     def seen(partition: int, key: bytes) -> int:
-        row = state.partition(GroupId(partition)).rows.read(key)
+        row = state.partition(PartitionId(partition)).rows.read(key)
         return row[0] if row and rng.random() < 0.9 else 0
 
     def command(sequence: int, key: bytes, condition: int = 0, stamp: int = 0) -> Command:
@@ -514,12 +514,12 @@ def _random_writes(rng: Random, state: SharedState, sequence: int, stamp: int) -
     if rng.random() < 0.5:
         keys = enumerate(zip((1, 1, 2), rng.choices(KEYS, k=3), strict=True))
         commands = [command(sequence + i, key, rng.choice(list(Condition)), seen(each, key)) for i, (each, key) in keys]
-        return [Share(GroupId(1), stamp, [encode(batch_of(7, 0, commands))], 0, ((1, 2), (2, 1)))], stamp + 3
+        return [Share(PartitionId(1), stamp, [encode(batch_of(7, 0, commands))], 0, ((1, 2), (2, 1)))], stamp + 3
     shares = []
     for place, (joint, each) in enumerate([(1, 1), (1, 2), (2, 2), (2, 1)]):
         checks = [Check(key, seen(each, key)) for key in rng.sample(KEYS, rng.randint(0, 1))]
         request = PrepareRequest(7, 0, sequence + joint, 0, checks, [], [command(0, rng.choice(KEYS))])
-        shares.append(Share(GroupId(each), stamp + place, [encode(request)], joint))
+        shares.append(Share(PartitionId(each), stamp + place, [encode(request)], joint))
     return shares, stamp + 4
 
 
@@ -536,6 +536,6 @@ def test_the_short_paths_for_conditions_and_checks_have_the_results_of_the_gener
         entry = Entry(Term(1), Index(index), encode_entry(GroupEntry(first, stamp, 0, shares)))
         expected = general.apply(entry)
         assert short.apply(entry) == expected
-        for partition, key in product(map(GroupId, (1, 2)), KEYS):
+        for partition, key in product(map(PartitionId, (1, 2)), KEYS):
             one, other = (each.state.partition(partition) for each in (short, general))
             assert [*one.rows._versions_with_times(key)][:3] == [*other.rows._versions_with_times(key)][:3]

@@ -17,7 +17,7 @@ def lock(sequence, started=0, exclusive=True, lease_ms=5_000):
 def batch(cluster, locks, **fields):
     """`locks` are pairs of a key and its lock."""
     keys, requests = map(list, zip(*locks, strict=True))
-    return ReadRequest(cluster.group_of(KEYS[0]), keys, lock=encode(requests), spans=True, **fields)
+    return ReadRequest(cluster.partition_id_of(KEYS[0]), keys, lock=encode(requests), spans=True, **fields)
 
 
 def grants(cluster, locks, name=None):
@@ -33,11 +33,11 @@ def refused_keys(cluster):
 
 
 def locks_of(cluster, key):
-    return cluster.nodes[cluster.leader].replicas.partition(cluster.group_of(key)).admission.locks
+    return cluster.nodes[cluster.leader].replicas.partition(cluster.partition_id_of(key)).admission.locks
 
 
 def alone(cluster, key, request):
-    return ReadRequest(cluster.group_of(key), [key], lock=encode(request))
+    return ReadRequest(cluster.partition_id_of(key), [key], lock=encode(request))
 
 
 @pytest.mark.detects("batched-locks-are-free")
@@ -61,7 +61,7 @@ def test_a_transaction_that_was_wounded_or_has_ended_gets_no_lock(cluster):
     key = cluster.other_key
     assert all(grants(cluster, [(key, lock(1, started=9))]))
     assert isinstance(cluster.answer(cluster.leader, alone(cluster, key, lock(2, started=1))), Found)
-    cluster.answer(cluster.leader, WriteRequest(cluster.group_of(key), encode(Release(8, 2))))
+    cluster.answer(cluster.leader, WriteRequest(cluster.partition_id_of(key), encode(Release(8, 2))))
     assert grants(cluster, [(key, lock(1, started=9)), (key, lock(2, started=1))]) == [None, None]
 
 
@@ -109,5 +109,5 @@ def test_locks_expire_in_partitions_that_the_request_does_not_name(cluster):
     [([], 0), ([lock(1)] * 2, 0), ([lock(1, lease_ms=0)], 0), ([lock(-1)], 0), ([lock(1)], ReadLevel.SNAPSHOT)],
 )
 def test_an_invalid_batch_is_refused(cluster, locks, level):
-    request = ReadRequest(cluster.group_of(KEYS[0]), KEYS[:1], level, lock=encode(locks), spans=True)
+    request = ReadRequest(cluster.partition_id_of(KEYS[0]), KEYS[:1], level, lock=encode(locks), spans=True)
     assert cluster.answer(cluster.leader, request).code == "InvalidRequest"

@@ -138,18 +138,20 @@ class TransactionMachine(RuleBasedStateMachine):
             coordinator = Coordinator.of(*self.asked[which % len(self.asked)])
             self._send(coordinator, coordinator.begin())
 
-    def _share(self, me: TransactionId, group: int, stamps: dict[Place, int]) -> PrepareRequest:
+    def _share(self, me: TransactionId, partition_id: int, stamps: dict[Place, int]) -> PrepareRequest:
         wanted, ranges = self.wanted[me], []
-        if wanted.range_of == group:
-            rows = [(key, found[0]) for key in KEYS if (found := self.partitions[group].replica.state.rows.read(key))]
-            wanted.reads.update({(group, key): self.read((group, key))[1] for key in KEYS})
+        if wanted.range_of == partition_id:
+            rows = [
+                (key, found[0]) for key in KEYS if (found := self.partitions[partition_id].replica.state.rows.read(key))
+            ]
+            wanted.reads.update({(partition_id, key): self.read((partition_id, key))[1] for key in KEYS})
             ranges.append(RangeCheck(b"", b"", digest_of(rows)))
         commands = [
             Command(0, int(Kind.DELETE if value is None else Kind.PUT), key, value or b"")
             for (of, key), value in wanted.writes.items()
-            if of == group
+            if of == partition_id
         ]
-        checks = [Check(key, stamp) for (of, key), stamp in stamps.items() if of == group]
+        checks = [Check(key, stamp) for (of, key), stamp in stamps.items() if of == partition_id]
         return PrepareRequest(me.client, 0, me.sequence, 0, checks, ranges, commands)
 
     def read(self, place: Place) -> tuple[int, bytes | None]:
@@ -254,7 +256,7 @@ class TransactionMachine(RuleBasedStateMachine):
             assert not partition.replica.state.open
             partition.restart(survives=True)
             assert not partition.replica.state.open
-        there: dict[Place, bytes | None] = {(group, key): None for group in self.partitions for key in KEYS}
+        there: dict[Place, bytes | None] = {(partition, key): None for partition in self.partitions for key in KEYS}
         stamps = sorted((stamp, me) for me, stamp in self.happened.items())
         for place, (stamp, me) in enumerate(stamps, 1):
             wanted = self.wanted[me]

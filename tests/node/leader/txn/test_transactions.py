@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from kvstore.core.commands import Command, Kind, Result, Status, decode_results, encode
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.hybrid_clock import COUNTER_BITS
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId, PartitionId
 from kvstore.core.transaction_messages import (
     Check,
     CommitRequest,
@@ -67,8 +67,8 @@ class Bank:
 
     def read(self, key: bytes, as_of: int = 0) -> tuple[int, bytes | None, int]:
         """Stamp, value, and when that was so."""
-        group = GroupId(self.cluster.group_of(key))
-        answer = self.cluster.answer(self.cluster.names[0], ReadRequest(group, [key], SNAPSHOT, as_of=as_of))
+        partition_id = self.cluster.partition_id_of(key)
+        answer = self.cluster.answer(self.cluster.names[0], ReadRequest(partition_id, [key], SNAPSHOT, as_of=as_of))
         assert isinstance(answer, Found), answer
         (row,) = msgspec.msgpack.decode(answer.versions)
         return (*(row or (0, None))[:2], answer.receipt.stamp)
@@ -88,11 +88,11 @@ class Bank:
         return self.result(self.cluster.answer(node or self.cluster.names[0], self.request(*shares)))
 
     def request(self, *shares: PrepareRequest) -> WriteRequest:
-        groups = [GroupId(self.cluster.group_of(share.keys[0])) for share in shares]
+        partition_ids = [self.cluster.partition_id_of(share.keys[0]) for share in shares]
         if len(shares) == 1:
-            return WriteRequest(groups[0], encode(shares[0]))
-        parts = [(int(group), encode(share)) for group, share in zip(groups, shares, strict=True)]
-        return WriteRequest(groups[0], encode(CommitRequest(CLIENT, 0, shares[0].sequence, parts)))
+            return WriteRequest(partition_ids[0], encode(shares[0]))
+        parts = [(int(group), encode(share)) for group, share in zip(partition_ids, shares, strict=True)]
+        return WriteRequest(partition_ids[0], encode(CommitRequest(CLIENT, 0, shares[0].sequence, parts)))
 
     def send_share(self, share: PrepareRequest) -> None:
         """As another node would."""
@@ -113,7 +113,7 @@ class Bank:
         """Return the transactions that any replica still holds, or has to notify participants of."""
         hosts = [host for node in self.cluster.nodes.values() for host in node.replicas.leader_partitions()]
         return [
-            f"{host.group}: {state.open.locks.prepared or state.open.decided}"
+            f"{host.id}: {state.open.locks.prepared or state.open.decided}"
             for host in hosts
             if (state := host.state) is not None and state.open
         ]
@@ -157,8 +157,8 @@ def test_a_transaction_begun_after_a_commit_sees_it_although_its_stamp_is_ahead_
 ) -> None:
     """Whichever key of the partition is read first: the next one is read as of the same instant."""
     cluster, ahead = bank.cluster, bank.read(bank.a)[2] + (3_000 << COUNTER_BITS)
-    group = cluster.group_of(bank.b)
-    near = next(key for i in range(1_000) if cluster.group_of(key := b"near %d" % i) == group)
+    partition_id = cluster.partition_id_of(bank.b)
+    near = next(key for i in range(1_000) if cluster.partition_id_of(key := b"near %d" % i) == partition_id)
     credit, debit = bank.share({}, {bank.b: b"2"}), bank.share({}, {bank.a: b"1"}, ahead)
     coordinator, other = cluster.leader_of(bank.a), cluster.leader_of(bank.b)
     reported = cluster.request(coordinator, bank.request(debit, credit))
@@ -167,7 +167,7 @@ def test_a_transaction_begun_after_a_commit_sees_it_although_its_stamp_is_ahead_
         cluster.step(to, [event])
     assert bank.result(cluster.answers[reported]).stamp > ahead and bank.open()
     keys = [bank.b if first == "the same" else near]
-    read = cluster.request(other, ReadRequest(GroupId(group), keys, SNAPSHOT))
+    read = cluster.request(other, ReadRequest(PartitionId(partition_id), keys, SNAPSHOT))
     assert read not in cluster.answers, "the participant has not received it"
     cluster.run(1_000)
     found = cluster.answers[read]
@@ -186,19 +186,19 @@ def test_a_new_leader_shows_what_one_whose_clock_was_ahead_has_written(bank: Ban
     cluster, before = bank.cluster, bank.cluster.leader_of(bank.a)
     ahead = bank.read(bank.a)[2] + (8_000 << COUNTER_BITS)
     assert bank.commit(bank.share({}, {bank.a: b"1"}, snapshot=ahead)).stamp > ahead
-    cluster.answer(before, TransferRequest(GroupId(cluster.group_of(bank.a)), ""))
+    cluster.answer(before, TransferRequest(cluster.partition_id_of(bank.a), ""))
     cluster.run(3_000)
     assert cluster.leader_of(bank.a) != before
     assert bank.read(bank.a)[1] == b"1"
 
 
 def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
-    cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
-    share = replace(bank.share({}, {bank.a: b"1"}), anchor=cluster.group_of(bank.b))
+    cluster, partition_id = bank.cluster, PartitionId(bank.cluster.partition_id_of(bank.a))
+    share = replace(bank.share({}, {bank.a: b"1"}), anchor=cluster.partition_id_of(bank.b))
     bank.send_share(share)
     outcomes = []
     for _ in range(2):
-        answer = cluster.answer(cluster.names[0], OutcomeRequest(group, CLIENT, share.sequence))
+        answer = cluster.answer(cluster.names[0], OutcomeRequest(partition_id, CLIENT, share.sequence))
         assert isinstance(answer, OutcomeFound), answer
         outcomes.append(msgspec.msgpack.decode(answer.outcome))
         cluster.run(DECISION_TIMEOUT_MS + 3_000)
@@ -207,7 +207,7 @@ def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
 
 def test_stamps_ahead_of_the_clock_cause_no_longer_waits(bank: Bank) -> None:
     cluster, ahead = bank.cluster, bank.read(bank.b)[2] + (8_000 << COUNTER_BITS)
-    bank.send_share(replace(bank.share({}, {bank.b: b"2"}, ahead), anchor=cluster.group_of(bank.a)))
+    bank.send_share(replace(bank.share({}, {bank.b: b"2"}, ahead), anchor=cluster.partition_id_of(bank.a)))
     assert bank.open()
     cluster.run(2 * DECISION_TIMEOUT_MS)
     assert bank.open() == []
@@ -230,7 +230,7 @@ def test_a_keyspace_is_dropped_in_the_middle_of_a_transaction(bank: Bank, is_anc
     cluster, node = bank.cluster, bank.cluster.names[0]
     assert not isinstance(cluster.answer(node, CreateKeyspaceRequest(Settings("brief", partitions=1))), Failure)
     cluster.run(1_000)
-    other = cluster.group_of(b"x", "brief")
+    other = cluster.partition_id_of(b"x", "brief")
     share = bank.share({}, {bank.a: b"1"})
     bank.send_share(replace(share, anchor=other) if is_anchor else replace(share, participants=[other]))
     assert bank.open()
@@ -242,8 +242,8 @@ def test_a_keyspace_is_dropped_in_the_middle_of_a_transaction(bank: Bank, is_anc
 
 @pytest.mark.detects("ranges-are-validated")
 def test_a_range_that_changed_is_a_conflict(bank: Bank) -> None:
-    group = GroupId(bank.cluster.group_of(bank.a))
-    page = bank.cluster.answer(bank.cluster.names[0], PageRequest(group, b"", level=SNAPSHOT))
+    partition_id = PartitionId(bank.cluster.partition_id_of(bank.a))
+    page = bank.cluster.answer(bank.cluster.names[0], PageRequest(partition_id, b"", level=SNAPSHOT))
     assert isinstance(page, PageFound)
     rows = [(key, stamp) for key, stamp, _ in msgspec.msgpack.decode(page.rows)]
     seen = RangeCheck(b"", b"", digest_of(rows))
@@ -271,10 +271,10 @@ def test_what_was_locked_late_may_have_changed_since_the_snapshot(bank: Bank) ->
 
 
 def test_an_older_transaction_takes_a_lock_from_a_younger_one(bank: Bank) -> None:
-    cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
+    cluster, partition_id = bank.cluster, PartitionId(bank.cluster.partition_id_of(bank.a))
 
     def wish(sequence: int, started: int) -> ReadRequest:
-        return ReadRequest(group, [bank.a], lock=encode(LockRequest(CLIENT, sequence, started, True, 5_000)))
+        return ReadRequest(partition_id, [bank.a], lock=encode(LockRequest(CLIENT, sequence, started, True, 5_000)))
 
     young = cluster.answer(cluster.names[0], wish(1_000, 0))
     assert isinstance(young, Found)
@@ -284,19 +284,19 @@ def test_an_older_transaction_takes_a_lock_from_a_younger_one(bank: Bank) -> Non
     assert isinstance(cluster.answer(cluster.names[0], wish(1_001, young.receipt.stamp - 1)), Found)
     refused = cluster.answer(cluster.names[0], wish(1_000, young.receipt.stamp))
     assert isinstance(refused, Failure) and refused.code == TransactionConflict.code
-    cluster.answer(cluster.names[0], WriteRequest(group, encode(Release(CLIENT, 1_001))))
+    cluster.answer(cluster.names[0], WriteRequest(partition_id, encode(Release(CLIENT, 1_001))))
     cluster.run(100)
     assert plain in cluster.answers and bank.read(bank.a)[1] == b"plain"
 
 
 def test_a_waiter_proceeds_when_the_holder_loses_its_locks(bank: Bank) -> None:
     """This holds although the transaction that took them took another key, and keeps it for long."""
-    cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
-    beside = next(key for key in (b"n%d" % i for i in range(500)) if cluster.group_of(key) == group)
+    cluster, partition_id = bank.cluster, PartitionId(bank.cluster.partition_id_of(bank.a))
+    beside = next(key for key in (b"n%d" % i for i in range(500)) if cluster.partition_id_of(key) == partition_id)
 
     def wish(sequence: int, started: int, *keys: bytes) -> Found:
         lock = encode(LockRequest(CLIENT, sequence, started, True, 30_000))
-        found = cluster.answer(cluster.names[0], ReadRequest(group, list(keys), lock=lock))
+        found = cluster.answer(cluster.names[0], ReadRequest(partition_id, list(keys), lock=lock))
         assert isinstance(found, Found)
         return found
 
@@ -309,7 +309,7 @@ def test_a_waiter_proceeds_when_the_holder_loses_its_locks(bank: Bank) -> None:
 
 
 def _forged(bank: Bank) -> dict[str, WriteRequest | ReadRequest]:
-    group, write = GroupId(bank.cluster.group_of(bank.a)), Command(0, 0, bank.a, b"stolen")
+    partition_id, write = PartitionId(bank.cluster.partition_id_of(bank.a)), Command(0, 0, bank.a, b"stolen")
     own, far = PrepareRequest(CLIENT, 0, 1_000, 0, [], [], [write]), (1 << 64) - 1
     verdict, wish = encode(Decision(CLIENT, 1, 5, [write])), LockRequest(CLIENT, 1_000, 0, True, 5_000)
     batches = {
@@ -323,10 +323,10 @@ def _forged(bank: Bank) -> dict[str, WriteRequest | ReadRequest]:
         "a client beyond all rows": encode(replace(own, client=far)),
         "a negative sequence": encode(replace(own, sequence=-1)),
         "a commit with an invalid client id": encode(
-            CommitRequest(-1, 0, 1, [(group, encode(own)), (group + 1, encode(own))])
+            CommitRequest(-1, 0, 1, [(partition_id, encode(own)), (partition_id + 1, encode(own))])
         ),
         "a commit everywhere": encode(
-            CommitRequest(CLIENT, 0, 1, [(each, encode(own)) for each in range(group, 20_000)])
+            CommitRequest(CLIENT, 0, 1, [(each, encode(own)) for each in range(partition_id, 20_000)])
         ),
         "a long range": encode(replace(own, ranges=[RangeCheck(b"a" * 5_000, b"", b"")])),
     }
@@ -338,10 +338,10 @@ def _forged(bank: Bank) -> dict[str, WriteRequest | ReadRequest]:
         "a wish from after all time": (encode(replace(wish, started=far)), 1),
     }
     requests: dict[str, WriteRequest | ReadRequest] = {
-        name: WriteRequest(group, data) for name, data in batches.items()
+        name: WriteRequest(partition_id, data) for name, data in batches.items()
     }
-    requests |= {name: ReadRequest(group, [bank.a], level, lock=lock) for name, (lock, level) in locks.items()}
-    requests["an instant that need not be final"] = ReadRequest(group, [bank.a], as_of=1 << 60)
+    requests |= {name: ReadRequest(partition_id, [bank.a], level, lock=lock) for name, (lock, level) in locks.items()}
+    requests["an instant that need not be final"] = ReadRequest(partition_id, [bank.a], as_of=1 << 60)
     return requests
 
 
@@ -354,9 +354,9 @@ def test_internal_messages_from_a_client_are_refused_without_harm(bank: Bank) ->
 
 def test_a_leader_that_comes_back_does_not_count_on_an_entry_that_was_lost_meanwhile(bank: Bank) -> None:
     """That entry would have closed the timestamp; there are no writes, so no other entry comes."""
-    cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
+    cluster, partition_id = bank.cluster, PartitionId(bank.cluster.partition_id_of(bank.a))
     leader, ahead = cluster.leader_of(bank.a), bank.read(bank.a)[2] + (9_000 << COUNTER_BITS)
-    snapshot = ReadRequest(group, [bank.a], SNAPSHOT, as_of=ahead)
+    snapshot = ReadRequest(partition_id, [bank.a], SNAPSHOT, as_of=ahead)
     cluster.cut.add(leader)
     cluster.request(leader, snapshot, deadline_ms=500)
     cluster.run(3_000)
@@ -364,7 +364,7 @@ def test_a_leader_that_comes_back_does_not_count_on_an_entry_that_was_lost_meanw
     cluster.run(500)
     between = cluster.leader_of(bank.a)
     assert between != leader
-    cluster.answer(between, TransferRequest(group, leader))
+    cluster.answer(between, TransferRequest(partition_id, leader))
     cluster.run(500)
     assert cluster.leader_of(bank.a) == leader
     assert isinstance(cluster.answer(leader, snapshot, ms=500), Found)
@@ -373,7 +373,7 @@ def test_a_leader_that_comes_back_does_not_count_on_an_entry_that_was_lost_meanw
 @pytest.mark.detects("reads-are-held")
 def test_a_key_that_a_prepared_transaction_has_read_is_not_written(bank: Bank) -> None:
     cluster = bank.cluster
-    bank.send_share(replace(bank.share({bank.a: bank.read(bank.a)[0]}, {}), anchor=cluster.group_of(bank.b)))
+    bank.send_share(replace(bank.share({bank.a: bank.read(bank.a)[0]}, {}), anchor=cluster.partition_id_of(bank.b)))
     handle = cluster.request(cluster.leader_of(bank.a), cluster.put(bank.a, b"1"))
     cluster.run(100)
     assert handle not in cluster.answers
@@ -382,7 +382,9 @@ def test_a_key_that_a_prepared_transaction_has_read_is_not_written(bank: Bank) -
 @pytest.mark.detects("inquiries-decide")
 def test_the_anchor_refuses_a_share_after_it_has_told_a_participant_to_abort(bank: Bank) -> None:
     late = bank.share({}, {bank.a: b"1"})
-    prepared = replace(bank.share({}, {bank.b: b"2"}), sequence=late.sequence, anchor=bank.cluster.group_of(bank.a))
+    prepared = replace(
+        bank.share({}, {bank.b: b"2"}), sequence=late.sequence, anchor=bank.cluster.partition_id_of(bank.a)
+    )
     bank.send_share(prepared)
     bank.cluster.run(DECISION_TIMEOUT_MS + 1_000)
     assert bank.commit(late).status == Status.ABORTED

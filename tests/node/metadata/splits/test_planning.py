@@ -43,7 +43,7 @@ def alter(cluster, **settings):
 def begin_move(cluster):
     parent = carts(cluster).partitions[0]
     (other,) = cluster.ring.nodes.keys() - parent.replicas
-    cluster.apply(BeginChange(parent.group, (other, *parent.replicas[1:])))
+    cluster.apply(BeginChange(parent.id, (other, *parent.replicas[1:])))
 
 
 def admit_laptop(cluster):
@@ -148,7 +148,9 @@ def test_no_move_is_left_waiting_for_a_parent_that_is_gone(cluster):
     with suppress(Unavailable):
         begin_move(cluster)
     cluster.end_split()
-    assert all(cluster.ring.place_of(change.group) for change in cluster.metadata.changes), "it would never end"
+    assert all(cluster.ring.place_of(change.replica_set_id) for change in cluster.metadata.changes), (
+        "it would never end"
+    )
 
 
 @pytest.mark.parametrize(
@@ -192,7 +194,7 @@ def test_the_switch_replaces_the_keyspace_by_one_on_the_same_nodes(cluster):
     assert after.settings == replace(before.settings, partitions=8)
     assert after.revision == before.revision
     assert after.ancestors == (Ancestor(before.id, before.first_partition, 2, split=1, attempt=1),)
-    assert all(cluster.ring.place_of(each.group).keyspace is after for each in after.partitions)
+    assert all(cluster.ring.place_of(each.id).keyspace is after for each in after.partitions)
     assert cluster.ring.keyspace_by_id(before.id) is None
     assert not cluster.metadata.lineages
     for key in (b"%d" % number for number in range(50)):

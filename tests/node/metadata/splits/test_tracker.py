@@ -27,7 +27,7 @@ class ModelNode:
         self.name = name
         self.process = Process(1, 1)
         self.split = split
-        self.writes = {each.group: set() for each in keyspace.partitions if name in each.replicas}
+        self.writes = {each.id: set() for each in keyspace.partitions if name in each.replicas}
         self.copied = {}
         """What the children of each parent have."""
         self.is_sealed = False
@@ -107,11 +107,11 @@ class SplitModel:
     def write(self, node):
         if not node.split.is_pausing:
             parent = self.rng.choice(self.keyspace.partitions)
-            self.acknowledged[parent.group].add(self.now)
-            if parent.group in node.writes:
-                node.writes[parent.group].add(self.now)
+            self.acknowledged[parent.id].add(self.now)
+            if parent.id in node.writes:
+                node.writes[parent.id].add(self.now)
             else:
-                node.hints.append((parent.group, self.now))
+                node.hints.append((parent.id, self.now))
 
     def replicate(self, node):
         for peer in self.nodes.values():
@@ -211,7 +211,7 @@ def test_no_stage_waits_for_a_timer():
 def test_replicas_that_never_agree_cause_short_pauses_and_a_cancellation_that_names_them():
     model = SplitModel()
     parent = model.keyspace.partitions[1]
-    model.nodes[parent.replicas[0]].writes[parent.group].add(1)
+    model.nodes[parent.replicas[0]].writes[parent.id].add(1)
     paused_ms = Counter()
     while model.split:
         paused_ms[model.split.attempt] += 100 * model.split.is_pausing

@@ -1,10 +1,10 @@
-"""Metadata of a group on this node: the data id of its state, the start of its log, and a snapshot being received.
+"""Metadata of a replica on this node: the data id of its state, the start of its log, and a snapshot being received.
 
-    row g(group) := record(msgpack [data_id, [term, index], voter_status, staging, [term, index], cursor, disk, joined,
-                                    configuration, missing_keys, collected_stamp, stop_mark, retained_log,
-                                    confirmed_writes, is_watched])
+    row g(replica_set) := record(msgpack [data_id, [term, index], voter_status, staging, [term, index], cursor, disk,
+                                          joined, configuration, missing_keys, collected_stamp, stop_mark, retained_log,
+                                          confirmed_writes, is_watched])
 
-A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
+A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the replica
 at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete snapshot
 continues at its cursor. It is dropped if it has none, as only those of moves do.
 
@@ -27,17 +27,17 @@ import msgspec
 
 from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, NodeId
+from kvstore.core.ids import Index, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.core.log_entries import LOG_START, LogPosition, PartitionSettings, Seal
 from kvstore.core.voter_status import VoterStatus
 from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import (
     DELETING,
-    GROUP_METADATA,
     PARTITION,
+    REPLICA_METADATA,
     STATE_TABLES,
-    group_metadata_key,
     partition_key,
+    replica_metadata_key,
     retained_feed_key,
     seal_key,
     table_range,
@@ -51,7 +51,7 @@ NO_DATA = 0
 class PartitionRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Where a partition's rows are, and what its state machine needs."""
 
-    group: GroupId
+    group: RaftGroupId
     data_id: int
     settings: PartitionSettings
     dropped_at: int = 0
@@ -74,11 +74,11 @@ _PARTITIONS = msgspec.msgpack.Decoder(PartitionRow)
 _SEALS = msgspec.msgpack.Decoder(Seal)
 
 
-def put_partition(batch: DiskBatch, partition: GroupId, row: PartitionRow) -> None:
+def put_partition(batch: DiskBatch, partition: PartitionId, row: PartitionRow) -> None:
     batch.put(partition_key(row.group, partition), encode_partition(row))
 
 
-def delete_partition(batch: DiskBatch, partition: GroupId, row: PartitionRow) -> None:
+def delete_partition(batch: DiskBatch, partition: PartitionId, row: PartitionRow) -> None:
     batch.delete(partition_key(row.group, partition))
 
 
@@ -86,7 +86,7 @@ def encode_partition(row: PartitionRow) -> bytes:
     return with_checksum(_ENCODER.encode(row))
 
 
-def decode_partition(partition: GroupId, row: bytes) -> PartitionRow:
+def decode_partition(partition: PartitionId, row: bytes) -> PartitionRow:
     """Raises Corruption naming the partition."""
     what = f"partition {partition}: its row"
     try:
@@ -95,15 +95,15 @@ def decode_partition(partition: GroupId, row: bytes) -> PartitionRow:
         raise Corruption(f"{what} cannot be decoded: {error}", group=partition) from error
 
 
-def load_partitions(reader: Reader, group: GroupId | None = None) -> Iterator[tuple[GroupId, PartitionRow]]:
+def load_partitions(reader: Reader, group: RaftGroupId | None = None) -> Iterator[tuple[PartitionId, PartitionRow]]:
     """Yield the partitions of one group, or those of one group after the other, by number. Raises Corruption."""
     rows = (PARTITION, bytes((PARTITION[0] + 1,))) if group is None else table_range(PARTITION, group)
     for key, row in reader.scan(*rows):
         yield partition_of(key), decode_partition(partition_of(key), row)
 
 
-def partition_of(key: bytes) -> GroupId:
-    return GroupId(int.from_bytes(key[-4:], "big"))
+def partition_of(key: bytes) -> PartitionId:
+    return PartitionId(int.from_bytes(key[-4:], "big"))
 
 
 def put_seal(batch: DiskBatch, data_id: int, seal: Seal | None) -> None:
@@ -154,8 +154,8 @@ class LogSegment(NamedTuple):
     size_bytes: int
 
 
-class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
-    """The metadata that a node needs before it reads a group's log: the state `data` contains the entries up to
+class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
+    """The metadata that a node needs before it reads a replica's log: the state `data` contains the entries up to
     `log_start`.
     """
 
@@ -172,7 +172,7 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     an older one.
     """
     joined: int = 0
-    """The change that brought the replica (`placement/replica_change.py`); 0: the group had it from its creation."""
+    """The change that brought the replica (`placement/replica_change.py`); 0: it is one of the first replicas."""
     configuration: bytes = b""
     """The members of a Raft group at `log_start` (`replication/raft/configuration_log.py`); empty: its first ones."""
     missing_keys: tuple[bytes, ...] = ()
@@ -191,93 +191,93 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     def is_recovering(self) -> bool:
         return self.voter_status == VoterStatus.RECOVERING
 
-    def with_voter_status(self, voter_status: VoterStatus) -> "GroupMetadata":
+    def with_voter_status(self, voter_status: VoterStatus) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, voter_status=voter_status)
 
-    def as_behind(self) -> "GroupMetadata":
+    def as_behind(self) -> "ReplicaMetadata":
         """Return the metadata of a replica whose disk is an older copy: it recovers, and keeps its rows."""
         return msgspec.structs.replace(self, voter_status=VoterStatus.RECOVERING, disk=BEHIND)
 
-    def without_data(self) -> "GroupMetadata":
+    def without_data(self) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, data_id=NO_DATA)
 
-    def with_disk(self, disk: str) -> "GroupMetadata":
+    def with_disk(self, disk: str) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, disk=disk)
 
-    def with_missing_keys(self, keys: Iterable[bytes]) -> "GroupMetadata":
+    def with_missing_keys(self, keys: Iterable[bytes]) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, missing_keys=tuple(sorted(keys)))
 
-    def with_collected_stamp(self, stamp: int) -> "GroupMetadata":
+    def with_collected_stamp(self, stamp: int) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, collected_stamp=stamp)
 
-    def with_confirmed_writes(self, confirmed: dict[int, int]) -> "GroupMetadata":
+    def with_confirmed_writes(self, confirmed: dict[int, int]) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, confirmed_writes=confirmed)
 
-    def with_stop_mark(self, mark: StopMark | None) -> "GroupMetadata":
+    def with_stop_mark(self, mark: StopMark | None) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, stop_mark=mark)
 
-    def as_watched(self) -> "GroupMetadata":
+    def as_watched(self) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, is_watched=True)
 
-    def with_retained_log(self, segments: tuple[LogSegment, ...]) -> "GroupMetadata":
+    def with_retained_log(self, segments: tuple[LogSegment, ...]) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, retained_log=segments)
 
-    def with_log_start(self, log_start: LogPosition) -> "GroupMetadata":
+    def with_log_start(self, log_start: LogPosition) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, log_start=log_start)
 
-    def with_configuration(self, configuration: bytes) -> "GroupMetadata":
+    def with_configuration(self, configuration: bytes) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, configuration=configuration)
 
-    def with_staging(self, data_id: int, mark: LogPosition = LOG_START, cursor: bytes = b"") -> "GroupMetadata":
+    def with_staging(self, data_id: int, mark: LogPosition = LOG_START, cursor: bytes = b"") -> "ReplicaMetadata":
         """Record that a snapshot is being received, up to `cursor`; with 0 and no other arguments it is dropped."""
         return msgspec.structs.replace(self, staging=data_id, staging_mark=mark, staging_cursor=cursor)
 
-    def with_installed_snapshot(self, mark: LogPosition) -> "GroupMetadata":
+    def with_installed_snapshot(self, mark: LogPosition) -> "ReplicaMetadata":
         """Replace the state by the snapshot, which is complete; the log starts after it."""
         assert self.staging, "installing a snapshot that was never received"
-        return GroupMetadata(
+        return ReplicaMetadata(
             self.staging, mark, self.voter_status, joined=self.joined, configuration=self.configuration
         )
 
 
 _ENCODER = msgspec.msgpack.Encoder()
-_DECODER = msgspec.msgpack.Decoder(GroupMetadata)
+_DECODER = msgspec.msgpack.Decoder(ReplicaMetadata)
 
 
-def kept_number(group: GroupId) -> GroupId:
-    """Return the number under which the older rows of a group are kept."""
-    return GroupId(group | KEPT_BIT)
+def kept_number(replica_set_id: ReplicaSetId) -> ReplicaSetId:
+    """Return the id under which the older rows of a replica are kept."""
+    return ReplicaSetId(replica_set_id | KEPT_BIT)
 
 
-def put_metadata(batch: DiskBatch, group: GroupId, metadata: GroupMetadata) -> None:
-    batch.put(group_metadata_key(group), with_checksum(_ENCODER.encode(metadata)))
+def put_metadata(batch: DiskBatch, replica_set_id: ReplicaSetId, metadata: ReplicaMetadata) -> None:
+    batch.put(replica_metadata_key(replica_set_id), with_checksum(_ENCODER.encode(metadata)))
 
 
-def delete_metadata(batch: DiskBatch, group: GroupId) -> None:
-    """Delete the metadata of a group that has left this node."""
-    batch.delete(group_metadata_key(group))
+def delete_metadata(batch: DiskBatch, replica_set_id: ReplicaSetId) -> None:
+    """Delete the metadata of a replica that has left this node."""
+    batch.delete(replica_metadata_key(replica_set_id))
 
 
-def load_metadata(reader: Reader, group: GroupId) -> GroupMetadata | None:
-    """Load the metadata of a group; None if the group is not on this node. Raises Corruption naming the group."""
-    row = reader.get(group_metadata_key(group))
-    return None if row is None else decode_row(group, row)
+def load_metadata(reader: Reader, replica_set_id: ReplicaSetId) -> ReplicaMetadata | None:
+    """Load the metadata of a replica; None if it is not on this node. Raises Corruption."""
+    row = reader.get(replica_metadata_key(replica_set_id))
+    return None if row is None else decode_row(replica_set_id, row)
 
 
-def load_all_metadata(reader: Reader) -> Iterator[tuple[GroupId, GroupMetadata]]:
-    """Yield every group on this node, by number. Raises Corruption naming the group."""
-    for key, row in reader.scan(GROUP_METADATA, _next_table(GROUP_METADATA)):
-        group = GroupId(int.from_bytes(key[1:], "big"))
-        yield group, decode_row(group, row)
+def load_all_metadata(reader: Reader) -> Iterator[tuple[ReplicaSetId, ReplicaMetadata]]:
+    """Yield every replica on this node, by id. Raises Corruption."""
+    for key, row in reader.scan(REPLICA_METADATA, _next_table(REPLICA_METADATA)):
+        replica_set_id = ReplicaSetId(int.from_bytes(key[1:], "big"))
+        yield replica_set_id, decode_row(replica_set_id, row)
 
 
-def decode_row(group: GroupId, row: bytes) -> GroupMetadata:
-    """Decode the metadata from its row. Raises Corruption naming the group."""
-    what = f"group {group}: its metadata"
+def decode_row(replica_set_id: ReplicaSetId, row: bytes) -> ReplicaMetadata:
+    """Decode the metadata from its row. Raises Corruption."""
+    what = f"group {replica_set_id}: its metadata"
     try:
         return _DECODER.decode(verified_body(row, what))
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise Corruption(f"{what} cannot be decoded: {error}", group=group) from error
+        raise Corruption(f"{what} cannot be decoded: {error}", group=replica_set_id) from error
 
 
 def next_data_id(reader: Reader) -> int:
